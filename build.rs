@@ -1,6 +1,8 @@
-//! Tells `quorate --version` the commit. No package depends on this one, so a new commit rebuilds no other.
+//! Tells `quorate --version` the commit. No package depends on this one, so a new commit rebuilds
+//! no other.
 //!
-//! `QUORATE_COMMIT` replaces git's answer, and new commits then rebuild nothing. If it is empty, no commit is printed.
+//! `QUORATE_COMMIT` replaces git's answer, and new commits then rebuild nothing. If it is empty, no
+//! commit is printed.
 
 #[path = "src/version/commit.rs"]
 mod commit;

@@ -1,8 +1,9 @@
 //! The command line of `quorate`: its own subcommands, and all commands of the client.
 //!
-//! The client's commands keep their own parser and global options: `quorate get k` equals `kv-client get k`. The first
-//! word of a command line selects the parser. If this program is called through a link named `kv-node`, `kv-client`,
-//! `loadbalancer` or `webapp`, it behaves like that program. As `etcd`, it is a node, and as `etcdctl`, the client.
+//! The client's commands keep their own parser and global options: `quorate get k` equals
+//! `kv-client get k`. The first word of a command line selects the parser. If this program is
+//! called through a link named `kv-node`, `kv-client`, `loadbalancer` or `webapp`, it behaves like
+//! that program. As `etcd`, it is a node, and as `etcdctl`, the client.
 
 #[cfg(test)]
 mod typo_tests;
@@ -45,7 +46,9 @@ struct Own {
 #[allow(clippy::large_enum_variant)] // There is only one value, so its size does not matter.
 pub(crate) enum OwnCommand {
     /// Start nodes, a balancer and two web apps on this machine
-    #[command(after_help = "With --tls or --user, the console has no guided tour, no load and no faults.")]
+    #[command(
+        after_help = "With --tls or --user, the console has no guided tour, no load and no faults."
+    )]
     #[cfg(feature = "demo")]
     Demo(crate::demo::Args),
     /// Run a storage node
@@ -85,8 +88,14 @@ pub(crate) struct Server<A: clap::Args> {
     /// The server's own arguments.
     #[command(flatten)]
     pub(crate) args: A,
-    /// What to log to stderr: error, warn, info, debug, or levels per module, such as webapp=debug,info
-    #[arg(long, env = "QUORATE_LOG_LEVEL", value_name = "LEVEL", default_value = "info")]
+    /// What to log to stderr: error, warn, info, debug, or levels per module, such as
+    /// webapp=debug,info
+    #[arg(
+        long,
+        env = "QUORATE_LOG_LEVEL",
+        value_name = "LEVEL",
+        default_value = "info"
+    )]
     pub(crate) log_level: String,
 }
 
@@ -184,7 +193,8 @@ fn parse_client(program: &str, arguments: &[OsString]) -> Cli {
         Err(error) => error,
     };
 
-    // An unknown word may be a misspelling of one of our own commands, which the client does not know.
+    // An unknown word may be a misspelling of one of our own commands, which the client does not
+    // know.
     if program == PROGRAM
         && error.kind() == ErrorKind::InvalidSubcommand
         && let Err(better) = whole().try_get_matches_from(arguments)
@@ -197,7 +207,8 @@ fn parse_client(program: &str, arguments: &[OsString]) -> Cli {
     usage::exit(&command(), &error)
 }
 
-/// The commands and flags that a shell should complete for the name under which this program was called.
+/// The commands and flags that a shell should complete for the name under which this program was
+/// called.
 pub(crate) fn for_completion() -> Command {
     let arguments = arguments();
     if let Some(name) = client_name(&arguments) {
@@ -205,7 +216,9 @@ pub(crate) fn for_completion() -> Command {
     }
 
     let whole = whole();
-    if let Some((name, command)) = LINKS.into_iter().find(|(name, _)| is_called(&arguments, name))
+    if let Some((name, command)) = LINKS
+        .into_iter()
+        .find(|(name, _)| is_called(&arguments, name))
         && let Some(server) = whole.find_subcommand(command)
     {
         return server.clone().name(name);
@@ -213,17 +226,25 @@ pub(crate) fn for_completion() -> Command {
 
     // The client's flags can come before its commands, but servers must not inherit them.
     let client = Cli::parser(PROGRAM);
-    whole.args(client.get_arguments().map(|flag| flag.clone().global(false)))
+    whole.args(
+        client
+            .get_arguments()
+            .map(|flag| flag.clone().global(false)),
+    )
 }
 
-/// The name of the link, if it is asked for its version. Its subcommand has no such flag, except for a node, which answers like etcd.
+/// The name of the link, if it is asked for its version. Its subcommand has no such flag, except
+/// for a node, which answers like etcd.
 fn link_asked_for_version(arguments: &[OsString]) -> Option<&'static str> {
-    let (name, command) = LINKS.into_iter().find(|(name, _)| is_called(arguments, name))?;
+    let (name, command) = LINKS
+        .into_iter()
+        .find(|(name, _)| is_called(arguments, name))?;
     let flag = arguments.get(2)?;
     (command != NODE && (flag == "--version" || flag == "-V")).then_some(name)
 }
 
-/// Moves a command of [`WITH_CLIENT_FLAGS`] to the front. As with the client's commands, these flags can come before it.
+/// Moves a command of [`WITH_CLIENT_FLAGS`] to the front. As with the client's commands, these
+/// flags can come before it.
 fn put_command_first(arguments: &mut [OsString]) {
     let is_command = |at: &usize| {
         WITH_CLIENT_FLAGS.iter().any(|name| arguments[*at] == *name)
@@ -237,7 +258,8 @@ fn put_command_first(arguments: &mut [OsString]) {
     }
 }
 
-/// Whether a command line that starts with this word is parsed here: one of our subcommands, or a global flag.
+/// Whether a command line that starts with this word is parsed here: one of our subcommands, or a
+/// global flag.
 fn is_own(word: Option<&OsString>) -> bool {
     let Some(word) = word.and_then(|word| word.to_str()) else {
         return true;
@@ -248,7 +270,10 @@ fn is_own(word: Option<&OsString>) -> bool {
 }
 
 /// Rewrites the command line of a node to the form that clap expects.
-fn node_arguments(arguments: &[OsString], warnings: &mut Vec<String>) -> anyhow::Result<Vec<OsString>> {
+fn node_arguments(
+    arguments: &[OsString],
+    warnings: &mut Vec<String>,
+) -> anyhow::Result<Vec<OsString>> {
     let (before, of_node) = arguments.split_at(2);
     if of_node
         .iter()
@@ -268,9 +293,13 @@ fn node_arguments(arguments: &[OsString], warnings: &mut Vec<String>) -> anyhow:
         (is_name || !settings::is_blank(&value)).then_some(value)
     };
     let read = |path: &Path| kv_input::read_text(path, CONFIG_FILE_BYTES_MAX);
-    let of_node = like_etcd::translate(&command(), of_node.to_vec(), variable, read, &mut |warning| {
-        warnings.push(warning)
-    })?;
+    let of_node = like_etcd::translate(
+        &command(),
+        of_node.to_vec(),
+        variable,
+        read,
+        &mut |warning| warnings.push(warning),
+    )?;
     Ok([before, &of_node].concat())
 }
 
@@ -288,7 +317,8 @@ fn parse_own(arguments: &[OsString], warnings: &mut Vec<String>) -> OwnCommand {
     } else {
         arguments.to_vec()
     };
-    // A node needs its name as it is written, to find the directory that a release before 0.1.2 has named after it.
+    // A node needs its name as it is written, to find the directory that a release before 0.1.2 has
+    // named after it.
     let is_setting = |arg: &Arg| !(is_node && arg.get_id() == "name");
     // Parses with all commands, so that the help contains the client's. Only ours can get here.
     let parser = with_concise_help(whole());
@@ -344,7 +374,12 @@ pub(crate) fn whole() -> Command {
                 .get_arguments()
                 .filter(|argument| argument.is_global_set())
                 .cloned();
-            whole = whole.subcommand(command.clone().args(globals).display_order(CLIENT_COMMANDS_FROM));
+            whole = whole.subcommand(
+                command
+                    .clone()
+                    .args(globals)
+                    .display_order(CLIENT_COMMANDS_FROM),
+            );
         }
     }
     kv_cli::internals::with_grouped_help(whole)
@@ -391,7 +426,10 @@ mod tests {
         ] {
             let (_, groups) = help.split_once("Usage:").unwrap();
             let (groups, _) = groups.split_once("Options:").unwrap();
-            assert!(!groups.contains("Other commands:"), "add them to GROUPS: {help}");
+            assert!(
+                !groups.contains("Other commands:"),
+                "add them to GROUPS: {help}"
+            );
             assert!(groups.contains("\nKeys:\n  get "), "{help}");
             let name = |line| str::strip_prefix(line, "  ")?.split(' ').next();
             let mut listed: Vec<_> = groups
@@ -415,7 +453,12 @@ mod tests {
             "{help}"
         );
         assert!(!help.contains("kv-client"), "{help}");
-        assert!(whole().render_help().to_string().contains("7 outcome unknown"));
+        assert!(
+            whole()
+                .render_help()
+                .to_string()
+                .contains("7 outcome unknown")
+        );
     }
 
     #[test]
@@ -443,7 +486,10 @@ mod tests {
     fn links_to_servers_have_a_version() {
         let asked = |words: [&str; 3]| link_asked_for_version(&words.map(OsString::from));
         assert_eq!(asked(["/bin/webapp", "web", "--version"]), Some("webapp"));
-        assert_eq!(asked(["loadbalancer", "balancer", "-V"]), Some("loadbalancer"));
+        assert_eq!(
+            asked(["loadbalancer", "balancer", "-V"]),
+            Some("loadbalancer")
+        );
         assert_eq!(asked(["loadbalancer", "balancer", "-h"]), None);
         assert_eq!(asked(["etcd", "node", "--version"]), None);
     }

@@ -65,7 +65,8 @@ pub(crate) async fn put_json(
     Ok(())
 }
 
-/// Parses an http or https URL. The parser would also accept `localhost:2379`, with `localhost` as the scheme.
+/// Parses an http or https URL. The parser would also accept `localhost:2379`, with `localhost` as
+/// the scheme.
 fn web_address(text: &str) -> Option<Uri> {
     text.parse()
         .ok()

@@ -1,4 +1,5 @@
-//! Prints the container image's scripts for the Dockerfile, whose context may contain only this binary.
+//! Prints the container image's scripts for the Dockerfile, whose context may contain only this
+//! binary.
 
 use std::{env, process::ExitCode};
 

@@ -26,7 +26,9 @@ use std::{convert::identity, process::ExitCode};
 use anyhow::Context;
 use kv_cli::internals::BUILD_WARNING;
 use kv_node::cli::LogArgs;
-use kv_process::{child::EXIT_WITH_PARENT, errln, internals::configured_threads, lifeline, log, log_level};
+use kv_process::{
+    child::EXIT_WITH_PARENT, errln, internals::configured_threads, lifeline, log, log_level,
+};
 use tracing_subscriber::filter::LevelFilter;
 
 use cli::{Invocation, OwnCommand, Server};
@@ -53,10 +55,11 @@ fn main() -> ExitCode {
         .unwrap_or_else(|error| usage::report(&cli::command(), &error))
 }
 
-/// The worker threads of a program, if it does not have one per core. Programs that share their machine with others have fewer,
-/// because more would mostly wake each other up.
+/// The worker threads of a program, if it does not have one per core. Programs that share their
+/// machine with others have fewer, because more would mostly wake each other up.
 fn worker_threads(command: &OwnCommand, warnings: &mut Vec<String>) -> Option<usize> {
-    // Nodes and balancers up to 0.1.3 ignore the variable, so an invalid value must not prevent their start.
+    // Nodes and balancers up to 0.1.3 ignore the variable, so an invalid value must not prevent
+    // their start.
     if matches!(command, OwnCommand::Node(_) | OwnCommand::Balancer(_))
         && let Err(invalid) = configured_threads()
     {
@@ -90,8 +93,8 @@ async fn execute(invocation: Invocation) -> anyhow::Result<ExitCode> {
 }
 
 async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitCode> {
-    // Catch signals first, so that none is lost, except in commands that can prompt for a confirmation or a
-    // password: Ctrl-C must end those.
+    // Catch signals first, so that none is lost, except in commands that can prompt for a
+    // confirmation or a password: Ctrl-C must end those.
     let caught = match command {
         OwnCommand::Recover(_) | OwnCommand::Announce(_) | OwnCommand::Services(_) => None,
         // Salvage never yields, and is safe to interrupt at any point.
@@ -106,9 +109,14 @@ async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitC
     };
     if !matches!(
         command,
-        OwnCommand::Node(_) | OwnCommand::Balancer(_) | OwnCommand::Web(_) | OwnCommand::Announce(_)
+        OwnCommand::Node(_)
+            | OwnCommand::Balancer(_)
+            | OwnCommand::Web(_)
+            | OwnCommand::Announce(_)
     ) {
-        warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+        warnings
+            .iter()
+            .for_each(|warning| errln!("warning: {warning}"));
     }
     match command {
         #[cfg(feature = "demo")]
@@ -161,7 +169,8 @@ async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitC
     Ok(ExitCode::SUCCESS)
 }
 
-/// Starts the log of a server with the `warnings` about its command line. `adapt` may change the filter that follows from `level`.
+/// Starts the log of a server with the `warnings` about its command line. `adapt` may change the
+/// filter that follows from `level`.
 fn start_log(
     level: &str,
     adapt: impl FnOnce(String) -> String,

@@ -1,4 +1,5 @@
-//! `quorate announce` and `quorate services`: the balancer's commands, with the flags, tables and errors of the client's.
+//! `quorate announce` and `quorate services`: the balancer's commands, with the flags, tables and
+//! errors of the client's.
 
 use std::process::ExitCode;
 
@@ -52,8 +53,13 @@ pub(crate) async fn announce(
     }
 }
 
-pub(crate) async fn list(WithClient { args, mut global }: WithClient<ProbeArgs>) -> anyhow::Result<ExitCode> {
-    if matches!(global.write_out, Some(WriteOut::Fields | WriteOut::Protobuf)) {
+pub(crate) async fn list(
+    WithClient { args, mut global }: WithClient<ProbeArgs>,
+) -> anyhow::Result<ExitCode> {
+    if matches!(
+        global.write_out,
+        Some(WriteOut::Fields | WriteOut::Protobuf)
+    ) {
         return Err(Usage(anyhow!("--write-out: this command supports table and json")).into());
     }
     let probe = Probe::new(args).map_err(|error| Usage(error.into()))?;
@@ -85,8 +91,12 @@ fn tables(listing: &Listing) -> String {
             listing.services.iter().flat_map(rows),
         )
     };
-    let row = |problem: &Problem, prefix| [problem.key.clone(), format!("{prefix}{}", problem.reason)];
-    let rejected = listing.rejected.iter().map(|problem| row(problem, "rejected: "));
+    let row =
+        |problem: &Problem, prefix| [problem.key.clone(), format!("{prefix}{}", problem.reason)];
+    let rejected = listing
+        .rejected
+        .iter()
+        .map(|problem| row(problem, "rejected: "));
     let warnings = listing.warnings.iter().map(|problem| row(problem, ""));
     let problems: Vec<_> = rejected.chain(warnings).collect();
     if !problems.is_empty() {

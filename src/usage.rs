@@ -98,8 +98,7 @@ mod tests {
     fn the_variable_is_named_that_a_flag_came_from() {
         let command = kv_node::cli::Args::augment_args(Command::new("kv-node"));
         let text = "--election-timeout 20 is too short for --heartbeat-interval 50";
-        let timeout =
-            "note: --election-timeout comes from the environment variable QUORATE_ELECTION_TIMEOUT\n";
+        let timeout = "note: --election-timeout comes from the environment variable QUORATE_ELECTION_TIMEOUT\n";
         let set = |variable: &str| variable == "QUORATE_ELECTION_TIMEOUT";
         assert_eq!(lines(&command, text, &[], set), timeout);
         for given in ["--election-timeout", "--election-timeout=20"] {

@@ -5,7 +5,8 @@ use clap::Command;
 use kv_node::cli::like_etcd;
 use kv_process::{child::EXIT_WITH_PARENT, settings};
 
-/// Our variables that belong to no flag. The last one is for the build, whose environment `cargo run` passes on.
+/// Our variables that belong to no flag. The last one is for the build, whose environment
+/// `cargo run` passes on.
 const WITHOUT_FLAG: [&str; 4] = [
     EXIT_WITH_PARENT,
     "QUORATE_READ_MEMORY_BYTES",
@@ -13,8 +14,8 @@ const WITHOUT_FLAG: [&str; 4] = [
     "QUORATE_COMMIT",
 ];
 
-/// A warning about `QUORATE_…` variables that no subcommand of `whole` reads, if `running` has such variables. Those of other
-/// subcommands are in order, because programs can share an env file.
+/// A warning about `QUORATE_…` variables that no subcommand of `whole` reads, if `running` has such
+/// variables. Those of other subcommands are in order, because programs can share an env file.
 pub(crate) fn unknown(whole: &Command, running: &Command, is_node: bool) -> Option<String> {
     let mut own = of(running);
     if !own.iter().any(|name| name == "QUORATE_LOG_LEVEL") {
@@ -34,10 +35,14 @@ pub(crate) fn unknown(whole: &Command, running: &Command, is_node: bool) -> Opti
 ///
 /// # Errors
 /// If one that sets something is not UTF-8.
-pub(crate) fn check_those_of_etcd(node: &Command, warnings: &mut Vec<String>) -> anyhow::Result<()> {
+pub(crate) fn check_those_of_etcd(
+    node: &Command,
+    warnings: &mut Vec<String>,
+) -> anyhow::Result<()> {
     let mut known = like_etcd::variables(node);
     let names = settings::variable_names("ETCD_");
-    let (used, unknown): (Vec<_>, Vec<_>) = names.into_iter().partition(|name| known.contains(name));
+    let (used, unknown): (Vec<_>, Vec<_>) =
+        names.into_iter().partition(|name| known.contains(name));
     for name in used {
         ensure!(
             std::env::var(&name).is_ok(),
@@ -51,7 +56,9 @@ pub(crate) fn check_those_of_etcd(node: &Command, warnings: &mut Vec<String>) ->
 
 /// The variables of a command's flags.
 fn of(command: &Command) -> Vec<String> {
-    let names = command.get_arguments().filter_map(|arg| arg.get_env()?.to_str());
+    let names = command
+        .get_arguments()
+        .filter_map(|arg| arg.get_env()?.to_str());
     names.map(str::to_owned).collect()
 }
 
@@ -62,6 +69,7 @@ fn warning(program: &str, unknown: &[String], known: &[String]) -> Option<String
     };
     let names: Vec<_> = unknown.iter().map(describe).collect();
     let names = names.join(", ");
-    (!names.is_empty())
-        .then(|| format!("these variables are not settings of {program}, and have no effect: {names}"))
+    (!names.is_empty()).then(|| {
+        format!("these variables are not settings of {program}, and have no effect: {names}")
+    })
 }

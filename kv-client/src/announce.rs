@@ -1,8 +1,8 @@
 //! Announces an instance of a service in the store, so that a balancer finds it.
 //!
-//! The key is `services/<service>/<instance>`, attached to a lease that is kept alive. A program that stops
-//! deletes its key; if it crashes, the key expires with the lease. If someone else changes or deletes the
-//! key, it is written again.
+//! The key is `services/<service>/<instance>`, attached to a lease that is kept alive. A program
+//! that stops deletes its key; if it crashes, the key expires with the lease. If someone else
+//! changes or deletes the key, it is written again.
 
 use std::future::Future;
 use std::time::Duration;
@@ -18,9 +18,11 @@ use crate::{Client, Error, Lease, LeaseLoss, WatchItem};
 const TTL_S: i64 = 5;
 /// Pause after a failed attempt.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Pause while the store is unavailable. The failed call has already backed off, and visitors may be waiting.
+/// Pause while the store is unavailable. The failed call has already backed off, and visitors may
+/// be waiting.
 const PAUSE_IN_OUTAGE: Duration = Duration::from_millis(50);
-/// Pause after a refusal, which lasts until an administrator acts. Each attempt may be a login, which is expensive for the store.
+/// Pause after a refusal, which lasts until an administrator acts. Each attempt may be a login,
+/// which is expensive for the store.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(5);
 /// Limit for deleting the key when the program stops.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,7 +34,8 @@ pub struct Instance {
     pub address: String,
     /// The host that it runs on, for display.
     pub host: String,
-    /// The public paths of the service behind a balancer, such as `/admin`. Without one, the service stays internal.
+    /// The public paths of the service behind a balancer, such as `/admin`. Without one, the
+    /// service stays internal.
     #[serde(rename = "path", skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<String>,
     /// How long the balancer waits for a response, such as `10s`. Without one, it has a default.
@@ -41,9 +44,15 @@ pub struct Instance {
 }
 
 impl Instance {
-    /// Keeps the instance announced until `stop` resolves, then withdraws it. Replaces a lost lease, and
-    /// retries while the store does not respond. [`Announcement`] can say more about the instance.
-    pub async fn announce(self, client: Client, service: &str, stop: impl Future<Output = ()> + Send) {
+    /// Keeps the instance announced until `stop` resolves, then withdraws it. Replaces a lost
+    /// lease, and retries while the store does not respond. [`Announcement`] can say more about the
+    /// instance.
+    pub async fn announce(
+        self,
+        client: Client,
+        service: &str,
+        stop: impl Future<Output = ()> + Send,
+    ) {
         Announcement::new(service, self).keep(client, stop).await;
     }
 }
@@ -82,8 +91,8 @@ impl Announcement {
     /// The announcement of an instance of `service`.
     pub fn new(service: &str, instance: Instance) -> Announcement {
         Announcement {
-            // A new key for each process, so that a restarted one does not conflict with an old key that has not
-            // expired yet.
+            // A new key for each process, so that a restarted one does not conflict with an old key
+            // that has not expired yet.
             key: format!("services/{service}/{:016x}", rand::random::<u64>()),
             instance,
             name: None,
@@ -92,14 +101,16 @@ impl Announcement {
         }
     }
 
-    /// Sets the name of the instance for people, such as `storefront-1`. Without one, they see its host.
+    /// Sets the name of the instance for people, such as `storefront-1`. Without one, they see its
+    /// host.
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Announcement {
         self.name = Some(name.into());
         self
     }
 
-    /// Sets the path of the health check. The instance is then healthy only while that has a status of 2xx.
+    /// Sets the path of the health check. The instance is then healthy only while that has a status
+    /// of 2xx.
     #[must_use]
     pub fn health(mut self, path: impl Into<String>) -> Announcement {
         self.health = Some(path.into());
@@ -123,20 +134,25 @@ impl Announcement {
         serde_json::to_vec(self).unwrap_or_default().into()
     }
 
-    /// Keeps the announcement in the store until `stop` resolves, then withdraws it. Replaces a lost lease, and
-    /// retries after every error.
+    /// Keeps the announcement in the store until `stop` resolves, then withdraws it. Replaces a
+    /// lost lease, and retries after every error.
     pub async fn keep(&self, client: Client, stop: impl Future<Output = ()> + Send) {
         // Whatever an interrupted attempt leaves behind expires with its lease.
         tokio::select! { () = stop => {}, () = self.stay(&client, None) => {} }
         self.withdraw(&client).await;
     }
 
-    /// Like [`Announcement::keep`], but gives up if the store refuses the announcement before it has ever accepted it. Later
-    /// refusals are only logged, so that a change of permissions does not end a running service.
+    /// Like [`Announcement::keep`], but gives up if the store refuses the announcement before it
+    /// has ever accepted it. Later refusals are only logged, so that a change of permissions does
+    /// not end a running service.
     ///
     /// # Errors
     /// [`Error::Rejected`], for example for a wrong password or a missing permission.
-    pub async fn try_keep(&self, client: Client, stop: impl Future<Output = ()> + Send) -> Result<(), Error> {
+    pub async fn try_keep(
+        &self,
+        client: Client,
+        stop: impl Future<Output = ()> + Send,
+    ) -> Result<(), Error> {
         let staying = async {
             let lease = self.enter(&client, Error::is_refusal).await?;
             self.stay(&client, Some(lease)).await;
@@ -157,7 +173,8 @@ impl Announcement {
         }
     }
 
-    /// Waits until the announcement may be lost. Returns its lease if that turns out to have survived.
+    /// Waits until the announcement may be lost. Returns its lease if that turns out to have
+    /// survived.
     async fn hold(&self, client: &Client, lease: Lease) -> Option<Lease> {
         let key = self.key();
         let loss = tokio::select! {
@@ -175,8 +192,8 @@ impl Announcement {
         }
     }
 
-    /// Renews a lease as soon as the store responds. Leases survive an outage of the store, and a store that is out of
-    /// space renews them but grants no new ones.
+    /// Renews a lease as soon as the store responds. Leases survive an outage of the store, and a
+    /// store that is out of space renews them but grants no new ones.
     async fn resume(&self, client: &Client, id: i64) -> Option<Lease> {
         loop {
             match client.keep_alive(id).await {
@@ -211,7 +228,10 @@ impl Announcement {
             Ok(Err(error)) => {
                 tracing::warn!(key, %error, "cannot withdraw the announcement; it expires with its lease")
             }
-            Err(_) => tracing::warn!(key, "cannot withdraw the announcement; it expires with its lease"),
+            Err(_) => tracing::warn!(
+                key,
+                "cannot withdraw the announcement; it expires with its lease"
+            ),
         }
     }
 
@@ -232,7 +252,8 @@ impl Announcement {
         }
     }
 
-    /// Returns false if the store does not contain this announcement. Otherwise returns true once the key may have changed.
+    /// Returns false if the store does not contain this announcement. Otherwise returns true once
+    /// the key may have changed.
     async fn is_announced(&self, client: &Client) -> Result<bool, Error> {
         let read = client
             .range(RangeRequest {
@@ -251,7 +272,8 @@ impl Announcement {
             })
             .await?;
         while let Some(item) = changes.next().await {
-            // A store that was restored during an interruption has no event for the keys that it lacks.
+            // A store that was restored during an interruption has no event for the keys that it
+            // lacks.
             if let WatchItem::Events { .. } | WatchItem::Resumed { .. } = item? {
                 break;
             }

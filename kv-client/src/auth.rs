@@ -1,10 +1,11 @@
 //! Authentication tokens.
 //!
-//! The client fetches a token before its first call and uses it for all endpoints. If a server rejects the
-//! token, it has not executed the call, so the client fetches a new token and sends the call once more.
+//! The client fetches a token before its first call and uses it for all endpoints. If a server
+//! rejects the token, it has not executed the call, so the client fetches a new token and sends the
+//! call once more.
 //!
-//! If the server rejects a password that has come from a file, the client reads the file again. Until
-//! then it keeps the old password, so the file can be changed before the cluster.
+//! If the server rejects a password that has come from a file, the client reads the file again.
+//! Until then it keeps the old password, so the file can be changed before the cluster.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -50,7 +51,8 @@ impl Auth {
         }
     }
 
-    /// Adds the token to a channel, and fetches it first if necessary. If this fails, the call itself was not sent.
+    /// Adds the token to a channel, and fetches it first if necessary. If this fails, the call
+    /// itself was not sent.
     pub async fn sign(&self, channel: Channel, deadline: Instant) -> Result<Channel, Failure> {
         let Some(credentials) = &self.credentials else {
             return Ok(channel);
@@ -126,7 +128,10 @@ impl Auth {
         credentials: &Mutex<Credentials>,
         channel: &Channel,
     ) -> Result<Option<HeaderValue>, Failure> {
-        let mut current = credentials.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut current = credentials
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
         let mut answer = authenticate(&current, channel).await;
         let Some(file) = self
             .password_file
@@ -151,18 +156,23 @@ impl Auth {
         }
 
         match answer {
-            Err(status) if is_wrong_password(&status) => Err(self.outdated_password(&status, file, &problem)),
+            Err(status) if is_wrong_password(&status) => {
+                Err(self.outdated_password(&status, file, &problem))
+            }
             answer => self.accept(answer),
         }
     }
 
     /// Stores the token from the response to a login.
-    fn accept(&self, answer: Result<AuthenticateResponse, Status>) -> Result<Option<HeaderValue>, Failure> {
+    fn accept(
+        &self,
+        answer: Result<AuthenticateResponse, Status>,
+    ) -> Result<Option<HeaderValue>, Failure> {
         match answer {
             Ok(answer) => {
                 let token = HeaderValue::from_bytes(answer.token.as_bytes());
-                let mut token =
-                    token.map_err(|_| not_authenticated("the server's token is not a valid header"))?;
+                let mut token = token
+                    .map_err(|_| not_authenticated("the server's token is not a valid header"))?;
                 token.set_sensitive(true);
                 self.set(Token::Valid(token.clone()));
                 self.has_logged_in.store(true, Relaxed);
@@ -175,7 +185,9 @@ impl Auth {
             Err(status) => {
                 let failure = Failure::from(status);
                 Err(match failure.kind {
-                    Kind::Lost | Kind::Unavailable | Kind::Faulty => not_authenticated(&failure.message),
+                    Kind::Lost | Kind::Unavailable | Kind::Faulty => {
+                        not_authenticated(&failure.message)
+                    }
                     _ => failure,
                 })
             }
@@ -183,14 +195,18 @@ impl Auth {
     }
 }
 
-async fn authenticate(credentials: &Credentials, channel: &Channel) -> Result<AuthenticateResponse, Status> {
+async fn authenticate(
+    credentials: &Credentials,
+    channel: &Channel,
+) -> Result<AuthenticateResponse, Status> {
     let mut request = AuthenticateRequest {
         name: credentials.name.clone(),
         password: credentials.password.clone(),
     };
     let answer = call::send(channel.clone(), &request).await;
 
-    // An editor has put a byte order mark into a password file. It counts only if the user was created with it.
+    // An editor has put a byte order mark into a password file. It counts only if the user was
+    // created with it.
     match credentials.password.strip_prefix('\u{feff}') {
         Some(unmarked) if answer.as_ref().is_err_and(is_wrong_password) => {
             request.password = unmarked.to_owned();
@@ -204,7 +220,8 @@ fn is_wrong_password(status: &Status) -> bool {
     ErrorCode::from_status(status) == Some(ErrorCode::AuthenticationFailed)
 }
 
-/// etcd's responses to an outdated token, or to a missing one if authentication was enabled in the meantime.
+/// etcd's responses to an outdated token, or to a missing one if authentication was enabled in the
+/// meantime.
 const OUTDATED: [&str; 3] = [
     messages::INVALID_AUTH_TOKEN,
     messages::OLD_AUTH_REVISION,

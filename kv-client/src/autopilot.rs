@@ -1,5 +1,5 @@
-//! The state of the cluster, and of autopilot, which replaces, promotes and removes members automatically. etcd has no such
-//! calls, so these use plain HTTP.
+//! The state of the cluster, and of autopilot, which replaces, promotes and removes members
+//! automatically. etcd has no such calls, so these use plain HTTP.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ use crate::{Client, Error, failover};
 
 /// Maximum size of a response, in bytes.
 const ANSWER_BYTES_MAX: usize = 128 << 20;
-/// Timeout for the other endpoints if one reaches no majority. A node needs about a second for its first report.
+/// Timeout for the other endpoints if one reaches no majority. A node needs about a second for its
+/// first report.
 const OTHERS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Maximum age of a member's last response for it to count as reachable, in milliseconds.
@@ -32,7 +33,8 @@ const FRESH_MS: u64 = 3_000;
 /// Marks a status, see [`is_turned_away`].
 const TURNED_AWAY: &str = "quorate-turned-away";
 
-/// The members as the leader sees them, and its planned changes. IDs are hexadecimal, times in milliseconds.
+/// The members as the leader sees them, and its planned changes. IDs are hexadecimal, times in
+/// milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Autopilot {
     /// The leader.
@@ -69,7 +71,8 @@ pub struct AutopilotMember {
     pub zone: String,
     /// `leader`, `voter` or `learner`.
     pub role: String,
-    /// `healthy`, `catching_up`, `stalled`, `silent`, `unstarted`, or `no_quorum` for a leader that too few voters respond to.
+    /// `healthy`, `catching_up`, `stalled`, `silent`, `unstarted`, or `no_quorum` for a leader that
+    /// too few voters respond to.
     pub health: String,
     /// How long it has been responding, silent or stalled, as far as this leader knows.
     pub for_ms: u64,
@@ -99,8 +102,9 @@ impl Client {
         failover::read(self.pool(), self.limits(), fetch).await
     }
 
-    /// Returns the state of the whole cluster, as any endpoint that responds sees it. If that one is cut off, returns what
-    /// an endpoint that reaches a majority sees, if there is one. The load of the members is only known from the second call on.
+    /// Returns the state of the whole cluster, as any endpoint that responds sees it. If that one
+    /// is cut off, returns what an endpoint that reaches a majority sees, if there is one. The load
+    /// of the members is only known from the second call on.
     ///
     /// # Errors
     /// As [`Client::autopilot`].
@@ -117,11 +121,12 @@ impl Client {
         Ok((report.cluster, report.copies))
     }
 
-    /// Makes a member the leader, through any endpoint. [`Client::move_leader`] needs the endpoint of the current leader, but
-    /// works with etcd, too.
+    /// Makes a member the leader, through any endpoint. [`Client::move_leader`] needs the endpoint
+    /// of the current leader, but works with etcd, too.
     ///
     /// # Errors
-    /// [`Error::Rejected`] if it is not a voter that has caught up; [`Error::NoQuorum`], [`Error::OutcomeUnknown`].
+    /// [`Error::Rejected`] if it is not a voter that has caught up; [`Error::NoQuorum`],
+    /// [`Error::OutcomeUnknown`].
     pub async fn make_leader(&self, member: u64) -> Result<(), Error> {
         let path = &format!("v1/cluster/leader/{member:x}");
         let call = async |channel: Channel| {
@@ -182,8 +187,8 @@ pub async fn cluster_report(client: &Client) -> Result<ClusterReport, Error> {
     if best.is_of_majority() {
         return Ok(best);
     }
-    // The member that answered may be cut off from the others. A node that is still joining knows nothing about the
-    // cluster, so the others then get the full timeout.
+    // The member that answered may be cut off from the others. A node that is still joining knows
+    // nothing about the cluster, so the others then get the full timeout.
     let limits = if best.cluster.voters == 0 {
         client.limits()
     } else {
@@ -191,7 +196,12 @@ pub async fn cluster_report(client: &Client) -> Result<ClusterReport, Error> {
     };
     let mut others = FuturesUnordered::new();
     for connection in client.pool().connections() {
-        others.push(failover::on_one(client.pool(), connection, limits, fetch_cluster));
+        others.push(failover::on_one(
+            client.pool(),
+            connection,
+            limits,
+            fetch_cluster,
+        ));
     }
     while let Some(other) = others.next().await {
         match other {
@@ -289,7 +299,9 @@ pub(crate) async fn whole(body: Body) -> Result<Bytes, Status> {
 }
 
 fn unknown_call() -> Status {
-    Status::unimplemented("this server does not support this call: it runs etcd or an older release")
+    Status::unimplemented(
+        "this server does not support this call: it runs etcd or an older release",
+    )
 }
 
 /// The error in a response that is not a success.
@@ -297,12 +309,16 @@ fn refusal(status: StatusCode, body: &[u8]) -> Status {
     #[derive(Deserialize)]
     struct Problem {
         message: Option<String>,
-        /// The name of the error; the text if there is no message, as at the limits for connections and requests.
+        /// The name of the error; the text if there is no message, as at the limits for connections
+        /// and requests.
         error: Option<String>,
         outcome: Option<String>,
     }
     // An etcd with a newer grpc-go refuses everything but gRPC with 415; others reset the stream.
-    if matches!(status, StatusCode::NOT_FOUND | StatusCode::UNSUPPORTED_MEDIA_TYPE) {
+    if matches!(
+        status,
+        StatusCode::NOT_FOUND | StatusCode::UNSUPPORTED_MEDIA_TYPE
+    ) {
         return unknown_call();
     }
     let problem = serde_json::from_slice::<Problem>(body).ok();

@@ -7,9 +7,10 @@ const FORGIVE_AFTER: Duration = Duration::from_secs(30);
 
 /// Decides whether a server may be called.
 ///
-/// The circuit opens after several failures in a row. While it is open, callers fail at once instead of waiting for a timeout,
-/// and the server is left alone. After a pause the circuit is half open: a single call is let through as a trial. Its success closes
-/// the circuit, and its failure starts a pause that is twice as long.
+/// The circuit opens after several failures in a row. While it is open, callers fail at once
+/// instead of waiting for a timeout, and the server is left alone. After a pause the circuit is
+/// half open: a single call is let through as a trial. Its success closes the circuit, and its
+/// failure starts a pause that is twice as long.
 ///
 /// Time is an argument, so that tests do not have to wait.
 ///
@@ -40,7 +41,8 @@ pub struct Breaker {
     /// End of the current or of the last pause.
     pause_until: Option<Instant>,
     is_closed: bool,
-    /// While a trial is running: when another one may start, in case the first is never heard of again.
+    /// While a trial is running: when another one may start, in case the first is never heard of
+    /// again.
     trial_until: Option<Instant>,
 }
 
@@ -101,7 +103,8 @@ impl Breaker {
         }
     }
 
-    /// Whether the server may be called at `now`. Report the outcome: a half-open circuit waits for it.
+    /// Whether the server may be called at `now`. Report the outcome: a half-open circuit waits for
+    /// it.
     pub fn admits(&mut self, now: Instant) -> bool {
         match self.circuit(now) {
             Circuit::Closed => true,
@@ -123,8 +126,8 @@ impl Breaker {
         }
     }
 
-    /// Takes note that a call has ended. Only needed for calls without an outcome, such as cancelled ones: in a half-open circuit,
-    /// the next trial can start.
+    /// Takes note that a call has ended. Only needed for calls without an outcome, such as
+    /// cancelled ones: in a half-open circuit, the next trial can start.
     pub fn trial_ended(&mut self) {
         self.trial_until = None;
     }
@@ -149,7 +152,9 @@ impl Breaker {
         match self.pause_until {
             // Calls that were in progress when the circuit opened say nothing new.
             Some(until) if !self.is_closed && now < until => return,
-            Some(until) if self.is_closed && now.saturating_duration_since(until) > FORGIVE_AFTER => {
+            Some(until)
+                if self.is_closed && now.saturating_duration_since(until) > FORGIVE_AFTER =>
+            {
                 self.openings = 0
             }
             _ => {}

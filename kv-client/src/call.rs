@@ -1,5 +1,5 @@
-//! Unary calls. Messages are encoded before endpoints are tried, so that the retry logic is compiled once and
-//! not for each method.
+//! Unary calls. Messages are encoded before endpoints are tried, so that the retry logic is
+//! compiled once and not for each method.
 
 use bytes::Bytes;
 use kv_proto::{Call, Method};
@@ -35,16 +35,19 @@ impl Encoded {
         let bytes = self.message.len();
         let bytes_max = channel.options.request_bytes_max;
         if bytes > bytes_max {
-            let why = format!("the request has {bytes} bytes, but --max-request-bytes is {bytes_max}");
+            let why =
+                format!("the request has {bytes} bytes, but --max-request-bytes is {bytes_max}");
             return Err(Status::resource_exhausted(why));
         }
         let response_bytes_max = match self.method {
             Method::Range => channel.options.range_bytes_max,
             _ => usize::MAX,
         };
-        let is_diagnosis_login = self.method == Method::Authenticate && channel.options.is_for_diagnosis;
+        let is_diagnosis_login =
+            self.method == Method::Authenticate && channel.options.is_for_diagnosis;
         let origin = channel.origin.clone();
-        let mut client = Grpc::with_origin(channel, origin).max_decoding_message_size(response_bytes_max);
+        let mut client =
+            Grpc::with_origin(channel, origin).max_decoding_message_size(response_bytes_max);
         let mut request = with_leader(self.message, self.needs_leader);
         if let Some(Ok(trace)) = self.trace.map(|trace| trace.header().parse()) {
             request.metadata_mut().insert("traceparent", trace);
@@ -63,9 +66,12 @@ pub(crate) async fn send<C: Call>(channel: Channel, request: &C) -> Result<C::Re
     C::Response::decode(response).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Builds a request. With `needs_leader`, it carries etcd's metadata key that makes a member without a leader
-/// reject it at once, instead of holding it until it times out.
-pub(crate) fn with_leader<T>(message: impl tonic::IntoRequest<T>, needs_leader: bool) -> tonic::Request<T> {
+/// Builds a request. With `needs_leader`, it carries etcd's metadata key that makes a member
+/// without a leader reject it at once, instead of holding it until it times out.
+pub(crate) fn with_leader<T>(
+    message: impl tonic::IntoRequest<T>,
+    needs_leader: bool,
+) -> tonic::Request<T> {
     let mut request = message.into_request();
     if needs_leader {
         request

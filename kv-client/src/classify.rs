@@ -1,8 +1,8 @@
 //! Classifies failed attempts, which decides what can be retried.
 //!
-//! A write is retried only if it was not sent, or if the server's response excludes that it was executed.
-//! Nodes and balancers state the outcome in the metadata. Errors of etcd and of releases up to
-//! 0.1.4 count as possibly executed, unless their code or message is listed here.
+//! A write is retried only if it was not sent, or if the server's response excludes that it was
+//! executed. Nodes and balancers state the outcome in the metadata. Errors of etcd and of releases
+//! up to 0.1.4 count as possibly executed, unless their code or message is listed here.
 
 use http::StatusCode;
 use kv_proto::internals::{ErrorCode, NOT_EXECUTED, OUTCOME_HEADER, messages};
@@ -13,9 +13,11 @@ use crate::connection::{DialError, SendError};
 /// What is known about a request after a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Not sent or not accepted: there is no connection, or the server is shutting down. Another endpoint may work.
+    /// Not sent or not accepted: there is no connection, or the server is shutting down. Another
+    /// endpoint may work.
     Unreachable,
-    /// Rejected because there is no leader; not executed. Another endpoint or a later attempt may work.
+    /// Rejected because there is no leader; not executed. Another endpoint or a later attempt may
+    /// work.
     NoLeader,
     /// Rejected because a queue is full; not executed. A later attempt may work.
     Busy,
@@ -94,7 +96,8 @@ impl From<Status> for Failure {
             Some(_) => Kind::Lost,
             None => classify_response(&status),
         };
-        // A node that is catching up says "no leader", which every release retries, and adds the real reason.
+        // A node that is catching up says "no leader", which every release retries, and adds the
+        // real reason.
         let reason = status.metadata().get("quorate-reason");
         let reason = reason.and_then(|reason| reason.to_str().ok());
         Failure {
@@ -105,11 +108,13 @@ impl From<Status> for Failure {
     }
 }
 
-/// Classifies a response that is not gRPC by its HTTP status. It may come from a proxy whose server has
-/// received the request, unless the status blames the request.
+/// Classifies a response that is not gRPC by its HTTP status. It may come from a proxy whose server
+/// has received the request, unless the status blames the request.
 fn of_http(status: StatusCode) -> Kind {
     match status {
-        StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => Kind::Lost,
+        StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
+            Kind::Lost
+        }
         StatusCode::REQUEST_TIMEOUT => Kind::Lost,
         _ if status.is_client_error() => Kind::Foreign,
         _ => Kind::Faulty,
@@ -191,7 +196,11 @@ mod tests {
                 "etcdserver: rpc not supported for learner",
                 NoLeader,
             ),
-            (Code::ResourceExhausted, "etcdserver: too many requests", Busy),
+            (
+                Code::ResourceExhausted,
+                "etcdserver: too many requests",
+                Busy,
+            ),
             (
                 Code::Unavailable,
                 "quorate: too many logins at once, try again",
@@ -202,7 +211,11 @@ mod tests {
                 "etcdserver: mvcc: database space exceeded",
                 Rejected,
             ),
-            (Code::InvalidArgument, "etcdserver: key is not provided", Rejected),
+            (
+                Code::InvalidArgument,
+                "etcdserver: key is not provided",
+                Rejected,
+            ),
             (
                 Code::InvalidArgument,
                 "etcdserver: request is too large",
@@ -213,7 +226,11 @@ mod tests {
                 "etcdserver: mvcc: required revision has been compacted",
                 Rejected,
             ),
-            (Code::NotFound, "etcdserver: requested lease not found", Rejected),
+            (
+                Code::NotFound,
+                "etcdserver: requested lease not found",
+                Rejected,
+            ),
             (Code::Unimplemented, "", Rejected),
             (
                 Code::ResourceExhausted,
@@ -234,7 +251,11 @@ mod tests {
             (Code::Unavailable, &format!("{lost} connection lost"), Lost),
             (Code::Unavailable, "etcdserver: leader changed", Lost),
             (Code::Unavailable, "etcdserver: server stopped", Lost),
-            (Code::Unavailable, "etcdserver: no leader, or so it seems", Lost),
+            (
+                Code::Unavailable,
+                "etcdserver: no leader, or so it seems",
+                Lost,
+            ),
             (Code::Unavailable, "upstream connect error", Lost),
             (Code::DeadlineExceeded, "context deadline exceeded", Lost),
             (
@@ -288,7 +309,11 @@ mod tests {
             let http = http::StatusCode::from_u16(http).unwrap();
             let failure = Failure::from(Status::from_error(Box::new(SendError::NotGrpc(http))));
             assert_eq!(failure.kind, expected, "{http}");
-            assert!(failure.message.contains("not a store"), "{}", failure.message);
+            assert!(
+                failure.message.contains("not a store"),
+                "{}",
+                failure.message
+            );
         }
     }
 
@@ -309,7 +334,13 @@ mod tests {
                 "not-executed",
                 Kind::NoLeader,
             ),
-            (Code::Unavailable, no_leader, "no_leader", "unknown", Kind::Lost),
+            (
+                Code::Unavailable,
+                no_leader,
+                "no_leader",
+                "unknown",
+                Kind::Lost,
+            ),
             (
                 Code::Unavailable,
                 no_leader,
@@ -324,8 +355,20 @@ mod tests {
                 "not-executed",
                 Kind::Unavailable,
             ),
-            (Code::Unknown, "", "new_error", "not-executed", Kind::Rejected),
-            (Code::Internal, "", "store_failed", "not-executed", Kind::Foreign),
+            (
+                Code::Unknown,
+                "",
+                "new_error",
+                "not-executed",
+                Kind::Rejected,
+            ),
+            (
+                Code::Internal,
+                "",
+                "store_failed",
+                "not-executed",
+                Kind::Foreign,
+            ),
             (
                 Code::ResourceExhausted,
                 "",

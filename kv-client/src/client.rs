@@ -10,8 +10,8 @@ use http::HeaderValue;
 use kv_proto::Call;
 use kv_proto::etcdserverpb::request_op::Request as Op;
 use kv_proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 use prost::Message;
 use tonic::Code;
@@ -26,13 +26,15 @@ use crate::password_file::PasswordFile;
 use crate::pool::Pool;
 use crate::{Config, Error};
 
-/// How many connections to endpoints outside the configuration are kept, for calls like [`Client::status`]
-/// for a member from the member list. Beyond this limit, a connection serves only one call.
+/// How many connections to endpoints outside the configuration are kept, for calls like
+/// [`Client::status`] for a member from the member list. Beyond this limit, a connection serves
+/// only one call.
 const EXTRA_CONNECTIONS_MAX: usize = 64;
 
 /// A client of a cluster. It connects when first used. Clones are cheap and share the connections.
 ///
-/// Requires a tokio runtime. Dropping the future of a call cancels it; a cancelled write may still have been executed.
+/// Requires a tokio runtime. Dropping the future of a call cancels it; a cancelled write may still
+/// have been executed.
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<ClientInner>,
@@ -49,7 +51,10 @@ struct ClientInner {
 ///
 /// # Panics
 /// If they were replaced before.
-pub fn connect_with(client: &Client, connect: impl Fn(&str) -> kv_tls::AnyStream + Send + Sync + 'static) {
+pub fn connect_with(
+    client: &Client,
+    connect: impl Fn(&str) -> kv_tls::AnyStream + Send + Sync + 'static,
+) {
     let replaced = client.inner.dialer.connector.set(Box::new(connect));
     assert!(replaced.is_ok(), "a client has one way to connect");
 }
@@ -83,18 +88,24 @@ pub fn client_with(config: Config, options: Options) -> Result<Client, Error> {
     Client::with(config, options)
 }
 
-/// A client of the one node at `address`, which shares the settings and the token of `client`. `endpoint` says whether to
-/// use TLS, and for which name.
+/// A client of the one node at `address`, which shares the settings and the token of `client`.
+/// `endpoint` says whether to use TLS, and for which name.
 ///
 /// # Errors
 /// [`Error::InvalidEndpoint`].
-pub fn client_of_node(client: &Client, endpoint: &str, address: SocketAddr) -> Result<Client, Error> {
-    let connection = Connection::new(Endpoint::parse(endpoint)?, &client.inner.dialer).with_address(address);
+pub fn client_of_node(
+    client: &Client,
+    endpoint: &str,
+    address: SocketAddr,
+) -> Result<Client, Error> {
+    let connection =
+        Connection::new(Endpoint::parse(endpoint)?, &client.inner.dialer).with_address(address);
     let auth = Arc::clone(client.pool().auth());
     Ok(client.with_pool(Pool::new(vec![Arc::new(connection)], auth)))
 }
 
-/// A client with the same connections and no user. A login needs a quorum, even if authentication is disabled.
+/// A client with the same connections and no user. A login needs a quorum, even if authentication
+/// is disabled.
 pub fn without_login(client: &Client) -> Client {
     let connections = client.pool().connections().cloned().collect();
     client.with_pool(Pool::new(connections, Arc::new(Auth::new(None))))
@@ -113,15 +124,16 @@ impl Client {
     /// Creates a client for the endpoints in `config`, without connecting yet.
     ///
     /// # Errors
-    /// [`Error::InvalidEndpoint`] if there is no endpoint or one is malformed, [`Error::Tls`] if certificates
-    /// cannot be used.
+    /// [`Error::InvalidEndpoint`] if there is no endpoint or one is malformed, [`Error::Tls`] if
+    /// certificates cannot be used.
     pub fn new(config: Config) -> Result<Client, Error> {
         Client::with(config, Options::default())
     }
 
     fn with(config: Config, options: Options) -> Result<Client, Error> {
         let dialer = Dialer::new(&config)?.with(options);
-        let connect = |text: &String| Ok(Arc::new(Connection::new(Endpoint::parse(text)?, &dialer)));
+        let connect =
+            |text: &String| Ok(Arc::new(Connection::new(Endpoint::parse(text)?, &dialer)));
         let connections = config
             .endpoints
             .iter()
@@ -177,12 +189,16 @@ impl Client {
         self.write(&request).await
     }
 
-    /// Writes one key that expires after this many seconds: it gets a new lease, instead of the one in the request. Returns the
-    /// ID of that lease as well.
+    /// Writes one key that expires after this many seconds: it gets a new lease, instead of the one
+    /// in the request. Returns the ID of that lease as well.
     ///
     /// # Errors
     /// Those of [`Client::put`].
-    pub async fn put_with_ttl(&self, request: PutRequest, ttl_s: i64) -> Result<(PutResponse, i64), Error> {
+    pub async fn put_with_ttl(
+        &self,
+        request: PutRequest,
+        ttl_s: i64,
+    ) -> Result<(PutResponse, i64), Error> {
         let lease = self.lease_grant(ttl_s, 0).await?.id;
         let written = self.put(PutRequest { lease, ..request }).await;
         if matches!(written, Err(Error::Rejected { .. })) {
@@ -196,11 +212,15 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::OutcomeUnknown`].
-    pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
+    pub async fn delete_range(
+        &self,
+        request: DeleteRangeRequest,
+    ) -> Result<DeleteRangeResponse, Error> {
         self.write(&request).await
     }
 
-    /// Runs a transaction. One that only reads is retried like [`Client::range`], any other like [`Client::put`].
+    /// Runs a transaction. One that only reads is retried like [`Client::range`], any other like
+    /// [`Client::put`].
     ///
     /// # Errors
     /// Those of [`Client::range`] or [`Client::put`].
@@ -212,8 +232,8 @@ impl Client {
         }
     }
 
-    /// Discards the history before a revision. Retried only if the previous attempt was certainly not executed,
-    /// because the second of two equal requests is rejected.
+    /// Discards the history before a revision. Retried only if the previous attempt was certainly
+    /// not executed, because the second of two equal requests is rejected.
     ///
     /// # Errors
     /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::OutcomeUnknown`].
@@ -221,11 +241,13 @@ impl Client {
         self.write(&request).await
     }
 
-    /// The token of this client, for requests that are sent by other means as the same user. Fetches one if
-    /// necessary. `None` if authentication is not enabled or the client has no credentials.
+    /// The token of this client, for requests that are sent by other means as the same user.
+    /// Fetches one if necessary. `None` if authentication is not enabled or the client has no
+    /// credentials.
     ///
     /// # Errors
-    /// [`Error::Rejected`] if the user name or password is wrong, [`Error::NoQuorum`], [`Error::Timeout`].
+    /// [`Error::Rejected`] if the user name or password is wrong, [`Error::NoQuorum`],
+    /// [`Error::Timeout`].
     pub async fn token(&self) -> Result<Option<HeaderValue>, Error> {
         let call = |channel: Channel| async move { Ok(channel.token()) };
         failover::read(self.pool(), self.limits(), call).await
@@ -255,7 +277,11 @@ impl Client {
         {
             return Ok(own.clone());
         }
-        let mut extra = self.inner.extra.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut extra = self
+            .inner
+            .extra
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = extra.get(text) {
             return Ok(known.clone());
         }
@@ -267,12 +293,18 @@ impl Client {
     }
 }
 
-/// All calls go through these methods. The futures of encoded calls are boxed, so that the code that sends
-/// them is compiled in this crate and not in every crate that uses it.
+/// All calls go through these methods. The futures of encoded calls are boxed, so that the code
+/// that sends them is compiled in this crate and not in every crate that uses it.
 impl Client {
     /// Sends a read. Tries other endpoints until one responds.
-    pub(crate) async fn read<C: Call>(&self, request: &C, needs_leader: bool) -> Result<C::Response, Error> {
-        let response = self.read_encoded(Encoded::new(request, needs_leader)).await?;
+    pub(crate) async fn read<C: Call>(
+        &self,
+        request: &C,
+        needs_leader: bool,
+    ) -> Result<C::Response, Error> {
+        let response = self
+            .read_encoded(Encoded::new(request, needs_leader))
+            .await?;
         C::Response::decode(response).map_err(not_understood)
     }
 
@@ -295,7 +327,11 @@ impl Client {
     }
 
     /// Sends a request to one endpoint only.
-    pub(crate) async fn ask<C: Call>(&self, endpoint: &str, request: &C) -> Result<C::Response, Error> {
+    pub(crate) async fn ask<C: Call>(
+        &self,
+        endpoint: &str,
+        request: &C,
+    ) -> Result<C::Response, Error> {
         let request = Encoded::new(request, false);
         let response = self.ask_encoded(endpoint, request).await?;
         C::Response::decode(response).map_err(not_understood)

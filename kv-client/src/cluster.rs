@@ -1,16 +1,16 @@
 //! Calls for cluster membership and maintenance.
 //!
-//! Membership changes are retried like other writes. Maintenance of a single member is sent only to that
-//! member's endpoint.
+//! Membership changes are retried like other writes. Maintenance of a single member is sent only to
+//! that member's endpoint.
 
 use kv_proto::etcdserverpb::alarm_request::AlarmAction;
 use kv_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kv_proto::etcdserverpb::{
-    AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, HashKvRequest, HashKvResponse,
-    MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
-    MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
-    MemberUpdateResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse,
-    StatusRequest, StatusResponse,
+    AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, HashKvRequest,
+    HashKvResponse, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
+    MemberUpdateRequest, MemberUpdateResponse, MoveLeaderRequest, MoveLeaderResponse,
+    SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use tonic::{Status, Streaming};
 
@@ -20,12 +20,14 @@ use crate::failover::{self, Limits};
 use crate::{Client, Error};
 
 impl Client {
-    /// Lists the members: with `linearizable` as confirmed by a quorum, otherwise as known to a single member.
+    /// Lists the members: with `linearizable` as confirmed by a quorum, otherwise as known to a
+    /// single member.
     ///
     /// # Errors
     /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::Timeout`].
     pub async fn member_list(&self, linearizable: bool) -> Result<MemberListResponse, Error> {
-        self.read(&MemberListRequest { linearizable }, linearizable).await
+        self.read(&MemberListRequest { linearizable }, linearizable)
+            .await
     }
 
     /// Adds a member, as a voter or a learner. Start it afterwards.
@@ -48,7 +50,10 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::member_add`].
-    pub async fn member_update(&self, request: MemberUpdateRequest) -> Result<MemberUpdateResponse, Error> {
+    pub async fn member_update(
+        &self,
+        request: MemberUpdateRequest,
+    ) -> Result<MemberUpdateResponse, Error> {
         self.write(&request).await
     }
 
@@ -81,8 +86,8 @@ impl Client {
         self.ask(endpoint, &StatusRequest {}).await
     }
 
-    /// Returns the hash of all keys at a revision (0: the current one) from one endpoint. For the same
-    /// revision, all members must return the same hash.
+    /// Returns the hash of all keys at a revision (0: the current one) from one endpoint. For the
+    /// same revision, all members must return the same hash.
     ///
     /// # Errors
     /// As [`Client::status`].
@@ -90,8 +95,8 @@ impl Client {
         self.ask(endpoint, &HashKvRequest { revision }).await
     }
 
-    /// Frees unused disk space of the member at one endpoint. An etcd member serves no other requests
-    /// meanwhile, which can take a long time.
+    /// Frees unused disk space of the member at one endpoint. An etcd member serves no other
+    /// requests meanwhile, which can take a long time.
     ///
     /// # Errors
     /// As [`Client::status`].
@@ -103,7 +108,11 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::status`], but [`Error::OutcomeUnknown`] instead of a timeout.
-    pub async fn move_leader(&self, endpoint: &str, target_id: u64) -> Result<MoveLeaderResponse, Error> {
+    pub async fn move_leader(
+        &self,
+        endpoint: &str,
+        target_id: u64,
+    ) -> Result<MoveLeaderResponse, Error> {
         let answer = self.ask(endpoint, &MoveLeaderRequest { target_id }).await;
         answer.map_err(|error| match error {
             Error::Timeout { message } => Error::OutcomeUnknown { message },
@@ -139,8 +148,8 @@ impl Snapshot {
     /// The next part, or `None` after the last one.
     ///
     /// # Errors
-    /// [`Error::Timeout`] if the connection was lost, [`Error::Rejected`] if the server reported an error.
-    /// The snapshot is then incomplete.
+    /// [`Error::Timeout`] if the connection was lost, [`Error::Rejected`] if the server reported an
+    /// error. The snapshot is then incomplete.
     pub async fn part(&mut self) -> Result<Option<SnapshotResponse>, Error> {
         let part = self.parts.message().await;
         part.map_err(|status| failover::of_one(Failure::from(status)))
@@ -149,6 +158,7 @@ impl Snapshot {
 
 async fn snapshot(channel: Channel) -> Result<Streaming<SnapshotResponse>, Status> {
     let origin = channel.origin.clone();
-    let mut service = MaintenanceClient::with_origin(channel, origin).max_decoding_message_size(usize::MAX);
+    let mut service =
+        MaintenanceClient::with_origin(channel, origin).max_decoding_message_size(usize::MAX);
     Ok(service.snapshot(SnapshotRequest {}).await?.into_inner())
 }

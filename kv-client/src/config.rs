@@ -13,7 +13,8 @@ use crate::Error;
 pub struct Config {
     /// Each `host:port`, `http://host:port` or `https://host:port`. The first one is tried first.
     pub endpoints: Vec<String>,
-    /// Timeout for opening a connection. A call also fails after this time if no endpoint accepts connections.
+    /// Timeout for opening a connection. A call also fails after this time if no endpoint accepts
+    /// connections.
     pub dial_timeout: Duration,
     /// Timeout of a call, including all retries.
     pub request_timeout: Duration,
@@ -23,8 +24,8 @@ pub struct Config {
     pub tls: Tls,
 }
 
-/// TLS settings of a client. If any of them is set, endpoints without a scheme use TLS. Files are read again
-/// when they change.
+/// TLS settings of a client. If any of them is set, endpoints without a scheme use TLS. Files are
+/// read again when they change.
 #[derive(Clone, Debug, Default)]
 pub struct Tls {
     /// CA certificates, or the servers' own certificates. Default: the CAs of the system.
@@ -33,7 +34,8 @@ pub struct Tls {
     pub cert: Option<PathBuf>,
     /// The private key of the client's certificate.
     pub key: Option<PathBuf>,
-    /// Accept any server certificate. Anyone between client and server can then read and change everything.
+    /// Accept any server certificate. Anyone between client and server can then read and change
+    /// everything.
     pub insecure_skip_verify: bool,
 }
 
@@ -72,7 +74,8 @@ impl Config {
     /// Default of [`Config::request_timeout`].
     pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// A configuration for these endpoints, with the default timeouts and without TLS settings or a user.
+    /// A configuration for these endpoints, with the default timeouts and without TLS settings or a
+    /// user.
     pub fn new(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Config {
         Config {
             endpoints: endpoints.into_iter().map(Into::into).collect(),

@@ -1,8 +1,8 @@
 //! A long-lived HTTP/2 connection to one endpoint.
 //!
-//! `tonic::transport::Channel` is not used, because it does not tell whether a failed request was sent. Here,
-//! connecting and sending are separate steps, and hyper returns requests that it has not sent. That tells
-//! writes that can be retried from writes with an unknown outcome.
+//! `tonic::transport::Channel` is not used, because it does not tell whether a failed request was
+//! sent. Here, connecting and sending are separate steps, and hyper returns requests that it has
+//! not sent. That tells writes that can be retried from writes with an unknown outcome.
 
 use std::future::Future;
 use std::io;
@@ -30,13 +30,14 @@ use crate::endpoint::Endpoint;
 use crate::options::Options;
 use crate::{Config, Error};
 
-/// Bytes that a server can send ahead for one request. Large enough for fast reads of large ranges; also the
-/// most that is buffered for a watch that the application does not read.
+/// Bytes that a server can send ahead for one request. Large enough for fast reads of large ranges;
+/// also the most that is buffered for a watch that the application does not read.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// The flow-control window of a connection: the most that HTTP/2 allows, so that unread watches do not block other
-/// requests. It also keeps a paused watch from closing the connection: h2 0.4.20 counts unread frames of less
-/// than 256 bytes against a budget that grows with this window, and fails all requests of the connection with
-/// `too_many_data_frames` when it is spent. With hyper's default window, about 10,000 small events suffice.
+/// The flow-control window of a connection: the most that HTTP/2 allows, so that unread watches do
+/// not block other requests. It also keeps a paused watch from closing the connection: h2 0.4.20
+/// counts unread frames of less than 256 bytes against a budget that grows with this window, and
+/// fails all requests of the connection with `too_many_data_frames` when it is spent. With hyper's
+/// default window, about 10,000 small events suffice.
 const CONNECTION_WINDOW_BYTES: u32 = hold::CONNECTION_WINDOW_BYTES;
 /// The value of the header that identifies this client.
 const VERSION: HeaderValue = HeaderValue::from_static(env!("CARGO_PKG_VERSION"));
@@ -113,8 +114,8 @@ pub struct Connection {
 pub struct DialError(String);
 
 impl DialError {
-    /// Errors of the operating system are reduced to their kind. Others, such as an unknown host name, keep
-    /// their text.
+    /// Errors of the operating system are reduced to their kind. Others, such as an unknown host
+    /// name, keep their text.
     fn of_io(error: std::io::Error) -> DialError {
         DialError(match error.raw_os_error() {
             Some(_) => error.kind().to_string(),
@@ -169,7 +170,10 @@ impl Connection {
 
     fn open_channel(&self) -> Option<Channel> {
         let sender = self.sender.lock().unwrap_or_else(PoisonError::into_inner);
-        let open = sender.as_ref().filter(|sender| !sender.is_closed())?.clone();
+        let open = sender
+            .as_ref()
+            .filter(|sender| !sender.is_closed())?
+            .clone();
         Some(self.channel_of(open))
     }
 
@@ -202,8 +206,8 @@ impl Connection {
         self.open(Box::new(stream), first).await
     }
 
-    /// Connects to the first address of the host that responds. One whose machine is down does not even refuse, so each
-    /// address only gets its share of the time that is left.
+    /// Connects to the first address of the host that responds. One whose machine is down does not
+    /// even refuse, so each address only gets its share of the time that is left.
     async fn connect(&self) -> io::Result<TcpStream> {
         if let Some(address) = self.address {
             return TcpStream::connect(address).await;
@@ -228,9 +232,9 @@ impl Connection {
         Err(failed)
     }
 
-    /// Starts HTTP/2 on a stream, and waits for its first byte, which every server sends at once. Until then, the server may
-    /// hang, although its system has accepted the connection, or still reject our certificate. The outcome of a request sent
-    /// before that would be unknown.
+    /// Starts HTTP/2 on a stream, and waits for its first byte, which every server sends at once.
+    /// Until then, the server may hang, although its system has accepted the connection, or still
+    /// reject our certificate. The outcome of a request sent before that would be unknown.
     async fn open(
         &self,
         stream: AnyStream,
@@ -242,17 +246,23 @@ impl Connection {
             .keep_alive_timeout(self.dialer.options.keep_alive_timeout)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            // No limit: h2 also counts responses to requests that were given up, such as slow reads, over the life of a connection. At
-            // the limit it closes the connection, and the outcome of the writes on it would be unknown.
+            // No limit: h2 also counts responses to requests that were given up, such as slow
+            // reads, over the life of a connection. At the limit it closes the connection, and the
+            // outcome of the writes on it would be unknown.
             .max_local_error_reset_streams(None::<usize>)
             .handshake(TokioIo::new(Corked::new(stream)))
             .await
             .map_err(|error| DialError(describe(&error)))?;
         let name = self.endpoint.to_string();
-        // Ends when the last sender is dropped or the connection breaks, which requests in flight report themselves.
+        // Ends when the last sender is dropped or the connection breaks, which requests in flight
+        // report themselves.
         tokio::spawn(async move {
             if let Err(error) = connection.await {
-                tracing::debug!(endpoint = name, error = describe(&error), "connection ended");
+                tracing::debug!(
+                    endpoint = name,
+                    error = describe(&error),
+                    "connection ended"
+                );
             }
         });
         let reason = match first.await {
@@ -293,8 +303,8 @@ pub struct Channel {
     token: Option<HeaderValue>,
     forwarded_for: Option<HeaderValue>,
     pub(crate) options: Arc<Options>,
-    /// Held while logging in at this server, so that concurrent requests wait for the same token. One that does not respond
-    /// must not keep requests from logging in at another one.
+    /// Held while logging in at this server, so that concurrent requests wait for the same token.
+    /// One that does not respond must not keep requests from logging in at another one.
     pub(crate) login: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -308,7 +318,10 @@ impl Channel {
     }
 
     /// Sends a request that is not gRPC.
-    pub(crate) async fn http(mut self, request: Request<Body>) -> Result<Response<Incoming>, SendError> {
+    pub(crate) async fn http(
+        mut self,
+        request: Request<Body>,
+    ) -> Result<Response<Incoming>, SendError> {
         self.send(request).await
     }
 
@@ -321,7 +334,9 @@ impl Channel {
             request.headers_mut().insert(TOKEN, token.clone());
         }
         if let Some(address) = &self.forwarded_for {
-            request.headers_mut().insert("x-forwarded-for", address.clone());
+            request
+                .headers_mut()
+                .insert("x-forwarded-for", address.clone());
         }
         let hint = match self.origin.scheme_str() {
             Some("https") => "",
@@ -381,7 +396,8 @@ impl tower::Service<Request<Body>> for Channel {
     }
 }
 
-/// Whether a response is gRPC. Without this check, tonic would take the first byte of a web page for a gRPC flag.
+/// Whether a response is gRPC. Without this check, tonic would take the first byte of a web page
+/// for a gRPC flag.
 fn is_grpc<B>(response: &Response<B>) -> bool {
     let content_type = response
         .headers()

@@ -1,20 +1,21 @@
-//! The position of a watch in the history: which events it has returned, and where it can continue on another server.
+//! The position of a watch in the history: which events it has returned, and where it can continue
+//! on another server.
 //!
-//! Events are returned by whole revisions, so the position is a single number. Events that a server sends again are
-//! returned only once.
+//! Events are returned by whole revisions, so the position is a single number. Events that a server
+//! sends again are returned only once.
 
 use kv_proto::etcdserverpb::WatchResponse;
 use kv_proto::mvccpb::Event;
 
-/// Maximum size of the events of one revision, if the server sends them in fragments. Only the deletion of
-/// very many keys, watched with their previous values, comes near it.
+/// Maximum size of the events of one revision, if the server sends them in fragments. Only the
+/// deletion of very many keys, watched with their previous values, comes near it.
 pub(crate) const REVISION_BYTES_MAX: usize = 1 << 30;
 
 /// The position of one watch.
 #[derive(Debug, Default)]
 pub(crate) struct Cursor {
-    /// The first revision with events that may not have been returned yet; 0 until the server reports its
-    /// current revision.
+    /// The first revision with events that may not have been returned yet; 0 until the server
+    /// reports its current revision.
     next: i64,
     /// The first events of a revision whose other fragments are still to come.
     pending: Vec<Event>,
@@ -130,7 +131,8 @@ mod tests {
         }
     }
 
-    /// The history from revision `from` on: `revisions` revisions per batch, in fragments of `events` events.
+    /// The history from revision `from` on: `revisions` revisions per batch, in fragments of
+    /// `events` events.
     fn send(history: &[Event], from: i64, revisions: usize, events: usize) -> Vec<WatchResponse> {
         let rest: Vec<Event> = history
             .iter()
@@ -150,8 +152,8 @@ mod tests {
     }
 
     proptest! {
-        /// Each event is returned once, in order and by whole revisions, wherever connections break and
-        /// however events are batched.
+        /// Each event is returned once, in order and by whole revisions, wherever connections break
+        /// and however events are batched.
         #[test]
         fn each_event_once_and_in_order(
             sizes in vec(1..6_i64, 1..20),

@@ -6,7 +6,9 @@ use std::marker::PhantomData;
 use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kv_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kv_proto::etcdserverpb::request_op::Request;
-use kv_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use kv_proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
 use kv_proto::mvccpb::KeyValue;
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -14,8 +16,9 @@ use crate::{Client, Error, prefix_end};
 
 /// The documents of one type, stored under a common prefix.
 ///
-/// [`Documents::create`], [`Documents::update`] and [`Documents::delete`] change one document. To change several documents atomically,
-/// give [`Client::change_if`] conditions such as [`Documents::unchanged`] and changes such as [`Documents::put`].
+/// [`Documents::create`], [`Documents::update`] and [`Documents::delete`] change one document. To
+/// change several documents atomically, give [`Client::change_if`] conditions such as
+/// [`Documents::unchanged`] and changes such as [`Documents::put`].
 pub struct Documents<T> {
     client: Client,
     prefix: String,
@@ -38,7 +41,8 @@ pub struct Document<T> {
 /// Why a document could not be read or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum DocumentError {
-    /// The store's error. After [`Error::OutcomeUnknown`], read the document to learn whether it was changed.
+    /// The store's error. After [`Error::OutcomeUnknown`], read the document to learn whether it
+    /// was changed.
     #[error(transparent)]
     Store(#[from] Error),
     /// A document with this name already exists.
@@ -58,8 +62,8 @@ pub enum DocumentError {
 }
 
 impl Client {
-    /// Makes all changes in one transaction if all conditions hold. Returns the revision of the changes, or `None` if a condition does not
-    /// hold: then nothing has changed.
+    /// Makes all changes in one transaction if all conditions hold. Returns the revision of the
+    /// changes, or `None` if a condition does not hold: then nothing has changed.
     ///
     /// ```no_run
     /// # use quorate_client::{Client, DocumentError, Documents};
@@ -101,7 +105,8 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
         }
     }
 
-    /// Returns a handle to these documents that attaches its writes to the lease with this ID, so they are deleted when it ends.
+    /// Returns a handle to these documents that attaches its writes to the lease with this ID, so
+    /// they are deleted when it ends.
     #[must_use]
     pub fn with_lease(&self, id: i64) -> Documents<T> {
         Documents {
@@ -132,12 +137,16 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
         found.kvs.first().map(|kv| self.parse(kv)).transpose()
     }
 
-    /// Reads up to `limit` documents in the order of their names, starting after the name `after` or with the
-    /// first one.
+    /// Reads up to `limit` documents in the order of their names, starting after the name `after`
+    /// or with the first one.
     ///
     /// # Errors
     /// [`DocumentError::Store`], [`DocumentError::Json`].
-    pub async fn list(&self, after: Option<&str>, limit: u32) -> Result<Vec<Document<T>>, DocumentError> {
+    pub async fn list(
+        &self,
+        after: Option<&str>,
+        limit: u32,
+    ) -> Result<Vec<Document<T>>, DocumentError> {
         let first = match after {
             // The smallest key after this document.
             Some(name) => self.key(name) + "\0",
@@ -150,8 +159,8 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
         self.read(request, limit).await
     }
 
-    /// Reads the `limit` documents that were created last, the newest first. For this, the store sorts the keys of all documents under
-    /// the prefix.
+    /// Reads the `limit` documents that were created last, the newest first. For this, the store
+    /// sorts the keys of all documents under the prefix.
     ///
     /// # Errors
     /// [`DocumentError::Store`], [`DocumentError::Json`].
@@ -166,7 +175,11 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
     }
 
     /// Reads up to `limit` documents from the key of the request on.
-    async fn read(&self, from: RangeRequest, limit: u32) -> Result<Vec<Document<T>>, DocumentError> {
+    async fn read(
+        &self,
+        from: RangeRequest,
+        limit: u32,
+    ) -> Result<Vec<Document<T>>, DocumentError> {
         // For the store, 0 is no limit.
         if limit == 0 {
             return Ok(Vec::new());
@@ -186,7 +199,11 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
     /// [`DocumentError::Exists`], [`DocumentError::Store`], [`DocumentError::Json`].
     pub async fn create(&self, name: &str, value: T) -> Result<Document<T>, DocumentError> {
         let put = self.put(name, &value)?;
-        match self.client.change_if(vec![self.absent(name)], vec![put]).await? {
+        match self
+            .client
+            .change_if(vec![self.absent(name)], vec![put])
+            .await?
+        {
             Some(revision) => Ok(Document {
                 name: name.to_owned(),
                 value,
@@ -204,7 +221,10 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
         let put = self.put(&document.name, &document.value)?;
         let conditions = vec![self.unchanged(&document)];
         match self.client.change_if(conditions, vec![put]).await? {
-            Some(revision) => Ok(Document { revision, ..document }),
+            Some(revision) => Ok(Document {
+                revision,
+                ..document
+            }),
             None => Err(DocumentError::Changed(document.name)),
         }
     }

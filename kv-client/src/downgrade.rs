@@ -1,4 +1,5 @@
-//! The downgrade state in the status of etcd 3.6 and later. The released `StatusResponse` cannot gain a field for it.
+//! The downgrade state in the status of etcd 3.6 and later. The released `StatusResponse` cannot
+//! gain a field for it.
 
 use kv_proto::etcdserverpb::{StatusRequest, StatusResponse};
 use prost::Message;

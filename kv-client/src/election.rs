@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use kv_proto::etcdserverpb::request_op::Request;
 use kv_proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest, WatchCreateRequest,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest,
+    WatchCreateRequest,
 };
 use kv_proto::mvccpb::event::EventType;
 use kv_proto::mvccpb::{Event, KeyValue};
@@ -24,13 +25,18 @@ pub struct Leadership {
 }
 
 impl Client {
-    /// Waits until it leads the election with this name, under a lease, and publishes `value`. Compatible
-    /// with `etcdctl elect` and etcd's Election service. If the future is dropped while it waits, it remains
-    /// a candidate until the lease ends.
+    /// Waits until it leads the election with this name, under a lease, and publishes `value`.
+    /// Compatible with `etcdctl elect` and etcd's Election service. If the future is dropped while
+    /// it waits, it remains a candidate until the lease ends.
     ///
     /// # Errors
     /// As [`Client::lock`].
-    pub async fn campaign(&self, lease: &Lease, name: &[u8], value: Bytes) -> Result<Leadership, Error> {
+    pub async fn campaign(
+        &self,
+        lease: &Lease,
+        name: &[u8],
+        value: Bytes,
+    ) -> Result<Leadership, Error> {
         let entry = lock_queue::reach_the_front(self, lease, name, value.clone()).await?;
         let leadership = Leadership {
             client: self.clone(),
@@ -74,8 +80,8 @@ impl Leadership {
         self.entry.revision
     }
 
-    /// For a transaction: true as long as this is the leader. It keeps a leader that was paused from writing after its
-    /// successor.
+    /// For a transaction: true as long as this is the leader. It keeps a leader that was paused
+    /// from writing after its successor.
     pub fn is_current(&self) -> Compare {
         lock_queue::is_kept(&self.entry)
     }
@@ -145,7 +151,8 @@ impl Observe {
         self.header
     }
 
-    /// The next leader, or the next value of the current one. Cancel-safe. Can be called again after an error.
+    /// The next leader, or the next value of the current one. Cancel-safe. Can be called again
+    /// after an error.
     ///
     /// # Errors
     /// Those of [`Client::range`] if the candidates cannot be read, and [`Error::Rejected`].
@@ -200,7 +207,10 @@ impl Observe {
 
     /// The leader, if it or its value differs from what was returned last.
     fn change(&mut self) -> Option<KeyValue> {
-        let leader = self.candidates.values().min_by_key(|kv| kv.create_revision)?;
+        let leader = self
+            .candidates
+            .values()
+            .min_by_key(|kv| kv.create_revision)?;
         let change = Some((leader.key.clone(), leader.mod_revision));
         if change == self.reported {
             return None;
@@ -214,7 +224,11 @@ impl Observe {
         let Some(first) = self.events.front().map(revision) else {
             return false;
         };
-        while self.events.front().is_some_and(|event| revision(event) == first) {
+        while self
+            .events
+            .front()
+            .is_some_and(|event| revision(event) == first)
+        {
             let Some(event) = self.events.pop_front() else {
                 break;
             };

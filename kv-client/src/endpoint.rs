@@ -72,7 +72,8 @@ fn origin(https: bool, address: &str) -> Option<Uri> {
     format!("{scheme}://{address}").parse().ok()
 }
 
-/// Endpoints are equal if their texts mean the same. The origin also depends on the client's TLS settings.
+/// Endpoints are equal if their texts mean the same. The origin also depends on the client's TLS
+/// settings.
 impl PartialEq for Endpoint {
     fn eq(&self, other: &Endpoint) -> bool {
         (self.https, &self.host, self.port) == (other.https, &other.host, other.port)
@@ -92,14 +93,28 @@ mod tests {
     #[test]
     fn reads_what_people_write() {
         for (text, host, port, origin) in [
-            ("127.0.0.1:2379", "127.0.0.1", 2379, "http://127.0.0.1:2379/"),
+            (
+                "127.0.0.1:2379",
+                "127.0.0.1",
+                2379,
+                "http://127.0.0.1:2379/",
+            ),
             (" kv-node:2379 ", "kv-node", 2379, "http://kv-node:2379/"),
             ("http://kv-node:80/", "kv-node", 80, "http://kv-node:80/"),
             ("[::1]:2379", "::1", 2379, "http://[::1]:2379/"),
-            ("https://kv-node:2379/", "kv-node", 2379, "https://kv-node:2379/"),
+            (
+                "https://kv-node:2379/",
+                "kv-node",
+                2379,
+                "https://kv-node:2379/",
+            ),
         ] {
             let endpoint = Endpoint::parse(text).expect(text);
-            assert_eq!((endpoint.host.as_str(), endpoint.port), (host, port), "{text}");
+            assert_eq!(
+                (endpoint.host.as_str(), endpoint.port),
+                (host, port),
+                "{text}"
+            );
             assert_eq!(endpoint.origin.to_string(), origin);
         }
     }

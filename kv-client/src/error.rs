@@ -8,7 +8,8 @@ use tonic::Code;
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// An endpoint that is not `host:port`, `http://host:port` or `https://host:port`. Nothing was sent.
+    /// An endpoint that is not `host:port`, `http://host:port` or `https://host:port`. Nothing was
+    /// sent.
     #[error("endpoint {endpoint:?}: {reason}")]
     InvalidEndpoint {
         /// The text as it was passed in.
@@ -22,8 +23,8 @@ pub enum Error {
         /// Which certificate, and why.
         message: String,
     },
-    /// The server rejected the request. It was certainly not executed, and will be rejected again (for
-    /// [`Code::ResourceExhausted`], until the server has capacity).
+    /// The server rejected the request. It was certainly not executed, and will be rejected again
+    /// (for [`Code::ResourceExhausted`], until the server has capacity).
     #[error("{message}")]
     Rejected {
         /// The gRPC status code.
@@ -31,7 +32,8 @@ pub enum Error {
         /// The server's message, such as etcd's error strings.
         message: String,
     },
-    /// No endpoint could be reached, or the reachable ones have no leader. The request was certainly not executed.
+    /// No endpoint could be reached, or the reachable ones have no leader. The request was
+    /// certainly not executed.
     #[error("{message}")]
     NoQuorum {
         /// Which endpoints failed last, and how.
@@ -49,8 +51,8 @@ pub enum Error {
         /// How the response was lost.
         message: String,
     },
-    /// A watch cannot continue because its history was compacted. Read the keys again, and watch from the revision of
-    /// that response.
+    /// A watch cannot continue because its history was compacted. Read the keys again, and watch
+    /// from the revision of that response.
     #[error(
         "etcdserver: mvcc: required revision has been compacted (revision {revision} is the oldest left)"
     )]
@@ -64,14 +66,17 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether trying again is pointless until somebody changes the request, the credentials, the permissions or the endpoints.
-    /// An outage, an overload and a full disk are no refusals.
+    /// Whether trying again is pointless until somebody changes the request, the credentials, the
+    /// permissions or the endpoints. An outage, an overload and a full disk are no refusals.
     pub fn is_refusal(&self) -> bool {
         match self {
             Error::InvalidEndpoint { .. } | Error::Tls { .. } => true,
             Error::Rejected { code, .. } => matches!(
                 code,
-                Code::InvalidArgument | Code::Unauthenticated | Code::PermissionDenied | Code::Unimplemented
+                Code::InvalidArgument
+                    | Code::Unauthenticated
+                    | Code::PermissionDenied
+                    | Code::Unimplemented
             ),
             _ => false,
         }

@@ -1,10 +1,12 @@
 //! Retries a call across endpoints, and chooses the error to return.
 //!
-//! A write tries one endpoint after another, and stops at the first attempt that may have been executed. A read also
-//! starts a second attempt on another endpoint when the first one is slow, and uses the first response.
+//! A write tries one endpoint after another, and stops at the first attempt that may have been
+//! executed. A read also starts a second attempt on another endpoint when the first one is slow,
+//! and uses the first response.
 //!
-//! A node without a leader holds a request for some time before it refuses it, in case an election ends. If the deadline came
-//! first, the outcome of a write would be unknown. So a write that was refused waits for a leader with a read, which can be given up.
+//! A node without a leader holds a request for some time before it refuses it, in case an election
+//! ends. If the deadline came first, the outcome of a write would be unknown. So a write that was
+//! refused waits for a leader with a read, which can be given up.
 
 use std::future::Future;
 use std::time::Duration;
@@ -27,12 +29,12 @@ use crate::pool::Pool;
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
 /// Longest pause between rounds: much shorter than an election.
 const BACKOFF_MAX: Duration = Duration::from_millis(200);
-/// The request timeout is divided by this to get the time after which a read without a response is also sent
-/// elsewhere.
+/// The request timeout is divided by this to get the time after which a read without a response is
+/// also sent elsewhere.
 const HEDGE_AFTER_PART: u32 = 4;
 
-/// A call makes no further attempt if less than this is left, or less than a fifth of the request timeout: an
-/// attempt cut off by the deadline would turn "certainly not executed" into "unknown".
+/// A call makes no further attempt if less than this is left, or less than a fifth of the request
+/// timeout: an attempt cut off by the deadline would turn "certainly not executed" into "unknown".
 const LAST_ATTEMPT: Duration = Duration::from_millis(500);
 const LAST_ATTEMPT_PART: u32 = 5;
 
@@ -55,7 +57,8 @@ where
     let mut record = Record::new(limits);
     loop {
         for index in pool.order() {
-            // Without time for a response, an attempt would say nothing about the endpoint, and make the outcome unknown.
+            // Without time for a response, an attempt would say nothing about the endpoint, and
+            // make the outcome unknown.
             let began = Instant::now();
             if !record.has_time_at(began) {
                 break;
@@ -93,7 +96,8 @@ where
     }
 }
 
-/// Waits until an endpoint has a leader. Also true if the servers reject the question, because the write may still be accepted.
+/// Waits until an endpoint has a leader. Also true if the servers reject the question, because the
+/// write may still be accepted.
 // Boxed, so that it does not enlarge the future of every write.
 fn finds_leader(pool: &Pool, limits: Limits, deadline: Instant) -> BoxFuture<'_, bool> {
     // Every user may ask this, and standbys answer it, too.
@@ -105,7 +109,8 @@ fn finds_leader(pool: &Pool, limits: Limits, deadline: Instant) -> BoxFuture<'_,
     })
 }
 
-/// Runs a read. Tries other endpoints after any failure except a rejection, and also while an endpoint is slow.
+/// Runs a read. Tries other endpoints after any failure except a rejection, and also while an
+/// endpoint is slow.
 pub(crate) async fn read<T, Fut>(
     pool: &Pool,
     limits: Limits,
@@ -201,8 +206,9 @@ pub(crate) fn of_one(failure: Failure) -> Error {
     }
 }
 
-/// Makes one attempt: connects and authenticates if necessary, sends the request and waits for the response.
-/// A connection that was closed while idle and a token that is no longer valid are replaced once.
+/// Makes one attempt: connects and authenticates if necessary, sends the request and waits for the
+/// response. A connection that was closed while idle and a token that is no longer valid are
+/// replaced once.
 async fn attempt<T, Fut>(
     pool: &Pool,
     connection: &Connection,
@@ -245,7 +251,11 @@ where
 }
 
 /// An open connection with a valid token.
-async fn channel(pool: &Pool, connection: &Connection, deadline: Instant) -> Result<Channel, Failure> {
+async fn channel(
+    pool: &Pool,
+    connection: &Connection,
+    deadline: Instant,
+) -> Result<Channel, Failure> {
     let started = Instant::now();
     match timeout_at(deadline, connection.channel()).await {
         Ok(Ok(channel)) => pool.auth().sign(channel, deadline).await,
@@ -259,7 +269,11 @@ async fn channel(pool: &Pool, connection: &Connection, deadline: Instant) -> Res
 }
 
 fn unanswered(connection: &Connection, after: Duration) -> Failure {
-    let message = format!("{}: no response within {}", connection.endpoint(), seconds(after));
+    let message = format!(
+        "{}: no response within {}",
+        connection.endpoint(),
+        seconds(after)
+    );
     Failure {
         kind: Kind::Lost,
         code: Code::DeadlineExceeded,
@@ -319,7 +333,8 @@ impl Record {
 
     fn add(&mut self, index: usize, began: Instant, failure: Failure) {
         if failure.code == Code::DeadlineExceeded {
-            // This attempt began too late to be refused before the deadline, so report the reason of the earlier ones.
+            // This attempt began too late to be refused before the deadline, so report the reason
+            // of the earlier ones.
             if self.is_any(Kind::NoLeader) && !self.has_time_at(began) {
                 return;
             }
@@ -330,8 +345,8 @@ impl Record {
         self.failures.push((index, failure));
     }
 
-    /// Counts a round over all endpoints and returns the pause after it. Up to half of the pause is random,
-    /// so that clients that lost the same leader do not retry in step.
+    /// Counts a round over all endpoints and returns the pause after it. Up to half of the pause is
+    /// random, so that clients that lost the same leader do not retry in step.
     fn next_round(&mut self) -> Duration {
         let longest = BACKOFF_MAX.min(BACKOFF_MIN * 2_u32.saturating_pow(self.rounds));
         self.rounds += 1;
@@ -339,25 +354,30 @@ impl Record {
     }
 
     fn is_any(&self, kind: Kind) -> bool {
-        self.failures.iter().any(|(_, failure)| failure.kind == kind)
+        self.failures
+            .iter()
+            .any(|(_, failure)| failure.kind == kind)
     }
 
-    /// Whether further rounds are pointless: no endpoint accepts connections, or servers fail for unknown
-    /// reasons or are not stores.
+    /// Whether further rounds are pointless: no endpoint accepts connections, or servers fail for
+    /// unknown reasons or are not stores.
     fn is_hopeless(&self) -> bool {
         let nothing_listens = self
             .failures
             .iter()
             .all(|(_, failure)| failure.kind == Kind::Unreachable);
-        let only_faults = self
-            .failures
-            .iter()
-            .all(|(_, failure)| matches!(failure.kind, Kind::Faulty | Kind::Foreign | Kind::Unreachable));
+        let only_faults = self.failures.iter().all(|(_, failure)| {
+            matches!(
+                failure.kind,
+                Kind::Faulty | Kind::Foreign | Kind::Unreachable
+            )
+        });
         (nothing_listens && self.started.elapsed() >= self.limits.dial)
             || (only_faults && (self.is_any(Kind::Faulty) || self.is_any(Kind::Foreign)))
     }
 
-    /// Whether an attempt that begins then can get a response before the deadline, even if it is another refusal.
+    /// Whether an attempt that begins then can get a response before the deadline, even if it is
+    /// another refusal.
     fn has_time_at(&self, start: Instant) -> bool {
         let needed = self.slowest_refusal.map(|refusal| refusal + self.reserve());
         start + needed.unwrap_or_default() < self.deadline
@@ -373,10 +393,15 @@ impl Record {
         self.deadline <= Instant::now() + pause + self.reserve()
     }
 
-    /// The error of a call that has stopped retrying. Writes with an unknown outcome have returned earlier.
+    /// The error of a call that has stopped retrying. Writes with an unknown outcome have returned
+    /// earlier.
     fn into_error(self) -> Error {
         let after = seconds(self.started.elapsed());
-        let found = |kind| self.failures.iter().find(|(_, failure)| failure.kind == kind);
+        let found = |kind| {
+            self.failures
+                .iter()
+                .find(|(_, failure)| failure.kind == kind)
+        };
         let all = self
             .failures
             .iter()
@@ -385,7 +410,10 @@ impl Record {
             .join("; ");
         // Of a write, only the steps before the proposal can time out without an unknown outcome.
         let is_late = |(_, failure): &(usize, Failure)| failure.code == Code::DeadlineExceeded;
-        if self.is_any(Kind::Lost) || self.is_any(Kind::Unavailable) || self.failures.iter().any(is_late) {
+        if self.is_any(Kind::Lost)
+            || self.is_any(Kind::Unavailable)
+            || self.failures.iter().any(is_late)
+        {
             return Error::Timeout {
                 message: format!("no response after {after} ({all})"),
             };

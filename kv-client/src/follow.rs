@@ -23,7 +23,8 @@ pub struct Follow {
 /// An item of [`Follow`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Followed {
-    /// All keys, in order. This is the first item, and comes again if the store has compacted changes before they were read.
+    /// All keys, in order. This is the first item, and comes again if the store has compacted
+    /// changes before they were read.
     All(Vec<KeyValue>),
     /// Changes, in order.
     Events(Vec<Event>),

@@ -38,7 +38,9 @@ impl fmt::Display for When {
         match self {
             When::Revision(revision) => write!(f, "{revision}"),
             When::At(time) => {
-                let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+                let since = time
+                    .duration_since(SystemTime::UNIX_EPOCH)
+                    .unwrap_or_default();
                 write!(f, "@{}.{:03}", since.as_secs(), since.subsec_millis())
             }
             When::Ago(ago) => write!(f, "{}ms", ago.as_millis()),
@@ -90,7 +92,8 @@ impl HistoryRequest {
 
     fn target(&self) -> String {
         let name = if self.is_prefix { "prefix" } else { "key" };
-        let bound = |name, when: Option<When>| when.map_or(String::new(), |when| format!("&{name}={when}"));
+        let bound =
+            |name, when: Option<When>| when.map_or(String::new(), |when| format!("&{name}={when}"));
         format!(
             "v1/history?{name}={}&limit={}&keys={}&values={}{}{}",
             percent_encoded(&self.key),
@@ -107,16 +110,21 @@ impl HistoryRequest {
 ///
 /// # Errors
 /// Those of [`Client::history`].
-pub async fn serializable_history(client: &Client, request: &HistoryRequest) -> Result<History, Error> {
+pub async fn serializable_history(
+    client: &Client,
+    request: &HistoryRequest,
+) -> Result<History, Error> {
     let target = format!("{}&consistency=serializable", request.target());
     client.document(&target).await
 }
 
 impl Client {
-    /// Reads a page of the revisions that wrote some keys, newest first, with their times and authors. Retried like [`Client::range`].
+    /// Reads a page of the revisions that wrote some keys, newest first, with their times and
+    /// authors. Retried like [`Client::range`].
     ///
     /// # Errors
-    /// [`Error::Rejected`] without permission to read the keys, [`Error::NoQuorum`], [`Error::Timeout`].
+    /// [`Error::Rejected`] without permission to read the keys, [`Error::NoQuorum`],
+    /// [`Error::Timeout`].
     pub async fn history(&self, request: &HistoryRequest) -> Result<History, Error> {
         self.document(&request.target()).await
     }
@@ -124,12 +132,14 @@ impl Client {
     /// The revision that was the current one at a time, for any call that takes a revision.
     ///
     /// # Errors
-    /// [`Error::Rejected`] if it is compacted or unknown, or the time is in the future; [`Error::NoQuorum`], [`Error::Timeout`].
+    /// [`Error::Rejected`] if it is compacted or unknown, or the time is in the future;
+    /// [`Error::NoQuorum`], [`Error::Timeout`].
     pub async fn revision_at(&self, when: When) -> Result<Moment, Error> {
         self.document(&format!("v1/revision?at={when}")).await
     }
 
-    /// The busiest users, addresses and prefixes, and the largest prefixes. The first call takes a second, in which they are counted.
+    /// The busiest users, addresses and prefixes, and the largest prefixes. The first call takes a
+    /// second, in which they are counted.
     ///
     /// # Errors
     /// [`Error::Rejected`] without the role root, [`Error::NoQuorum`], [`Error::Timeout`].

@@ -5,8 +5,8 @@ use bytes::Bytes;
 /// As `range_end`: no upper end. As a key: the smallest one.
 pub const ZERO: &[u8] = b"\0";
 
-/// The `range_end` that selects all keys with this prefix: the first key after them, or `\0` (no upper end)
-/// if there is none.
+/// The `range_end` that selects all keys with this prefix: the first key after them, or `\0` (no
+/// upper end) if there is none.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
     match prefix.iter().rposition(|&byte| byte != u8::MAX) {
         Some(last) => {

@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures::stream;
 use kv_proto::etcdserverpb::lease_client::LeaseClient;
 use kv_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
-    LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse, ResponseHeader,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
 };
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -30,8 +30,8 @@ const TTL_MAX_S: u64 = 9_000_000_000;
 const ATTEMPT_MIN: Duration = Duration::from_millis(100);
 
 impl Client {
-    /// Grants a lease with a TTL in seconds, which the server may extend. With an `id` of 0, the server
-    /// chooses the ID. After [`Error::OutcomeUnknown`] the lease may exist; it then expires.
+    /// Grants a lease with a TTL in seconds, which the server may extend. With an `id` of 0, the
+    /// server chooses the ID. After [`Error::OutcomeUnknown`] the lease may exist; it then expires.
     ///
     /// # Errors
     /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::OutcomeUnknown`].
@@ -47,12 +47,16 @@ impl Client {
         self.write(&LeaseRevokeRequest { id }).await
     }
 
-    /// Returns the remaining TTL of a lease and, with `keys`, the keys attached to it. The TTL of an unknown
-    /// lease is -1.
+    /// Returns the remaining TTL of a lease and, with `keys`, the keys attached to it. The TTL of
+    /// an unknown lease is -1.
     ///
     /// # Errors
     /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::Timeout`].
-    pub async fn lease_time_to_live(&self, id: i64, keys: bool) -> Result<LeaseTimeToLiveResponse, Error> {
+    pub async fn lease_time_to_live(
+        &self,
+        id: i64,
+        keys: bool,
+    ) -> Result<LeaseTimeToLiveResponse, Error> {
         self.read(&LeaseTimeToLiveRequest { id, keys }, true).await
     }
 
@@ -64,7 +68,8 @@ impl Client {
         self.read(&LeaseLeasesRequest {}, true).await
     }
 
-    /// Renews a lease once. Retried on other endpoints until one responds. The TTL of an unknown lease is 0.
+    /// Renews a lease once. Retried on other endpoints until one responds. The TTL of an unknown
+    /// lease is 0.
     ///
     /// # Errors
     /// As [`Client::lease_time_to_live`].
@@ -155,7 +160,8 @@ impl Lease {
         self.id
     }
 
-    /// The header of the response that [`Lease::renewed`] returned last, or initially that of the first response.
+    /// The header of the response that [`Lease::renewed`] returned last, or initially that of the
+    /// first response.
     pub fn header(&self) -> ResponseHeader {
         self.header
     }
@@ -165,10 +171,13 @@ impl Lease {
         matches!(*self.state.borrow(), LeaseState::Lost(_))
     }
 
-    /// Waits until the lease is lost, or may have expired because it could not be renewed. Cancel-safe.
+    /// Waits until the lease is lost, or may have expired because it could not be renewed.
+    /// Cancel-safe.
     pub async fn lost(&self) -> LeaseLoss {
         let mut state = self.state.clone();
-        let lost = state.wait_for(|state| matches!(state, LeaseState::Lost(_))).await;
+        let lost = state
+            .wait_for(|state| matches!(state, LeaseState::Lost(_)))
+            .await;
         match lost.as_deref() {
             Ok(LeaseState::Lost(loss)) => *loss,
             // The task ends only after it has reported the loss, or with the runtime.
@@ -217,9 +226,15 @@ impl fmt::Debug for Lease {
     }
 }
 
-/// Renews a lease until it is lost. The TTL counts from when the last successful renewal was sent. The server
-/// starts counting later, so its TTL does not end before ours.
-async fn keep(client: Client, id: i64, mut ttl_s: i64, mut asked: Instant, state: watch::Sender<LeaseState>) {
+/// Renews a lease until it is lost. The TTL counts from when the last successful renewal was sent.
+/// The server starts counting later, so its TTL does not end before ours.
+async fn keep(
+    client: Client,
+    id: i64,
+    mut ttl_s: i64,
+    mut asked: Instant,
+    state: watch::Sender<LeaseState>,
+) {
     loop {
         let ttl = Duration::from_secs(ttl_s.unsigned_abs().min(TTL_MAX_S));
         let ends = asked + ttl;

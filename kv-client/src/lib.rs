@@ -64,7 +64,8 @@ pub use watch::{Watch, WatchItem};
 #[doc = include_str!("../clients.md")]
 struct ClientsPage;
 
-/// For the command line, whose load generator sends requests without retries, the balancer and the simulation. Not a stable API.
+/// For the command line, whose load generator sends requests without retries, the balancer and the
+/// simulation. Not a stable API.
 #[doc(hidden)]
 pub mod internals {
     #[cfg(feature = "clap")]
@@ -74,8 +75,8 @@ pub mod internals {
         autopilot::{ClusterReport, cluster_report, document},
         classify::{Failure, Kind},
         client::{
-            client_of_node, client_with, connect_with, forward_for, has_endpoint, set_password_file,
-            without_login,
+            client_of_node, client_with, connect_with, forward_for, has_endpoint,
+            set_password_file, without_login,
         },
         connection::{Channel, Connection, DialError, Dialer, SendError},
         downgrade::{Downgrade, status_with_downgrade},

@@ -8,9 +8,9 @@ use crate::{Client, Error, Lease};
 
 /// A lock that is held until it is unlocked or its lease ends.
 ///
-/// A process that was paused for longer than the TTL of its lease does not notice that it has lost the lock.
-/// Where that matters, pass [`Lock::revision`] to the protected resource, and let it reject numbers smaller
-/// than the largest it has seen.
+/// A process that was paused for longer than the TTL of its lease does not notice that it has lost
+/// the lock. Where that matters, pass [`Lock::revision`] to the protected resource, and let it
+/// reject numbers smaller than the largest it has seen.
 #[derive(Debug)]
 #[must_use = "the lock is held until it is unlocked or its lease ends"]
 pub struct Lock {
@@ -19,11 +19,13 @@ pub struct Lock {
 }
 
 impl Client {
-    /// Waits for the lock with this name and holds it under a lease. Compatible with `etcdctl lock` and etcd's Lock
-    /// service. If the future is dropped while it waits, its place in the queue is kept until the lease ends.
+    /// Waits for the lock with this name and holds it under a lease. Compatible with `etcdctl lock`
+    /// and etcd's Lock service. If the future is dropped while it waits, its place in the queue is
+    /// kept until the lease ends.
     ///
     /// # Errors
-    /// [`Error::LeaseLost`]; [`Error::Rejected`], [`Error::NoQuorum`], [`Error::Timeout`] if no endpoint answers.
+    /// [`Error::LeaseLost`]; [`Error::Rejected`], [`Error::NoQuorum`], [`Error::Timeout`] if no
+    /// endpoint answers.
     pub async fn lock(&self, lease: &Lease, name: &[u8]) -> Result<Lock, Error> {
         let entry = lock_queue::reach_the_front(self, lease, name, Bytes::new()).await?;
         Ok(Lock {

@@ -1,8 +1,9 @@
-//! The queue behind locks and elections, compatible with etcd's client libraries and its Lock and Election services.
+//! The queue behind locks and elections, compatible with etcd's client libraries and its Lock and
+//! Election services.
 //!
-//! A participant writes a key under the name of the lock, named after its lease. The oldest key holds the lock, and
-//! every other participant waits until the key before its own is deleted. Keys are deleted with their lease, so a dead
-//! process does not block the others.
+//! A participant writes a key under the name of the lock, named after its lease. The oldest key
+//! holds the lock, and every other participant waits until the key before its own is deleted. Keys
+//! are deleted with their lease, so a dead process does not block the others.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use kv_proto::etcdserverpb::request_op::Request;
 use kv_proto::etcdserverpb::response_op::Response;
 use kv_proto::etcdserverpb::watch_create_request::FilterType;
 use kv_proto::etcdserverpb::{
-    Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest, WatchCreateRequest,
+    Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest,
+    WatchCreateRequest,
 };
 use kv_proto::mvccpb::event::EventType;
 
@@ -36,7 +38,8 @@ pub(crate) fn prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-/// Enters the queue of `name`, or finds the existing entry of the lease, and waits until that entry is first.
+/// Enters the queue of `name`, or finds the existing entry of the lease, and waits until that entry
+/// is first.
 pub(crate) async fn reach_the_front(
     client: &Client,
     lease: &Lease,
@@ -47,7 +50,8 @@ pub(crate) async fn reach_the_front(
         let entry = enter(client, lease.id(), name, value).await?;
         loop {
             match until_first(client, name, &entry).await {
-                // For example, the password file has not been updated yet. The lease limits this wait.
+                // For example, the password file has not been updated yet. The lease limits this
+                // wait.
                 Err(Error::Rejected {
                     code: Code::Unavailable,
                     ..
@@ -91,7 +95,8 @@ fn created_at(key: Bytes, revision: i64) -> Compare {
     }
 }
 
-/// Enters the queue. Retrying after an unknown outcome is safe, because a lease has only one entry in a queue.
+/// Enters the queue. Retrying after an unknown outcome is safe, because a lease has only one entry
+/// in a queue.
 async fn enter(client: &Client, lease: i64, name: &[u8], value: Bytes) -> Result<Entry, Error> {
     let key: Bytes = [&prefix(name)[..], format!("{lease:x}").as_bytes()]
         .concat()
@@ -120,7 +125,8 @@ async fn enter(client: &Client, lease: i64, name: &[u8], value: Bytes) -> Result
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
-            // Returning these errors would tell the caller that it has no entry. The attempts end when its lease is lost.
+            // Returning these errors would tell the caller that it has no entry. The attempts end
+            // when its lease is lost.
             Err(Error::NoQuorum { .. } | Error::Timeout { .. }) if may_have_entered => {
                 tokio::time::sleep(PAUSE).await;
                 continue;
@@ -139,8 +145,13 @@ async fn enter(client: &Client, lease: i64, name: &[u8], value: Bytes) -> Result
     }
 }
 
-/// The key just before an entry, and the revision at which it existed. `None` if the entry is first.
-async fn before(client: &Client, name: &[u8], entry: &Entry) -> Result<Option<(Bytes, i64)>, Error> {
+/// The key just before an entry, and the revision at which it existed. `None` if the entry is
+/// first.
+async fn before(
+    client: &Client,
+    name: &[u8],
+    entry: &Entry,
+) -> Result<Option<(Bytes, i64)>, Error> {
     let prefix = prefix(name);
     let last_before = RangeRequest {
         range_end: prefix_end(&prefix),
@@ -178,7 +189,10 @@ async fn until_deleted(client: &Client, key: Bytes, revision: i64) -> Result<(),
     loop {
         match watch.next().await {
             Some(Ok(WatchItem::Events { events, .. })) => {
-                if events.iter().any(|event| event.r#type() == EventType::Delete) {
+                if events
+                    .iter()
+                    .any(|event| event.r#type() == EventType::Delete)
+                {
                     return Ok(());
                 }
             }

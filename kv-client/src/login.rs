@@ -1,4 +1,5 @@
-//! Flags for the user as which a server connects to the store. Used by the balancer and the web app.
+//! Flags for the user as which a server connects to the store. Used by the balancer and the web
+//! app.
 
 use std::{fmt, io, path::PathBuf};
 
@@ -70,10 +71,13 @@ impl LoginArgs {
             return Ok(None);
         };
         let password = match password_file(self) {
-            Some(PasswordFile { path, .. }) => {
-                Some(read_password(&path).map_err(|source| LoginError::Unreadable { path, source })?)
-            }
-            None => self.password.clone().filter(|password| !password.is_empty()),
+            Some(PasswordFile { path, .. }) => Some(
+                read_password(&path).map_err(|source| LoginError::Unreadable { path, source })?,
+            ),
+            None => self
+                .password
+                .clone()
+                .filter(|password| !password.is_empty()),
         };
         let credentials = Credentials::new(user, password.as_deref());
         if credentials.password.is_empty() {
@@ -92,7 +96,8 @@ fn name(user: &str) -> &str {
 /// The file from which these flags take the password, if any.
 pub fn password_file(login: &LoginArgs) -> Option<PasswordFile> {
     let path = login.password_file.as_deref()?;
-    let is_used = !path.as_os_str().is_empty() && login.password.as_deref().is_none_or(str::is_empty);
+    let is_used =
+        !path.as_os_str().is_empty() && login.password.as_deref().is_none_or(str::is_empty);
     is_used.then(|| PasswordFile::new(path))
 }
 

@@ -20,11 +20,13 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// The documents of a [`Mirror`], by name.
 pub type Mirrored<T> = Arc<BTreeMap<String, Document<T>>>;
 
-/// A copy of all documents of a type in memory. A watch keeps it up to date, usually within milliseconds.
+/// A copy of all documents of a type in memory. A watch keeps it up to date, usually within
+/// milliseconds.
 ///
-/// Reading it needs no request, and works while the store does not answer; then it shows the last known state. It may be
-/// behind the store at any time, so changes that depend on it need a condition such as [`Documents::unchanged`].
-/// Clones share one copy, which is followed until the last of them is dropped.
+/// Reading it needs no request, and works while the store does not answer; then it shows the last
+/// known state. It may be behind the store at any time, so changes that depend on it need a
+/// condition such as [`Documents::unchanged`]. Clones share one copy, which is followed until the
+/// last of them is dropped.
 pub struct Mirror<T> {
     /// None until the documents have been read for the first time.
     documents: watch::Receiver<Option<Mirrored<T>>>,
@@ -43,7 +45,8 @@ impl<T> Documents<T>
 where
     T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static,
 {
-    /// Starts a copy of all documents in memory. Documents whose JSON does not fit the type are left out, with a warning.
+    /// Starts a copy of all documents in memory. Documents whose JSON does not fit the type are
+    /// left out, with a warning.
     pub fn mirror(&self) -> Mirror<T> {
         let (sender, documents) = watch::channel(None);
         let following = tokio::spawn(follow(self.clone(), sender)).abort_handle();
@@ -60,7 +63,8 @@ impl<T> Mirror<T> {
         self.documents.borrow().clone()
     }
 
-    /// Waits for the first read, or for the next change that this clone has not waited for yet. Cancel-safe.
+    /// Waits for the first read, or for the next change that this clone has not waited for yet.
+    /// Cancel-safe.
     pub async fn changed(&mut self) -> Mirrored<T> {
         loop {
             if self.documents.changed().await.is_err() {
@@ -90,7 +94,9 @@ where
             Ok(Followed::Events(events)) => mirror.send_modify(|mirror| {
                 // Copies the map only if somebody is reading it.
                 let all = Arc::make_mut(mirror.get_or_insert_default());
-                events.iter().for_each(|event| apply(&documents, all, event));
+                events
+                    .iter()
+                    .for_each(|event| apply(&documents, all, event));
             }),
             Err(error) => {
                 if !is_reported {

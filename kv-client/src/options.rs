@@ -1,4 +1,5 @@
-//! Settings that only the command line has, because etcdctl has them. [`Config`](crate::Config) is released and cannot grow.
+//! Settings that only the command line has, because etcdctl has them. [`Config`](crate::Config) is
+//! released and cannot grow.
 
 use std::time::Duration;
 
@@ -7,13 +8,15 @@ use http::HeaderValue;
 /// Further settings of a client.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// A connection with requests in flight is pinged after being silent for this long. `None` for never.
+    /// A connection with requests in flight is pinged after being silent for this long. `None` for
+    /// never.
     pub keep_alive_interval: Option<Duration>,
     /// A connection is closed if a ping is not answered within this time.
     pub keep_alive_timeout: Duration,
     /// Larger requests are not sent.
     pub request_bytes_max: usize,
-    /// Larger responses to ranges are errors. Others have no limit, which could turn an executed write into an error.
+    /// Larger responses to ranges are errors. Others have no limit, which could turn an executed
+    /// write into an error.
     pub range_bytes_max: usize,
     /// Sent with every request, unless the client logs in.
     pub token: Option<HeaderValue>,
@@ -24,7 +27,8 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Options {
         Options {
-            // By default, etcd closes connections that are pinged more often than every 5 s or while idle.
+            // By default, etcd closes connections that are pinged more often than every 5 s or
+            // while idle.
             keep_alive_interval: Some(Duration::from_secs(6)),
             keep_alive_timeout: Duration::from_secs(4),
             request_bytes_max: usize::MAX,

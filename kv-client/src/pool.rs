@@ -1,8 +1,8 @@
 //! The endpoints of a client, and the order in which they are tried.
 //!
-//! One endpoint is preferred while it responds, so that serializable reads see the history of one node and
-//! never go back in time. If it fails, the next healthy endpoint becomes the preferred one, and remains so
-//! after the first has recovered.
+//! One endpoint is preferred while it responds, so that serializable reads see the history of one
+//! node and never go back in time. If it fails, the next healthy endpoint becomes the preferred
+//! one, and remains so after the first has recovered.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -31,12 +31,18 @@ struct Slot {
 
 impl Slot {
     fn is_bad(&self) -> bool {
-        let bad_until = self.bad_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let bad_until = self
+            .bad_until
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         bad_until.is_some_and(|until| Instant::now() < until)
     }
 
     fn set_bad_until(&self, until: Option<Instant>) {
-        *self.bad_until.lock().unwrap_or_else(PoisonError::into_inner) = until;
+        *self
+            .bad_until
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = until;
     }
 }
 
@@ -69,7 +75,8 @@ impl Pool {
         self.slots.iter().map(|slot| &slot.connection)
     }
 
-    /// All endpoints: the preferred one, then those after it. Endpoints that failed recently come last.
+    /// All endpoints: the preferred one, then those after it. Endpoints that failed recently come
+    /// last.
     pub(crate) fn order(&self) -> Vec<usize> {
         let first = self.preferred.load(Ordering::Relaxed);
         let mut order: Vec<usize> = (0..self.slots.len())
@@ -114,7 +121,10 @@ mod tests {
     fn pool(size: usize) -> Pool {
         let dialer = Dialer::new(&Config::new(["a:1"])).unwrap();
         let connection = |_| Arc::new(Connection::new(Endpoint::parse("a:1").unwrap(), &dialer));
-        Pool::new((0..size).map(connection).collect(), Arc::new(Auth::new(None)))
+        Pool::new(
+            (0..size).map(connection).collect(),
+            Arc::new(Auth::new(None)),
+        )
     }
 
     #[tokio::test(start_paused = true)]

@@ -5,11 +5,15 @@ use tonic::Status;
 
 use crate::{Client, Error, call::with_leader, connection::Channel, failover};
 
-/// Like [`Client::range`], with the pieces of a stream merged. A stream that breaks begins again, so all keys are of one revision.
+/// Like [`Client::range`], with the pieces of a stream merged. A stream that breaks begins again,
+/// so all keys are of one revision.
 ///
 /// # Errors
 /// Those of [`Client::range`].
-pub async fn range_streamed(client: &Client, request: RangeRequest) -> Result<RangeResponse, Error> {
+pub async fn range_streamed(
+    client: &Client,
+    request: RangeRequest,
+) -> Result<RangeResponse, Error> {
     let call = move |channel| merged(channel, request.clone());
     Box::pin(failover::read(client.pool(), client.limits(), call)).await
 }
@@ -19,7 +23,9 @@ async fn merged(channel: Channel, request: RangeRequest) -> Result<RangeResponse
     let bytes_max = channel.options.range_bytes_max;
     let mut service = KvClient::with_origin(channel, origin).max_decoding_message_size(bytes_max);
     let needs_leader = !request.serializable;
-    let response = service.range_stream(with_leader(request, needs_leader)).await?;
+    let response = service
+        .range_stream(with_leader(request, needs_leader))
+        .await?;
     let mut pieces = response.into_inner();
     let mut kvs = Vec::new();
     let mut last = RangeResponse::default();

@@ -26,7 +26,8 @@ const FIRST_PAGE_KEYS: i64 = 8;
 /// … and about this many bytes, to judge by the previous page.
 const EXPORT_PAGE_BYTES: usize = 2 << 20;
 
-/// A write that changes any number of keys in one revision. Keys whose lease has ended are not restored.
+/// A write that changes any number of keys in one revision. Keys whose lease has ended are not
+/// restored.
 #[derive(Clone, Debug)]
 pub struct Rewrite {
     /// Path and query.
@@ -45,13 +46,17 @@ impl Rewrite {
         Rewrite::at(format!("v1/revert?key={}&to={to}", percent_encoded(key)))
     }
 
-    /// Makes all keys with a prefix what they were at a revision. Those that did not exist then are deleted.
+    /// Makes all keys with a prefix what they were at a revision. Those that did not exist then are
+    /// deleted.
     pub fn revert_prefix(prefix: &[u8], to: i64) -> Rewrite {
-        Rewrite::at(format!("v1/revert?prefix={}&to={to}", percent_encoded(prefix)))
+        Rewrite::at(format!(
+            "v1/revert?prefix={}&to={to}",
+            percent_encoded(prefix)
+        ))
     }
 
-    /// Writes the keys of a dump that have another value or do not exist. With `prune`, also deletes the other keys with its prefix,
-    /// unless they have a lease.
+    /// Writes the keys of a dump that have another value or do not exist. With `prune`, also
+    /// deletes the other keys with its prefix, unless they have a lease.
     pub fn import(dump: &Dump, prune: bool) -> Rewrite {
         Rewrite {
             target: format!("v1/import?prune={prune}"),
@@ -61,7 +66,8 @@ impl Rewrite {
         }
     }
 
-    /// Makes a key have a value, or not exist. It keeps its lease, and is not deleted if it has one.
+    /// Makes a key have a value, or not exist. It keeps its lease, and is not deleted if it has
+    /// one.
     pub fn import_key(key: Bytes, value: Option<Bytes>) -> Rewrite {
         let mut dump = Dump::default();
         dump.prefix = Some(Data(key.clone()));
@@ -134,12 +140,17 @@ impl Client {
         failover::read(self.pool(), self.limits(), call).await
     }
 
-    /// Runs a rewrite. With the revision of a preview, it changes nothing if a key that it would write has been written since. Retried only if
-    /// the previous attempt was certainly not executed.
+    /// Runs a rewrite. With the revision of a preview, it changes nothing if a key that it would
+    /// write has been written since. Retried only if the previous attempt was certainly not
+    /// executed.
     ///
     /// # Errors
     /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::OutcomeUnknown`].
-    pub async fn rewrite(&self, rewrite: &Rewrite, previewed: Option<i64>) -> Result<Report, Error> {
+    pub async fn rewrite(
+        &self,
+        rewrite: &Rewrite,
+        previewed: Option<i64>,
+    ) -> Result<Report, Error> {
         let options = &previewed.map_or(String::new(), |revision| format!("&previewed={revision}"));
         failover::write(self.pool(), self.limits(), |channel| {
             rewrite.send(channel, options)
@@ -196,7 +207,8 @@ impl<'a> Pages<'a> {
         }
     }
 
-    /// The next page. Its header has the revision of the keys, and its count includes the following pages.
+    /// The next page. Its header has the revision of the keys, and its count includes the following
+    /// pages.
     ///
     /// # Errors
     /// Those of [`Client::range`].
@@ -220,7 +232,11 @@ impl<'a> Pages<'a> {
             revision => header.revision = revision,
         }
         if let Some(last) = page.kvs.last().filter(|_| page.more) {
-            let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+            let bytes: usize = page
+                .kvs
+                .iter()
+                .map(|kv| kv.key.len() + kv.value.len())
+                .sum();
             let fitting = EXPORT_PAGE_BYTES * page.kvs.len() / bytes.max(1);
             request.key = [&last.key, ZERO].concat().into();
             request.limit = fitting.clamp(1, self.keys_max.min(4 * page.kvs.len())) as i64;

@@ -1,4 +1,5 @@
-//! Calls for standbys, which copy another cluster until they are promoted. `quorate migrate` and nodes use them.
+//! Calls for standbys, which copy another cluster until they are promoted. `quorate migrate` and
+//! nodes use them.
 
 use bytes::Bytes;
 use http::Method;
@@ -18,11 +19,13 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`] if the server is not Quorate, [`Error::NoQuorum`], [`Error::Timeout`].
     pub async fn standby(&self) -> Result<Standby, Error> {
-        let call = async |channel: Channel| decode(&send(channel, Method::GET, PATH, Bytes::new()).await?);
+        let call =
+            async |channel: Channel| decode(&send(channel, Method::GET, PATH, Bytes::new()).await?);
         failover::read(self.pool(), self.limits(), call).await
     }
 
-    /// The encoded changes of the cluster after a position, for a standby of the same release. Empty if some of them are compacted.
+    /// The encoded changes of the cluster after a position, for a standby of the same release.
+    /// Empty if some of them are compacted.
     ///
     /// # Errors
     /// As [`Client::standby`].
@@ -44,14 +47,17 @@ impl Client {
             let history = history_in(&response);
             Ok((
                 history,
-                decode(&String::from_utf8_lossy(&whole(response.into_body()).await?))?,
+                decode(&String::from_utf8_lossy(
+                    &whole(response.into_body()).await?,
+                ))?,
             ))
         };
         failover::read(self.pool(), self.limits(), call).await
     }
 
-    /// Like [`Client::changes`], but also returns the JSON of the cluster's history. One revision can have
-    /// any size, so the timeout applies to each part of the answer, whose size `progress` gets.
+    /// Like [`Client::changes`], but also returns the JSON of the cluster's history. One revision
+    /// can have any size, so the timeout applies to each part of the answer, whose size `progress`
+    /// gets.
     #[doc(hidden)]
     pub async fn changes_and_history(
         &self,
@@ -78,7 +84,10 @@ impl Client {
                     bytes.extend_from_slice(&data);
                 }
                 Ok(Some(Err(_))) | Err(_) => {
-                    let message = format!("the changes have stopped arriving after {} bytes", bytes.len());
+                    let message = format!(
+                        "the changes have stopped arriving after {} bytes",
+                        bytes.len()
+                    );
                     return Err(Error::Timeout { message });
                 }
             }
@@ -93,7 +102,8 @@ impl Client {
         self.change_standby_in(change, None).await
     }
 
-    /// Like [`Client::change_standby`]. A fence applies only if the cluster has this history and number of promotions.
+    /// Like [`Client::change_standby`]. A fence applies only if the cluster has this history and
+    /// number of promotions.
     #[doc(hidden)]
     pub async fn change_standby_in(
         &self,
@@ -105,7 +115,13 @@ impl Client {
         });
         let call = |channel: Channel| {
             let change = change.clone();
-            async move { decode(&send(channel, Method::POST, path, change).await.map_err(move_on)?) }
+            async move {
+                decode(
+                    &send(channel, Method::POST, path, change)
+                        .await
+                        .map_err(move_on)?,
+                )
+            }
         };
         failover::write(self.pool(), self.limits(), call).await
     }

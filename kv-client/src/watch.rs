@@ -1,10 +1,12 @@
 //! A watch that survives the loss of its server.
 //!
-//! A watch returns every event of its keys exactly once, in the order of revisions, with all events of a
-//! revision together. When a connection breaks, it continues on another endpoint after the last revision that
-//! it has returned. If that part of the history has been compacted, it reports that and ends.
+//! A watch returns every event of its keys exactly once, in the order of revisions, with all events
+//! of a revision together. When a connection breaks, it continues on another endpoint after the
+//! last revision that it has returned. If that part of the history has been compacted, it reports
+//! that and ends.
 //!
-//! Nothing runs in the background. If the application does not read the watch, the server queues its events or waits.
+//! Nothing runs in the background. If the application does not read the watch, the server queues
+//! its events or waits.
 
 use std::fmt;
 use std::time::Duration;
@@ -28,11 +30,13 @@ use crate::cursor::{Cursor, TooLarge};
 use crate::failover;
 use crate::{Client, Error};
 
-/// The pause before a watch is created again if the last attempt failed, or ended soon after it began.
+/// The pause before a watch is created again if the last attempt failed, or ended soon after it
+/// began.
 const PAUSE: Duration = Duration::from_millis(250);
 /// How soon after its start an end counts as "soon".
 const SOON: Duration = Duration::from_secs(1);
-/// Progress requests that can wait to be sent. More are dropped, since one response is enough for all of them.
+/// Progress requests that can wait to be sent. More are dropped, since one response is enough for
+/// all of them.
 const PROGRESS_REQUESTS_MAX: usize = 1;
 
 /// An item of a watch.
@@ -94,18 +98,18 @@ struct Live {
 }
 
 impl Client {
-    /// Starts a watch. `watch_id` and `fragment` of the request are ignored. With a `start_revision` of 0,
-    /// the watch returns the events after this call.
+    /// Starts a watch. `watch_id` and `fragment` of the request are ignored. With a
+    /// `start_revision` of 0, the watch returns the events after this call.
     ///
     /// # Errors
-    /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::Timeout`]. If the history has been compacted, the
-    /// first item reports it.
+    /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::Timeout`]. If the history has been
+    /// compacted, the first item reports it.
     pub async fn watch(&self, request: WatchCreateRequest) -> Result<Watch, Error> {
         let shows_progress = request.progress_notify;
         let create = WatchCreateRequest {
             watch_id: 0,
-            // Progress moves the place to resume from. Otherwise, a watch on keys that rarely change could not resume
-            // once the history since its last event has been compacted.
+            // Progress moves the place to resume from. Otherwise, a watch on keys that rarely
+            // change could not resume once the history since its last event has been compacted.
             progress_notify: true,
             fragment: true,
             ..request
@@ -141,11 +145,12 @@ impl Watch {
         self.header
     }
 
-    /// The next item, or `None` after an error. Cancel-safe: no events are lost if the future is dropped.
+    /// The next item, or `None` after an error. Cancel-safe: no events are lost if the future is
+    /// dropped.
     ///
     /// # Errors
-    /// [`Error::Compacted`] if events may have been missed, [`Error::Rejected`] if the server rejects the
-    /// watch. All other failures only interrupt it.
+    /// [`Error::Compacted`] if events may have been missed, [`Error::Rejected`] if the server
+    /// rejects the watch. All other failures only interrupt it.
     pub async fn next(&mut self) -> Option<Result<WatchItem, Error>> {
         loop {
             let step = match &mut self.state {
@@ -178,12 +183,13 @@ impl Watch {
         })
     }
 
-    /// Asks the server for its progress; the response is a [`WatchItem::Progress`]. Does nothing while the
-    /// watch is interrupted.
+    /// Asks the server for its progress; the response is a [`WatchItem::Progress`]. Does nothing
+    /// while the watch is interrupted.
     pub fn request_progress(&mut self) {
         if let WatchState::Live(live) = &mut self.state {
             let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
-            // If the queue is full, a request is already on its way. If it is closed, the stream reports that.
+            // If the queue is full, a request is already on its way. If it is closed, the stream
+            // reports that.
             let _ = live.requests.try_send(WatchRequest {
                 request_union: Some(request),
             });
@@ -191,15 +197,21 @@ impl Watch {
     }
 
     /// Handles a response, or the end of the stream.
-    fn take(&mut self, answer: Result<Option<WatchResponse>, Status>) -> Result<Option<WatchItem>, Error> {
+    fn take(
+        &mut self,
+        answer: Result<Option<WatchResponse>, Status>,
+    ) -> Result<Option<WatchItem>, Error> {
         if let Ok(Some(answer)) = &answer {
             self.header = answer.header.unwrap_or_default();
         }
         match answer {
             Ok(Some(answer)) if answer.canceled => self.canceled(&answer),
             Ok(Some(answer)) => self.received(answer),
-            Ok(None) => self.lost(Failure::from(Status::unavailable("the server ended the watch"))),
-            // The details of a broken connection are of no use to the caller, so they are only logged.
+            Ok(None) => self.lost(Failure::from(Status::unavailable(
+                "the server ended the watch",
+            ))),
+            // The details of a broken connection are of no use to the caller, so they are only
+            // logged.
             Err(status) if std::error::Error::source(&status).is_some() => {
                 tracing::debug!(%status, "connection lost");
                 self.lost(Failure::from(Status::unavailable("connection lost")))
@@ -214,8 +226,9 @@ impl Watch {
             return Ok(None);
         }
         if answer.events.is_empty() && !answer.fragment {
-            // Some versions of etcd respond to a progress request (without a watch ID) before they have sent
-            // all older events. Only progress that they send unasked therefore advances the cursor.
+            // Some versions of etcd respond to a progress request (without a watch ID) before they
+            // have sent all older events. Only progress that they send unasked therefore advances
+            // the cursor.
             if answer.watch_id >= 0 {
                 self.cursor.progressed(revision);
                 if !self.shows_progress {
@@ -224,10 +237,13 @@ impl Watch {
             }
             return Ok(Some(WatchItem::Progress { revision }));
         }
-        let events = self.cursor.take(answer).map_err(|TooLarge| Error::Rejected {
-            code: Code::ResourceExhausted,
-            message: "the events of one revision are larger than 1 GiB".to_owned(),
-        })?;
+        let events = self
+            .cursor
+            .take(answer)
+            .map_err(|TooLarge| Error::Rejected {
+                code: Code::ResourceExhausted,
+                message: "the events of one revision are larger than 1 GiB".to_owned(),
+            })?;
         Ok((!events.is_empty()).then_some(WatchItem::Events { events, revision }))
     }
 
@@ -297,8 +313,8 @@ impl fmt::Debug for Watch {
     }
 }
 
-/// Whether the server rejected the watch itself. After other errors a retry may succeed, because the watch
-/// was accepted before.
+/// Whether the server rejected the watch itself. After other errors a retry may succeed, because
+/// the watch was accepted before.
 fn is_final(code: Code) -> bool {
     matches!(
         code,
@@ -312,7 +328,10 @@ fn is_final(code: Code) -> bool {
 }
 
 /// Creates a watch on the first endpoint that accepts it. Also returns the header of the response.
-async fn open(client: &Client, create: &WatchCreateRequest) -> Result<(Live, ResponseHeader), Error> {
+async fn open(
+    client: &Client,
+    create: &WatchCreateRequest,
+) -> Result<(Live, ResponseHeader), Error> {
     let call = |channel: Channel| {
         let create = create.clone();
         async move { open_on(channel, create).await }
@@ -322,12 +341,17 @@ async fn open(client: &Client, create: &WatchCreateRequest) -> Result<(Live, Res
         Err(Error::Rejected {
             code: Code::PermissionDenied,
             ..
-        }) if client.pool().auth().give_up() => failover::read(client.pool(), client.limits(), &call).await,
+        }) if client.pool().auth().give_up() => {
+            failover::read(client.pool(), client.limits(), &call).await
+        }
         opened => opened,
     }
 }
 
-async fn open_on(channel: Channel, create: WatchCreateRequest) -> Result<(Live, ResponseHeader), Status> {
+async fn open_on(
+    channel: Channel,
+    create: WatchCreateRequest,
+) -> Result<(Live, ResponseHeader), Status> {
     let origin = channel.origin.clone();
     let (mut requests, to_send) = mpsc::channel(PROGRESS_REQUESTS_MAX);
     let request = WatchRequest {
@@ -336,9 +360,13 @@ async fn open_on(channel: Channel, create: WatchCreateRequest) -> Result<(Live, 
     requests
         .try_send(request)
         .map_err(|_| Status::internal("an empty queue has room"))?;
-    let mut service = WatchClient::with_origin(channel, origin.clone()).max_decoding_message_size(usize::MAX);
+    let mut service =
+        WatchClient::with_origin(channel, origin.clone()).max_decoding_message_size(usize::MAX);
     // With this, a member that loses its leader ends the watch, instead of going silent.
-    let mut answers = service.watch(with_leader(to_send, true)).await?.into_inner();
+    let mut answers = service
+        .watch(with_leader(to_send, true))
+        .await?
+        .into_inner();
     let created = answers
         .message()
         .await?

@@ -1,5 +1,5 @@
-//! Released types that cannot grow, because programs construct them, and the functions that take them. They convert into
-//! [`Settings`]. Nothing else in this crate uses them.
+//! Released types that cannot grow, because programs construct them, and the functions that take
+//! them. They convert into [`Settings`]. Nothing else in this crate uses them.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -63,11 +63,13 @@ pub struct Config {
     pub corruption_checks: CorruptionChecks,
     /// Time between heartbeats.
     pub heartbeat_interval_ms: u64,
-    /// How long a leader may be silent before another is elected. One that has died is replaced sooner.
+    /// How long a leader may be silent before another is elected. One that has died is replaced
+    /// sooner.
     pub election_timeout_ms: u64,
     /// Number of log entries between two snapshots.
     pub snapshot_count: u64,
-    /// Limit of the log on disk, even if it has few entries. The log of a small store is purged long before.
+    /// Limit of the log on disk, even if it has few entries. The log of a small store is purged
+    /// long before.
     pub log_bytes_max: u64,
     /// Interval of progress notifications on idle watches that requested them.
     pub watch_progress_interval: Duration,
@@ -130,11 +132,12 @@ impl From<Config> for Settings {
 }
 
 impl Args {
-    /// The configuration that these arguments describe. What they leave open about the member is taken from its data
-    /// directory.
+    /// The configuration that these arguments describe. What they leave open about the member is
+    /// taken from its data directory.
     ///
     /// # Errors
-    /// When they contradict each other or a URL is malformed, or a [`Config`] cannot hold one of them; the message names the flag.
+    /// When they contradict each other or a URL is malformed, or a [`Config`] cannot hold one of
+    /// them; the message names the flag.
     pub fn config(self) -> Result<Config, ConfigError> {
         self.check_that_config_suffices()?;
         let settings = self.settings()?;
@@ -198,7 +201,8 @@ impl Running {
         running::open(config.into()).await
     }
 
-    /// A node without ports. The caller passes requests to [`Running::peers`] and [`Running::clients`].
+    /// A node without ports. The caller passes requests to [`Running::peers`] and
+    /// [`Running::clients`].
     ///
     /// # Errors
     /// When the data directory cannot be used.

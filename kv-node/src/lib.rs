@@ -16,9 +16,10 @@
 //! | `format`, `telemetry` | encodings on disk and between nodes; measurements |
 //! | `runtime` | threads, tasks, clocks and addresses |
 //!
-//! A write takes this path: `api` decodes and checks the request, `consensus::write` puts the command into the log or
-//! forwards it to the leader, `consensus::raft` stores and replicates it and applies it once it is committed, `watch`
-//! delivers the event, and the client gets its response.
+//! A write takes this path: `api` decodes and checks the request, `consensus::write` puts the
+//! command into the log or forwards it to the leader, `consensus::raft` stores and replicates it
+//! and applies it once it is committed, `watch` delivers the event, and the client gets its
+//! response.
 //!
 //! [`run`] is the whole program. A node can also run inside another program, such as a test:
 //!
@@ -118,8 +119,8 @@ pub mod internals {
             entry::is_membership,
             protocol::Formats,
             types::{
-                Attempt, EntryOutcome as Applied, LogId, Member, Proposal, SnapshotMeta, StoredMembership,
-                TypeConfig,
+                Attempt, EntryOutcome as Applied, LogId, Member, Proposal, SnapshotMeta,
+                StoredMembership, TypeConfig,
             },
         },
         node::change_stream::{CopyOptions, Upstream},
@@ -139,8 +140,12 @@ pub mod internals {
 /// Runs a node until `shutdown` resolves, then transfers its leadership and stops it.
 ///
 /// # Errors
-/// If the arguments are invalid, the node cannot start, or it must stop because its log or store failed.
-pub async fn run(args: cli::Args, shutdown: impl Future<Output = ()> + Send) -> Result<(), RunError> {
+/// If the arguments are invalid, the node cannot start, or it must stop because its log or store
+/// failed.
+pub async fn run(
+    args: cli::Args,
+    shutdown: impl Future<Output = ()> + Send,
+) -> Result<(), RunError> {
     kv_process::private::keep_all();
     let settings = args.settings()?;
     let env = settings.env();

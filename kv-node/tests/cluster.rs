@@ -1,5 +1,5 @@
-//! Clusters of nodes in this process, with real logs, stores and sockets: how nodes create and join a cluster, and
-//! return to it. The root package's tests cover killed processes.
+//! Clusters of nodes in this process, with real logs, stores and sockets: how nodes create and join
+//! a cluster, and return to it. The root package's tests cover killed processes.
 
 mod auth;
 mod autopilot;
@@ -35,9 +35,9 @@ use kv_process::words::with_causes;
 use tokio::time::Instant;
 
 use crate::common::{
-    self, DEADLINE, Launcher, Machine, SHORT_ELECTION_TIMEOUT_MS, Up, dynamic, free_address, leader_of,
-    machines, refusal, start, start_in, static_cluster, static_list, stop_all, switches, until, until_equal,
-    until_leader, until_waiting_for,
+    self, DEADLINE, Launcher, Machine, SHORT_ELECTION_TIMEOUT_MS, Up, dynamic, free_address,
+    leader_of, machines, refusal, start, start_in, static_cluster, static_list, stop_all, switches,
+    until, until_equal, until_leader, until_waiting_for,
 };
 
 /// Runs a node that must not create a cluster, until it waits because it has found another one.
@@ -56,7 +56,10 @@ async fn writes_anywhere_reads_everywhere_and_survives_a_restart_of_all() {
     }
     for up in &nodes {
         for i in 0..3 {
-            assert_eq!(up.get(&format!("key{i}")).await.unwrap(), format!("value{i}"));
+            assert_eq!(
+                up.get(&format!("key{i}")).await.unwrap(),
+                format!("value{i}")
+            );
         }
     }
     until("all members announced", || {
@@ -87,8 +90,10 @@ async fn nodes_that_find_each_other_found_one_cluster_and_let_others_in() {
     }
     nodes[4].put_keys(200, "v").await;
     assert_eq!(nodes[3].get("a").await.unwrap(), "1");
-    let clusters: std::collections::BTreeSet<u64> =
-        nodes.iter().map(|up| up.node.identity().cluster_id).collect();
+    let clusters: std::collections::BTreeSet<u64> = nodes
+        .iter()
+        .map(|up| up.node.identity().cluster_id)
+        .collect();
     assert_eq!(clusters.len(), 1);
     until("five voters", || {
         let members = nodes[0].node.members();
@@ -110,9 +115,12 @@ async fn a_node_that_was_away_too_long_gets_a_snapshot() {
     away.stop().await;
     nodes[0].put_keys(400, "v").await;
     until("the log is purged past where the node was", || {
-        nodes
-            .iter()
-            .all(|up| up.node.wal().purged().is_some_and(|purged| purged.index > was))
+        nodes.iter().all(|up| {
+            up.node
+                .wal()
+                .purged()
+                .is_some_and(|purged| purged.index > was)
+        })
     })
     .await;
     nodes.push(start(machines[2].config("n2", static_list(&machines))).await);
@@ -134,20 +142,25 @@ async fn a_lost_or_damaged_store_is_rebuilt_from_log_and_peers() {
     until_equal(&nodes).await;
     // Once the log is purged, the store is rebuilt from a peer's snapshot.
     nodes[0].put_keys(400, "w").await;
-    until("the log is purged", || nodes[2].node.wal().purged().is_some()).await;
+    until("the log is purged", || {
+        nodes[2].node.wal().purged().is_some()
+    })
+    .await;
     nodes.pop().unwrap().stop().await;
     damage(&machines[2].dir.join("store"));
     nodes.push(start(machines[2].config("n2", static_list(&machines))).await);
     assert_eq!(nodes[2].get("k399").await.unwrap(), "w");
     until_equal(&nodes).await;
-    let aside = std::fs::read_dir(&machines[2].dir).unwrap().filter(|entry| {
-        entry
-            .as_ref()
-            .unwrap()
-            .file_name()
-            .to_string_lossy()
-            .contains("damaged")
-    });
+    let aside = std::fs::read_dir(&machines[2].dir)
+        .unwrap()
+        .filter(|entry| {
+            entry
+                .as_ref()
+                .unwrap()
+                .file_name()
+                .to_string_lossy()
+                .contains("damaged")
+        });
     assert_eq!(aside.count(), 1, "the damaged store is kept");
     stop_all(nodes).await;
 }
@@ -257,7 +270,10 @@ async fn a_member_that_lost_its_data_is_not_let_in_under_its_old_id() {
     lost.stop().await;
     std::fs::remove_dir_all(&machines[2].dir).unwrap();
     let refused = refusal(machines[2].config("n2", static_list(&machines))).await;
-    assert!(refused.contains("has already been bootstrapped"), "{refused}");
+    assert!(
+        refused.contains("has already been bootstrapped"),
+        "{refused}"
+    );
     // The node reuses its data directory.
     nodes.push(start(machines[2].config("n2", dynamic(&machines, 3))).await);
     assert_ne!(nodes[2].node.identity().member_id, lost_id);
@@ -271,7 +287,8 @@ async fn a_longer_list_does_not_create_a_second_cluster() {
     Box::pin(extend_with_a_new_list(|machines| dynamic(machines, 1))).await;
 }
 
-/// A cluster of one node is to be extended, but the new nodes are started as if all three created a new cluster.
+/// A cluster of one node is to be extended, but the new nodes are started as if all three created a
+/// new cluster.
 async fn extend_with_a_new_list(alone: impl Fn(&[Machine]) -> Bootstrap) {
     let root = tempfile::tempdir().unwrap();
     let machines = machines(root.path(), 3);
@@ -321,7 +338,8 @@ async fn a_member_that_comes_back_at_another_address_is_found_there() {
     let mut machines: Vec<Machine> = (0..3)
         .map(|i| Machine::new(root.path(), &format!("n{i}")))
         .collect();
-    let config = |machines: &[Machine], i: usize| machines[i].config(&format!("n{i}"), dynamic(machines, 3));
+    let config =
+        |machines: &[Machine], i: usize| machines[i].config(&format!("n{i}"), dynamic(machines, 3));
     let mut nodes = futures::future::join_all((0..3).map(|i| start(config(&machines, i)))).await;
     nodes[0].put("a", "1").await;
     let follower = nodes.iter().position(|up| !up.leads()).unwrap();
@@ -351,7 +369,9 @@ async fn a_log_that_is_gone_is_not_replaced_by_an_empty_one() {
         with_causes(&refused).contains("the log of this node is missing"),
         "{refused:?}"
     );
-    let left = std::fs::read_dir(machines[0].dir.join("wal")).unwrap().count();
+    let left = std::fs::read_dir(machines[0].dir.join("wal"))
+        .unwrap()
+        .count();
     assert_eq!(left, 0, "the next start would accept an empty log");
 }
 
@@ -376,7 +396,8 @@ async fn a_data_directory_of_another_cluster_outranks_the_flags_but_another_memb
     // A data directory of another cluster, which is started with the flags of a member of this one.
     nodes.pop().unwrap().stop().await;
     let mut stranger = Machine::new(root.path(), "stranger");
-    let alone: BTreeMap<_, _> = [("n2".to_owned(), vec![format!("http://{}", stranger.peer)])].into();
+    let alone: BTreeMap<_, _> =
+        [("n2".to_owned(), vec![format!("http://{}", stranger.peer)])].into();
     let list = Bootstrap::Static {
         members: alone,
         token: "other".to_owned(),
@@ -394,7 +415,8 @@ async fn a_data_directory_of_another_cluster_outranks_the_flags_but_another_memb
     assert_eq!(nodes[0].get("a").await.unwrap(), "1");
     other.stop().await;
 
-    // A data directory of another member, which is detected by its name, or because that member is running.
+    // A data directory of another member, which is detected by its name, or because that member is
+    // running.
     let refused = refusal(machines[2].config("n1", static_list(&machines))).await;
     assert!(
         refused.contains("belongs to member \"n2\", but --name says \"n1\""),
@@ -405,7 +427,16 @@ async fn a_data_directory_of_another_cluster_outranks_the_flags_but_another_memb
 
 /// Bytes that do not compress.
 fn noise(bytes: usize) -> Bytes {
-    let next = |number: &u64| Some(number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
+    let next = |number: &u64| {
+        Some(
+            number
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1),
+        )
+    };
     let numbers = std::iter::successors(Some(1), next);
-    numbers.take(bytes).map(|number| (number >> 56) as u8).collect()
+    numbers
+        .take(bytes)
+        .map(|number| (number >> 56) as u8)
+        .collect()
 }

@@ -1,7 +1,7 @@
 //! Runs openraft's test suite for log storage on our log.
 //!
-//! The suite also applies entries with gaps to a state machine. Ours rejects gaps, because openraft itself never
-//! creates them, so the suite gets a minimal state machine.
+//! The suite also applies entries with gaps to a state machine. Ours rejects gaps, because openraft
+//! itself never creates them, so the suite gets a minimal state machine.
 
 use std::{io, sync::Arc};
 

@@ -1,6 +1,8 @@
-//! Tests the undocumented behaviour of openraft that the node relies on, so that an update of openraft fails here first.
+//! Tests the undocumented behaviour of openraft that the node relies on, so that an update of
+//! openraft fails here first.
 //!
-//! Each test runs one openraft instance with an in-memory log, mock peers and a paused clock. Only the type configuration is the node's.
+//! Each test runs one openraft instance with an in-memory log, mock peers and a paused clock. Only
+//! the type configuration is the node's.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -52,7 +54,8 @@ async fn a_transfer_to_node_0_ends_the_lease_for_the_rest_of_the_term() {
     assert!(peers.votes.lock().is_empty(), "the node does not campaign");
     assert!(raft.pre_vote(request()).await.unwrap().vote_granted);
 
-    // The leader is still followed, but its heartbeats no longer renew the lease. `elections::rejection` makes up for that.
+    // The leader is still followed, but its heartbeats no longer renew the lease.
+    // `elections::rejection` makes up for that.
     append(&raft, Some(log_id(1)), Vec::new()).await;
     assert!(raft.vote(request()).await.unwrap().vote_granted);
 }
@@ -102,7 +105,8 @@ async fn a_commit_waits_until_the_stream_is_polled_and_joins_the_next_entries() 
         raft.client_write(proposal).await.unwrap().log_id.index
     };
 
-    // The poll that is already waiting yields the first write. The leader commits it without another poll.
+    // The poll that is already waiting yields the first write. The leader commits it without
+    // another poll.
     let paused = peers.polling.lock().await;
     let first = write(raft.clone()).await;
     until_idle().await;
@@ -221,7 +225,11 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
 impl RaftNetworkV2<TypeConfig> for Peers {
     type SnapshotData = ();
 
-    async fn append_entries(&mut self, request: Append, _: RPCOption) -> Rpc<AppendResult<TypeConfig>> {
+    async fn append_entries(
+        &mut self,
+        request: Append,
+        _: RPCOption,
+    ) -> Rpc<AppendResult<TypeConfig>> {
         let last = request.entries.last().map(|entry| entry.log_id);
         let matched = last.or(request.prev_log_id);
         self.appends.lock().push(request);
@@ -236,11 +244,14 @@ impl RaftNetworkV2<TypeConfig> for Peers {
     where
         S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
     {
-        let input = stream::unfold((input, self.polling.clone()), |(mut input, polling)| async move {
-            drop(polling.lock().await);
-            let request = input.next().await?;
-            Some((request, (input, polling)))
-        });
+        let input = stream::unfold(
+            (input, self.polling.clone()),
+            |(mut input, polling)| async move {
+                drop(polling.lock().await);
+                let request = input.next().await?;
+                Some((request, (input, polling)))
+            },
+        );
         stream_append_sequential::<TypeConfig, _, _>(self, Box::pin(input), option)
     }
 
@@ -277,7 +288,10 @@ impl RaftLogReader<TypeConfig> for Log {
         range: RB,
     ) -> io::Result<Vec<Entry>> {
         let entries = self.entries.lock();
-        Ok(entries.range(range).map(|(_, entry)| entry.clone()).collect())
+        Ok(entries
+            .range(range)
+            .map(|(_, entry)| entry.clone())
+            .collect())
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

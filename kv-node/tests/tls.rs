@@ -1,4 +1,5 @@
-//! Clusters with TLS: mutual authentication, rejected clients and members, and ports that accept both http and https.
+//! Clusters with TLS: mutual authentication, rejected clients and members, and ports that accept
+//! both http and https.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
@@ -10,8 +11,8 @@ use kv_node::{
 };
 use kv_proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 use kv_tls::{
-    Allowed, Alpn, ClientFiles, ClientTls, Connector, Flags, PeerCertificate, Protocols, ServerFiles,
-    ServerTls,
+    Allowed, Alpn, ClientFiles, ClientTls, Connector, Flags, PeerCertificate, Protocols,
+    ServerFiles, ServerTls,
     testing::{Authority, Pair, Wanted},
 };
 use tempfile::TempDir;
@@ -57,7 +58,8 @@ fn client_files(ca: PathBuf, pair: Option<&Pair>) -> ClientFiles {
     }
 }
 
-/// Mutual TLS with the same certificate for all connections. Clients and members must present certificates of the CA.
+/// Mutual TLS with the same certificate for all connections. Clients and members must present
+/// certificates of the CA.
 fn mutual(ca: &Authority, pair: &Pair) -> Tls {
     Tls {
         client: Some(server_files(pair, Some(ca.cert()))),
@@ -128,7 +130,13 @@ async fn a_cluster_with_client_certificates() {
     let starting = peers.iter().enumerate().map(|(at, peer)| {
         let name = format!("n{at}");
         let pair = ca.issue(&name, Wanted::default());
-        start(config(&dir, &name, peer, bootstrap.clone(), mutual(&ca, &pair)))
+        start(config(
+            &dir,
+            &name,
+            peer,
+            bootstrap.clone(),
+            mutual(&ca, &pair),
+        ))
     });
     let nodes = timeout(DEADLINE, futures::future::join_all(starting))
         .await
@@ -219,7 +227,8 @@ async fn a_cluster_with_client_certificates() {
     stop_all(nodes).await;
 }
 
-/// The certificates of the peers contain the name by which they are discovered, but none of their addresses.
+/// The certificates of the peers contain the name by which they are discovered, but none of their
+/// addresses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_found_by_a_name_that_their_certificates_hold() {
     let dir = tempfile::tempdir().unwrap();
@@ -314,8 +323,8 @@ async fn both_on_one_port() {
     timeout(DEADLINE, serving).await.unwrap().unwrap();
 }
 
-/// With `--client-cert-auth`, the common name of a certificate identifies the user. Without it, certificates
-/// identify no user.
+/// With `--client-cert-auth`, the common name of a certificate identifies the user. Without it,
+/// certificates identify no user.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_says_who_asks() {
     for client_certificates in [true, false] {
@@ -350,7 +359,11 @@ async fn a_certificate_says_who_asks() {
         put(&mut certified("somebody"), "app").await.unwrap();
         for command in users() {
             let command = Command::Auth(command);
-            let done = up.node.propose(command, Instant::now() + DEADLINE).await.unwrap();
+            let done = up
+                .node
+                .propose(command, Instant::now() + DEADLINE)
+                .await
+                .unwrap();
             done.result.unwrap();
         }
         let code = async |name, key| match put(&mut certified(name), key).await {
@@ -364,7 +377,12 @@ async fn a_certificate_says_who_asks() {
             code("somebody", "app").await,
         ];
         let expected = if client_certificates {
-            [Code::Ok, Code::PermissionDenied, Code::Ok, Code::PermissionDenied]
+            [
+                Code::Ok,
+                Code::PermissionDenied,
+                Code::Ok,
+                Code::PermissionDenied,
+            ]
         } else {
             [Code::InvalidArgument; 4]
         };

@@ -1,5 +1,6 @@
-//! Watches on a store and a hub, without the rest of a node: their guarantees with slow readers, compactions,
-//! sweeps, and snapshots that replace the store; concurrent readers and writers; limits.
+//! Watches on a store and a hub, without the rest of a node: their guarantees with slow readers,
+//! compactions, sweeps, and snapshots that replace the store; concurrent readers and writers;
+//! limits.
 
 mod planted;
 mod property;
@@ -9,7 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use kv_core::{Command, Compact, DeleteRange, Put, Record};
-use kv_node::watch::{Event, Feed, Filter, Hub, Interest, Notification, SubscriptionError, WatchSpec};
+use kv_node::watch::{
+    Event, Feed, Filter, Hub, Interest, Notification, SubscriptionError, WatchSpec,
+};
 use kv_store::{Options, Store};
 use proptest::prelude::ProptestConfig;
 
@@ -42,8 +45,8 @@ fn everything() -> Interest {
     }
 }
 
-/// Readers come and go while a writer writes as fast as it can. Each lets a different number of revisions pass
-/// before it continues reading.
+/// Readers come and go while a writer writes as fast as it can. Each lets a different number of
+/// revisions pass before it continues reading.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readers_of_any_speed_see_every_revision() {
     const WRITES: i64 = 6_000;
@@ -61,11 +64,18 @@ async fn readers_of_any_speed_see_every_revision() {
         let hub = hub.clone();
         tokio::spawn(async move {
             let passed = async |revision: i64| {
-                until("more writes", || hub.published() >= revision.min(WRITES + 1)).await;
+                until("more writes", || {
+                    hub.published() >= revision.min(WRITES + 1)
+                })
+                .await;
             };
             passed(reader * 200).await;
             // Half of them start at the beginning, the others at the next revision.
-            let start = if reader % 2 == 0 { 2 } else { hub.published() + 1 };
+            let start = if reader % 2 == 0 {
+                2
+            } else {
+                hub.published() + 1
+            };
             let mut subscription = hub.subscribe(everything(), start).unwrap();
             let mut next = start;
             while next <= WRITES + 1 {
@@ -126,7 +136,10 @@ async fn a_subscription_waits_and_hears_of_compaction() {
     assert!(matches!(&events[0].record, Record::Delete { key } if key == "lock"));
     apply(Command::Compact(Compact { revision: 3 }));
     let mut late = hub.subscribe(interest, 2).unwrap();
-    assert!(matches!(late.next().await, Err(SubscriptionError::Compacted(3))));
+    assert!(matches!(
+        late.next().await,
+        Err(SubscriptionError::Compacted(3))
+    ));
 }
 
 #[tokio::test]
@@ -199,13 +212,16 @@ async fn watches_share_events_wherever_they_come_from() {
         stats.fell_behind == 100 && stats.waiting_bytes < 2 << 20,
         "{stats:?}"
     );
-    let same = |a: &[Arc<Event>], b: &[Arc<Event>]| a.iter().map(Arc::as_ptr).eq(b.iter().map(Arc::as_ptr));
+    let same = |a: &[Arc<Event>], b: &[Arc<Event>]| {
+        a.iter().map(Arc::as_ptr).eq(b.iter().map(Arc::as_ptr))
+    };
     let first = events_through(&mut live[0], 31).await;
     assert!(same(&first, &events_through(&mut live[1], 31).await));
     let stored = events_through(&mut watch(2), 31).await;
     assert!(same(&stored, &events_through(&mut watch(2), 31).await));
 
-    // As in etcd, a compaction takes the previous value of its own revision, although others still hold it.
+    // As in etcd, a compaction takes the previous value of its own revision, although others still
+    // hold it.
     for (index, revision) in [(31, 4), (32, 30)] {
         assert!(stored[revision as usize - 2].previous().is_some());
         apply(index, Command::Compact(Compact { revision }));

@@ -21,14 +21,15 @@ const CLIENT_CLOSED_REQUEST: u16 = 499;
 /// Format of a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// The combined format of Apache and nginx, followed by seconds, backend, retries and request id
+    /// The combined format of Apache and nginx, followed by seconds, backend, retries and request
+    /// id
     Combined,
     /// One JSON object
     Json,
 }
 
-/// The last backend that got the request, and the number of failed attempts before it. Stored in the extensions of a
-/// response, which is the balancer's own if that backend failed as well.
+/// The last backend that got the request, and the number of failed attempts before it. Stored in
+/// the extensions of a response, which is the balancer's own if that backend failed as well.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Served {
     /// The backend.
@@ -130,14 +131,16 @@ impl PendingLine {
         }
     }
 
-    /// Records the status of the response, and returns the response with a body that is logged when it ends.
+    /// Records the status of the response, and returns the response with a body that is logged when
+    /// it ends.
     pub(crate) fn answered<B: Body>(
         mut self: Box<PendingLine>,
         response: Response<B>,
     ) -> Response<Logged<B>> {
         self.entry.status = response.status().as_u16();
         // The body of such a response is never polled.
-        self.entry.complete = self.entry.method == Method::HEAD.as_str() || response.body().is_end_stream();
+        self.entry.complete =
+            self.entry.method == Method::HEAD.as_str() || response.body().is_end_stream();
         if let Some(served) = response.extensions().get::<Served>() {
             self.entry.backend = Some(served.backend);
             self.entry.retries = served.retries;
@@ -170,7 +173,9 @@ impl LogLine {
 
     fn combined(&self) -> String {
         let text = |text: &Option<String>| text.as_deref().map_or("-".to_owned(), escaped);
-        let backend = self.backend.map_or("-".to_owned(), |backend| backend.to_string());
+        let backend = self
+            .backend
+            .map_or("-".to_owned(), |backend| backend.to_string());
         format!(
             "{} - - [{}] \"{} {} {}\" {} {} \"{}\" \"{}\" {:.3} {backend} {} {}\n",
             self.client,
@@ -227,7 +232,9 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Logged<B> {
         let this = self.get_mut();
         let frame = Pin::new(&mut this.body).poll_frame(context);
         if let (Poll::Ready(frame), Some(begun)) = (&frame, &mut this.begun) {
-            let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
+            let data = frame
+                .as_ref()
+                .and_then(|frame| frame.as_ref().ok()?.data_ref());
             begun.entry.bytes += data.map_or(0, |data| data.len() as u64);
             begun.entry.complete = frame.is_none() || this.body.is_end_stream();
         }

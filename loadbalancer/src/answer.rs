@@ -1,8 +1,12 @@
-//! Error responses of the balancer itself, in the format that the client expects: a gRPC status, JSON or a page.
+//! Error responses of the balancer itself, in the format that the client expects: a gRPC status,
+//! JSON or a page.
 //!
-//! The texts say whether the request may have been executed, because a client must know that before it retries.
+//! The texts say whether the request may have been executed, because a client must know that before
+//! it retries.
 
-use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
+use http::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue, RETRY_AFTER,
+};
 use http::request::Parts;
 use http::{Response, StatusCode};
 use kv_proto::internals::messages;
@@ -95,9 +99,13 @@ impl ProxyError {
             ProxyError::Full => "too_many_requests",
             ProxyError::NoRoute | ProxyError::NoFile => "not_found",
             ProxyError::NotAllowed | ProxyError::Connect => "method_not_allowed",
-            ProxyError::BadTarget | ProxyError::AmbiguousPath | ProxyError::BadBody => "bad_request",
+            ProxyError::BadTarget | ProxyError::AmbiguousPath | ProxyError::BadBody => {
+                "bad_request"
+            }
             ProxyError::Loop => "loop_detected",
-            ProxyError::Coding | ProxyError::NoGrpc | ProxyError::GrpcOverHttp1 => "unsupported_protocol",
+            ProxyError::Coding | ProxyError::NoGrpc | ProxyError::GrpcOverHttp1 => {
+                "unsupported_protocol"
+            }
         }
     }
 
@@ -129,9 +137,12 @@ impl ProxyError {
                 "not_executed",
                 messages::NO_CONNECTION,
             ),
-            (ProxyError::Broken, Kind::Node) => {
-                row(Http::BAD_GATEWAY, Code::Unavailable, "unknown", UNKNOWN_OUTCOME)
-            }
+            (ProxyError::Broken, Kind::Node) => row(
+                Http::BAD_GATEWAY,
+                Code::Unavailable,
+                "unknown",
+                UNKNOWN_OUTCOME,
+            ),
             (ProxyError::Broken, Kind::Web) => row(
                 Http::BAD_GATEWAY,
                 Code::Unavailable,
@@ -243,13 +254,21 @@ pub(crate) fn answer(error: ProxyError, kind: Kind, style: Style) -> Response<Pr
         Style::Html => answer_with_page(error, kind, &default_advice(&row)),
     };
 
-    add_error_code(response.headers_mut(), error.code(kind), row.outcome == "unknown");
+    add_error_code(
+        response.headers_mut(),
+        error.code(kind),
+        row.outcome == "unknown",
+    );
     response
 }
 
 /// Like [`answer`], for a browser.
 #[must_use]
-pub(crate) fn answer_with_page(error: ProxyError, kind: Kind, advice: &Advice) -> Response<ProxyBody> {
+pub(crate) fn answer_with_page(
+    error: ProxyError,
+    kind: Kind,
+    advice: &Advice,
+) -> Response<ProxyBody> {
     let row = error.row(kind);
     let reason = match advice {
         // An earlier attempt of the visitor may have been executed, even if this one was not.
@@ -276,8 +295,8 @@ fn http_error(status: StatusCode, content_type: &'static str, body: String) -> R
     response
 }
 
-/// Like [`answer`], for a browser's `EventSource` that watches keys. It gives up for good at any status other than 200, so it gets the
-/// error as a comment, as from a node.
+/// Like [`answer`], for a browser's `EventSource` that watches keys. It gives up for good at any
+/// status other than 200, so it gets the error as a comment, as from a node.
 #[must_use]
 pub(crate) fn answer_event_source(error: ProxyError) -> Response<ProxyBody> {
     let row = error.row(Kind::Node);
@@ -297,7 +316,11 @@ fn json(row: &Row) -> String {
 
 /// A response from the balancer itself. It must not be cached and contains no scripts.
 #[must_use]
-pub(crate) fn own(status: StatusCode, content_type: &'static str, body: String) -> Response<ProxyBody> {
+pub(crate) fn own(
+    status: StatusCode,
+    content_type: &'static str,
+    body: String,
+) -> Response<ProxyBody> {
     let mut response = Response::new(ProxyBody::own(body));
     *response.status_mut() = status;
     let headers = response.headers_mut();
@@ -342,9 +365,15 @@ mod tests {
             let grpc = answer(error, Kind::Node, Style::Grpc);
             let json = answer(error, Kind::Node, Style::Json);
             let status = grpc.headers()["grpc-status"].to_str().unwrap().to_owned();
-            lines.push(format!("{error:?} grpc={status} http={}", json.status().as_u16()));
+            lines.push(format!(
+                "{error:?} grpc={status} http={}",
+                json.status().as_u16()
+            ));
             assert_eq!(grpc.status(), 200);
-            assert_eq!(answer(error, Kind::Web, Style::Html).status(), json.status());
+            assert_eq!(
+                answer(error, Kind::Web, Style::Html).status(),
+                json.status()
+            );
         }
         assert_eq!(
             lines,

@@ -21,9 +21,10 @@ const WEB_PORT: u16 = 3000;
 
 /// Balance requests across storage nodes (gRPC and HTTP) and web apps (HTTP).
 ///
-/// Storage nodes are found through --seed and the cluster's member list. Web apps are found through --web-seed, or
-/// through their announcements in the store with --web-service and --web-routes. Names are resolved again every
-/// --discovery-interval. A listener is opened only if one of these flags is given for it.
+/// Storage nodes are found through --seed and the cluster's member list. Web apps are found through
+/// --web-seed, or through their announcements in the store with --web-service and --web-routes.
+/// Names are resolved again every --discovery-interval. A listener is opened only if one of these
+/// flags is given for it.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Args {
     /// Address for clients of the storage nodes (gRPC and HTTP).
@@ -58,13 +59,16 @@ pub struct Args {
     #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',', env = "QUORATE_WEB_SEED",
         value_parser = parse_web_seed)]
     pub web_seed: Vec<Seed>,
-    /// Service name under which web apps announce themselves in the store, as services/NAME/…; requires --seed.
+    /// Service name under which web apps announce themselves in the store, as services/NAME/…;
+    /// requires --seed.
     #[arg(long, value_name = "NAME", env = "QUORATE_WEB_SERVICE", requires = "seed", value_parser = parse_service)]
     pub web_service: Option<String>,
-    /// On --listen-http, route requests to services by the paths that they announce in the store; requires --seed.
+    /// On --listen-http, route requests to services by the paths that they announce in the store;
+    /// requires --seed.
     #[arg(long, env = "QUORATE_WEB_ROUTES", requires = "seed")]
     pub web_routes: bool,
-    /// On --listen-http, serve the files in a directory under a path, such as /assets=./public. Can be repeated.
+    /// On --listen-http, serve the files in a directory under a path, such as /assets=./public. Can
+    /// be repeated.
     #[arg(
         long,
         value_name = "PATH=DIR",
@@ -72,7 +76,8 @@ pub struct Args {
         env = "QUORATE_WEB_FILES"
     )]
     pub web_files: Vec<Files>,
-    /// Address at which clients are redirected to HTTPS, usually port 80. Plain HTTP on --listen-http is always redirected.
+    /// Address at which clients are redirected to HTTPS, usually port 80. Plain HTTP on
+    /// --listen-http is always redirected.
     #[arg(
         long,
         value_name = "ADDR:PORT",
@@ -88,8 +93,8 @@ pub struct Args {
         requires = "redirect_http"
     )]
     pub https_port: Option<u16>,
-    /// Log each request on --listen-http to this file, or to standard output if it is -. The file can be rotated at
-    /// any time.
+    /// Log each request on --listen-http to this file, or to standard output if it is -. The file
+    /// can be rotated at any time.
     #[arg(long, value_name = "FILE", env = "QUORATE_ACCESS_LOG")]
     pub access_log: Option<PathBuf>,
     /// Format of the access log.
@@ -121,8 +126,8 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 2, env = "QUORATE_FALL",
         value_parser = clap::value_parser!(u32).range(1..=100))]
     pub fall: u32,
-    /// Consecutive failed requests after which a backend is ejected for a while; a failure to connect ejects it at
-    /// once.
+    /// Consecutive failed requests after which a backend is ejected for a while; a failure to
+    /// connect ejects it at once.
     #[arg(long, value_name = "N", default_value_t = 5, env = "QUORATE_EJECT_AFTER",
         value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub eject_after: u32,
@@ -134,7 +139,8 @@ pub struct Args {
     #[arg(long, value_name = "TIME", default_value = "1s", env = "QUORATE_CONNECT_TIMEOUT",
         value_parser = parse_time)]
     pub connect_timeout: Duration,
-    /// Timeout from the end of an HTTP request until its response begins (gRPC calls have their own deadlines).
+    /// Timeout from the end of an HTTP request until its response begins (gRPC calls have their own
+    /// deadlines).
     #[arg(long, value_name = "TIME", default_value = "60s", env = "QUORATE_RESPONSE_TIMEOUT",
         value_parser = parse_time)]
     pub response_timeout: Duration,
@@ -146,21 +152,23 @@ pub struct Args {
     #[arg(long, value_name = "TIME", default_value = "10s", env = "QUORATE_DRAIN_TIMEOUT",
         value_parser = parse_time)]
     pub drain_timeout: Duration,
-    /// Maximum number of client connections per listener; idle ones are closed to make room for new ones.
+    /// Maximum number of client connections per listener; idle ones are closed to make room for new
+    /// ones.
     #[arg(long, value_name = "N", default_value_t = 4096, env = "QUORATE_MAX_CONNECTIONS",
         value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub max_connections: u32,
-    /// Maximum number of requests in flight per backend; further ones are rejected with 503 or RESOURCE_EXHAUSTED.
-    /// A single client address can use at most half of them.
+    /// Maximum number of requests in flight per backend; further ones are rejected with 503 or
+    /// RESOURCE_EXHAUSTED. A single client address can use at most half of them.
     #[arg(long, value_name = "N", default_value_t = 4096, env = "QUORATE_MAX_IN_FLIGHT",
         value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub max_in_flight: u32,
-    /// Maximum number of requests in flight per announced path, for all instances of the service together.
-    /// A single client address can use at most half of them.
+    /// Maximum number of requests in flight per announced path, for all instances of the service
+    /// together. A single client address can use at most half of them.
     #[arg(long, value_name = "N", default_value_t = 1024, env = "QUORATE_MAX_IN_FLIGHT_PER_ROUTE",
         value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub max_in_flight_per_route: u32,
-    /// HTTP/2 connections to each storage node. Writes and streams of etcd's clients get as many again.
+    /// HTTP/2 connections to each storage node. Writes and streams of etcd's clients get as many
+    /// again.
     #[arg(long, value_name = "N", default_value_t = 2, env = "QUORATE_NODE_CONNECTIONS",
         value_parser = clap::value_parser!(u32).range(1..=64))]
     pub node_connections: u32,
@@ -172,12 +180,14 @@ pub struct Args {
     pub tls: TlsArgs,
 }
 
-/// Settings of a balancer besides its [`Config`](crate::Config). Start from the default, which is what [`Balancer::start`](crate::Balancer::start) uses.
+/// Settings of a balancer besides its [`Config`](crate::Config). Start from the default, which is
+/// what [`Balancer::start`](crate::Balancer::start) uses.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]
 pub struct Options {
-    /// Proxies in front of the balancer, such as an ingress: comma-separated addresses or ranges, such as 10.0.0.0/8. Their
-    /// X-Forwarded-* and Forwarded headers are passed on and name the client. Other clients' headers are replaced.
+    /// Proxies in front of the balancer, such as an ingress: comma-separated addresses or ranges,
+    /// such as 10.0.0.0/8. Their X-Forwarded-* and Forwarded headers are passed on and name the
+    /// client. Other clients' headers are replaced.
     #[arg(
         long,
         value_name = "ADDR[/BITS]",
@@ -185,7 +195,8 @@ pub struct Options {
         env = "QUORATE_TRUSTED_PROXIES"
     )]
     pub trusted_proxies: Vec<AddressRange>,
-    /// On --listen-http, forward every request, instead of caching responses that allow it with Cache-Control: s-maxage.
+    /// On --listen-http, forward every request, instead of caching responses that allow it with
+    /// Cache-Control: s-maxage.
     #[arg(long, env = "QUORATE_NO_CACHE")]
     pub no_cache: bool,
 }

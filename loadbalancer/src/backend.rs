@@ -1,7 +1,8 @@
 //! One backend: its address, health, counters and connections.
 //!
-//! Every request checks whether the backend is usable and below its limit, so these values are atomics. The health
-//! itself is behind a mutex, which requests lock only after a failure and on the first success that follows.
+//! Every request checks whether the backend is usable and below its limit, so these values are
+//! atomics. The health itself is behind a mutex, which requests lock only after a failure and on
+//! the first success that follows.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -43,7 +44,8 @@ impl Kind {
 pub(crate) struct Counters {
     /// Attempts to send it a request.
     pub requests: AtomicU64,
-    /// Failed attempts: no connection, a broken connection, no response in time, or status 500 or 502.
+    /// Failed attempts: no connection, a broken connection, no response in time, or status 500
+    /// or 502.
     pub errors: AtomicU64,
     /// Failed attempts that were retried on another backend.
     pub retries: AtomicU64,
@@ -74,8 +76,8 @@ pub(crate) struct LastCheck {
     pub term_id: Option<u64>,
 }
 
-/// What speaks against a backend if none is usable. The least suspect ones get the requests: checks that fail everywhere must
-/// not hide that one instance is frozen.
+/// What speaks against a backend if none is usable. The least suspect ones get the requests: checks
+/// that fail everywhere must not hide that one instance is frozen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Suspicion {
     /// No evidence against the backend, except possibly the status of its health checks.
@@ -92,7 +94,8 @@ const NEVER: u64 = u64::MAX;
 /// One backend.
 #[derive(Debug)]
 pub(crate) struct Backend {
-    /// The backend's address. The balancer identifies a backend by this and by the member id that it reports.
+    /// The backend's address. The balancer identifies a backend by this and by the member id that
+    /// it reports.
     pub addr: SocketAddr,
     /// Node or web app.
     pub kind: Kind,
@@ -138,7 +141,12 @@ pub(crate) struct Backend {
 impl Backend {
     /// A newly discovered backend.
     #[must_use]
-    pub(crate) fn new(dial: Dial, kind: Kind, thresholds: Thresholds, limits: &Limits) -> Arc<Self> {
+    pub(crate) fn new(
+        dial: Dial,
+        kind: Kind,
+        thresholds: Thresholds,
+        limits: &Limits,
+    ) -> Arc<Self> {
         let now = Instant::now();
         Arc::new(Backend {
             addr: dial.addr,
@@ -184,7 +192,8 @@ impl Backend {
         self.usable_at_ms.load(Relaxed) == 0
     }
 
-    /// Whether a usable backend takes a request now. In a half open circuit, only one request at a time is let through.
+    /// Whether a usable backend takes a request now. In a half open circuit, only one request at a
+    /// time is let through.
     #[must_use]
     pub(crate) fn admits(&self) -> bool {
         if self.is_closed() {
@@ -198,8 +207,8 @@ impl Backend {
         is_admitted
     }
 
-    /// Whether it gets no requests even if no other backend is up, because it is draining or belongs to another
-    /// cluster.
+    /// Whether it gets no requests even if no other backend is up, because it is draining or
+    /// belongs to another cluster.
     #[must_use]
     pub(crate) fn is_barred(&self) -> bool {
         matches!(self.state().0, State::Draining | State::WrongCluster)
@@ -228,8 +237,9 @@ impl Backend {
         self.is_silent.store(is_silent, Relaxed);
     }
 
-    /// Whether it answers health checks during slow requests. Only then do missed checks show that it is frozen. A
-    /// server with one worker may just be busy, and moving its request would block the next one too.
+    /// Whether it answers health checks during slow requests. Only then do missed checks show that
+    /// it is frozen. A server with one worker may just be busy, and moving its request would block
+    /// the next one too.
     pub(crate) fn is_concurrent(&self) -> bool {
         self.kind == Kind::Node || self.is_concurrent.load(Relaxed)
     }
@@ -324,7 +334,8 @@ impl Backend {
         self.cluster_id.swap(id, Relaxed) != id
     }
 
-    /// Sets whether it belongs to a different cluster than the one served. Returns whether this changed its state.
+    /// Sets whether it belongs to a different cluster than the one served. Returns whether this
+    /// changed its state.
     pub(crate) fn set_foreign(&self, foreign: bool) -> bool {
         self.judge(|health, now| health.set_foreign(foreign, now))
     }
@@ -380,7 +391,8 @@ impl Backend {
         }
     }
 
-    /// Sets whether it is draining, which it is while it is not listed. Returns whether this changed its state.
+    /// Sets whether it is draining, which it is while it is not listed. Returns whether this
+    /// changed its state.
     pub(crate) fn set_draining(&self, draining: bool) -> bool {
         self.judge(|health, now| health.set_draining(draining, now))
     }

@@ -31,7 +31,8 @@ use crate::stats::{Certificates, PublishedPorts, Stats, StatsPool};
 
 /// Open files reserved for logs, health checks and the balancer's own connections to the store.
 const OWN_FILES: usize = 32;
-/// The least time for calls to the store on shutdown, even if web requests have used up the drain timeout.
+/// The least time for calls to the store on shutdown, even if web requests have used up the drain
+/// timeout.
 const STORE_DRAIN_MIN: Duration = Duration::from_secs(1);
 /// How much of a request body a client can send before the balancer has forwarded it.
 const WINDOW_BYTES: u32 = 64 << 10;
@@ -109,16 +110,24 @@ impl Settings {
             }
         }
         let (stats_listener, stats_addr) = bind("--listen-stats", self.stats)?;
-        let mut own: Vec<SocketAddr> = bound.iter().map(|(.., addr)| *addr).chain([stats_addr]).collect();
+        let mut own: Vec<SocketAddr> = bound
+            .iter()
+            .map(|(.., addr)| *addr)
+            .chain([stats_addr])
+            .collect();
         let redirect = match self.redirect {
-            Some(redirect) => Some((bind("--redirect-http", redirect.listen)?, redirect.https_port)),
+            Some(redirect) => Some((
+                bind("--redirect-http", redirect.listen)?,
+                redirect.https_port,
+            )),
             None => None,
         };
         own.extend(redirect.iter().map(|((_, addr), _)| *addr));
 
         let budget = FileBudget {
             connections_max: self.listener.connections_max,
-            // Each listener has this limit, and each client of a proxy can need a connection to a backend.
+            // Each listener has this limit, and each client of a proxy can need a connection to a
+            // backend.
             per_connection: own.len() + bound.len(),
             reserved: OWN_FILES,
         };
@@ -191,7 +200,11 @@ impl Settings {
         search.tasks.spawn(port.serve(stats_listener, move |_| {
             let shown = Arc::clone(&shown);
             move |request: Request<Incoming>| {
-                std::future::ready(shown.respond(request.method(), request.uri(), request.headers()))
+                std::future::ready(shown.respond(
+                    request.method(),
+                    request.uri(),
+                    request.headers(),
+                ))
             }
         }));
         tracing::info!(listen = %stats_addr, "listening for stats");
@@ -231,20 +244,24 @@ impl Balancer {
         &self.stats
     }
 
-    /// Stops accepting connections, lets requests in flight finish within the drain timeout, and stops the
-    /// balancer. Returns whether all of them finished. Watches and other streams without an end are closed first.
+    /// Stops accepting connections, lets requests in flight finish within the drain timeout, and
+    /// stops the balancer. Returns whether all of them finished. Watches and other streams without
+    /// an end are closed first.
     pub async fn shutdown(self) -> bool {
         let started = Instant::now();
         let deadline = started + self.drain_timeout;
         self.draining.cancel();
 
-        // Web apps may reach the store through this balancer, so its port stays open until they have responded.
+        // Web apps may reach the store through this balancer, so its port stays open until they
+        // have responded.
         let mut finished = true;
         if let Some(web) = self.web {
             finished &= web.drain(deadline).await;
         }
         if let Some(nodes) = self.nodes {
-            finished &= nodes.drain(deadline.max(Instant::now() + STORE_DRAIN_MIN)).await;
+            finished &= nodes
+                .drain(deadline.max(Instant::now() + STORE_DRAIN_MIN))
+                .await;
         }
 
         tracing::info!(took = ?started.elapsed(), finished, "all clients have disconnected");

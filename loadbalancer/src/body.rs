@@ -48,7 +48,9 @@ impl Body for ProxyBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match self.get_mut() {
-            ProxyBody::Own(body) => Pin::new(body).poll_frame(cx).map_err(|never| match never {}),
+            ProxyBody::Own(body) => Pin::new(body)
+                .poll_frame(cx)
+                .map_err(|never| match never {}),
             ProxyBody::Backend(body) => body.poll(cx),
             ProxyBody::File(body) => Pin::new(body).poll_frame(cx),
         }
@@ -65,7 +67,9 @@ impl Body for ProxyBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             ProxyBody::Own(body) => body.size_hint(),
-            ProxyBody::Backend(body) => body.left.map_or_else(SizeHint::default, SizeHint::with_exact),
+            ProxyBody::Backend(body) => body
+                .left
+                .map_or_else(SizeHint::default, SizeHint::with_exact),
             ProxyBody::File(body) => body.size_hint(),
         }
     }
@@ -78,7 +82,8 @@ pub(crate) enum Source {
     Http1(Incoming, Option<Http1Connection>),
     /// With the length that the head announces.
     Http2(Http2Body, Option<u64>),
-    /// If the connection breaks, the client still gets a status: unavailable, with an unknown outcome.
+    /// If the connection breaks, the client still gets a status: unavailable, with an unknown
+    /// outcome.
     Grpc(Http2Body),
     /// The service has cancelled the call without a response, as it does at the deadline.
     Cancelled,
@@ -109,7 +114,8 @@ impl std::fmt::Debug for Interruption {
 }
 
 impl BackendBody {
-    /// The body of a response whose head has been read. `is_gateway` tells whether it comes from etcd's JSON gateway.
+    /// The body of a response whose head has been read. `is_gateway` tells whether it comes from
+    /// etcd's JSON gateway.
     #[must_use]
     pub(crate) fn new(
         source: Source,
@@ -140,7 +146,8 @@ impl BackendBody {
         self
     }
 
-    /// Passes on what has arrived before it looks at the interruption, so that a complete response stays complete.
+    /// Passes on what has arrived before it looks at the interruption, so that a complete response
+    /// stays complete.
     fn poll_until_interrupted(&mut self, cx: &mut Context<'_>) -> Polled {
         let polled = self.poll_source(cx);
         let (Poll::Pending, Some(interruption)) = (&polled, &mut self.interruption) else {
@@ -195,7 +202,8 @@ impl BackendBody {
 
     /// How a response ends whose HTTP/2 stream has failed.
     fn broken(&self, error: &h2::Error) -> Result<Frame<Bytes>, BoxError> {
-        // Clients can cause the other resets: with a deadline, or by not reading a response whose memory a node needs.
+        // Clients can cause the other resets: with a deadline, or by not reading a response whose
+        // memory a node needs.
         if !error.is_reset() || error.reason() == Some(Reason::INTERNAL_ERROR) {
             self.count_error();
         }
@@ -204,17 +212,20 @@ impl BackendBody {
             (Source::Grpc(_), _) if error.reason() == Some(Reason::CANCEL) => Err(cancelled()),
             (Source::Grpc(_), _) => {
                 let mut trailers = HeaderMap::new();
-                let text = "the connection to the service was lost: the call may have been executed";
+                let text =
+                    "the connection to the service was lost: the call may have been executed";
                 tonic::Status::unavailable(text).add_header(&mut trailers)?;
                 Ok(Frame::trailers(trailers))
             }
-            // hyper would pass the error's code on, and after NO_ERROR the response would look complete.
+            // hyper would pass the error's code on, and after NO_ERROR the response would look
+            // complete.
             _ => Err(error.to_string().into()),
         }
     }
 
-    /// Counts an error, unless the client has caused it by aborting its request. The backend is not ejected: it has
-    /// begun to respond, and if it has died since, the next connection or health check shows that.
+    /// Counts an error, unless the client has caused it by aborting its request. The backend is not
+    /// ejected: it has begun to respond, and if it has died since, the next connection or health
+    /// check shows that.
     fn count_error(&self) {
         if self.request.progress() != Progress::Aborted {
             self.lease().backend().count_error();
@@ -222,22 +233,32 @@ impl BackendBody {
     }
 
     fn lease(&self) -> &Lease {
-        &self.in_flight.as_ref().expect("the body has not been dropped").0
+        &self
+            .in_flight
+            .as_ref()
+            .expect("the body has not been dropped")
+            .0
     }
 
     fn is_end(&self) -> bool {
         let has_ended = match &self.source {
             Source::Http1(body, _) => body.is_end_stream(),
-            // HTTP/1.1 has no trailers after a body with a length, so hyper does not wait for the end of the stream.
+            // HTTP/1.1 has no trailers after a body with a length, so hyper does not wait for the
+            // end of the stream.
             Source::Http2(..) if self.left == Some(0) && !self.request.is_http2() => true,
             Source::Http2(body, _) | Source::Grpc(body) => body.is_end_stream(),
             Source::Cancelled => false,
         };
-        (self.ended || has_ended) && self.lines.as_ref().is_none_or(|lines| lines.text.is_empty())
+        (self.ended || has_ended)
+            && self
+                .lines
+                .as_ref()
+                .is_none_or(|lines| lines.text.is_empty())
     }
 }
 
-/// Makes hyper cancel the client's stream too. gRPC clients then know whether their deadline was the cause.
+/// Makes hyper cancel the client's stream too. gRPC clients then know whether their deadline was
+/// the cause.
 fn cancelled() -> BoxError {
     h2::Error::from(Reason::CANCEL).into()
 }
@@ -250,7 +271,8 @@ impl Drop for BackendBody {
                 .take()
                 .and_then(|used| used.finish(is_complete, &self.request))
         {
-            // Otherwise a client could occupy any number of connections to a backend that responds early.
+            // Otherwise a client could occupy any number of connections to a backend that responds
+            // early.
             let in_flight = self.in_flight.take();
             kv_process::spawn(async move {
                 upload.await;
@@ -262,13 +284,13 @@ impl Drop for BackendBody {
 
 /// Longer lines are passed on in parts.
 const LINE_BYTES_MAX: usize = 16 << 20;
-/// Lines are also passed on in parts while all streams together buffer more bytes than this. Clients that do not read could
-/// otherwise take all memory.
+/// Lines are also passed on in parts while all streams together buffer more bytes than this.
+/// Clients that do not read could otherwise take all memory.
 const LINES_BYTES_MAX: usize = 128 << 20;
 static LINES_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-/// Joins the parts of a stream of JSON messages into lines. Clients of etcd's gateway, such as OpenStack's etcd3gw, take a
-/// chunk for a message.
+/// Joins the parts of a stream of JSON messages into lines. Clients of etcd's gateway, such as
+/// OpenStack's etcd3gw, take a chunk for a message.
 #[derive(Debug, Default)]
 struct Lines {
     text: BytesMut,
@@ -285,10 +307,14 @@ impl Lines {
 
     /// The next line, if it is complete. At the end, the rest is one.
     fn next(&mut self, has_ended: bool) -> Option<Bytes> {
-        // This includes the line that is returned: the server asks for the next one when the client has read most of it.
+        // This includes the line that is returned: the server asks for the next one when the client
+        // has read most of it.
         self.count(self.text.len());
-        let is_full = self.text.len() > LINE_BYTES_MAX || LINES_BYTES.load(Relaxed) > LINES_BYTES_MAX;
-        let end = self.text[self.searched..].iter().position(|byte| *byte == b'\n');
+        let is_full =
+            self.text.len() > LINE_BYTES_MAX || LINES_BYTES.load(Relaxed) > LINES_BYTES_MAX;
+        let end = self.text[self.searched..]
+            .iter()
+            .position(|byte| *byte == b'\n');
         let length = match end {
             Some(at) => self.searched + at + 1,
             None if has_ended || is_full => self.text.len(),

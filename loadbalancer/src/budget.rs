@@ -1,10 +1,12 @@
-//! Limits retries, so that they do not multiply the load on backends that fail because they are overloaded.
+//! Limits retries, so that they do not multiply the load on backends that fail because they are
+//! overloaded.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Requests for which one retry is allowed.
 const REQUESTS_PER_RETRY: u64 = 5;
-/// Retries that can be saved up. A backend that dies can have as many requests in flight, and each of them needs one.
+/// Retries that can be saved up. A backend that dies can have as many requests in flight, and each
+/// of them needs one.
 const SAVED_MAX: u64 = 4096;
 
 /// Allows a retry for every few requests.

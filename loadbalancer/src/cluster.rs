@@ -1,14 +1,16 @@
-//! Makes sure that all nodes of a pool belong to the same cluster. Otherwise, clients would alternate between
-//! different stores.
+//! Makes sure that all nodes of a pool belong to the same cluster. Otherwise, clients would
+//! alternate between different stores.
 //!
-//! The cluster of the first healthy seed is chosen. Until a node is healthy, the choice is provisional, and follows the
-//! largest number of seeds. Another cluster takes over if it has a majority of the seeds and no node of the chosen one
-//! responds, or if the chosen one has neither a seed nor a node that is up. A node's cluster id is compared before its
-//! first successful health check counts, so nodes of other clusters never get a request.
+//! The cluster of the first healthy seed is chosen. Until a node is healthy, the choice is
+//! provisional, and follows the largest number of seeds. Another cluster takes over if it has a
+//! majority of the seeds and no node of the chosen one responds, or if the chosen one has neither a
+//! seed nor a node that is up. A node's cluster id is compared before its first successful health
+//! check counts, so nodes of other clusters never get a request.
 //!
-//! Cluster ids can follow from the flags. If a cluster has moved and its old machines start with empty disks, they form a
-//! second one with the same id. Nodes that have no member in common with the chosen cluster are therefore excluded too,
-//! until none of its nodes responds. Nodes that have served beside it stay excluded even then, see [`crate::terms`].
+//! Cluster ids can follow from the flags. If a cluster has moved and its old machines start with
+//! empty disks, they form a second one with the same id. Nodes that have no member in common with
+//! the chosen cluster are therefore excluded too, until none of its nodes responds. Nodes that have
+//! served beside it stay excluded even then, see [`crate::terms`].
 
 use parking_lot::Mutex;
 
@@ -45,7 +47,8 @@ impl Choice {
         self.is_confirmed &= id.is_some();
     }
 
-    /// Whether a node with the chosen cluster id lists one of the known members. `None` if there is nothing to compare.
+    /// Whether a node with the chosen cluster id lists one of the known members. `None` if there is
+    /// nothing to compare.
     fn shares_member_with(&self, backend: &Backend) -> Option<bool> {
         let listed = backend.members.lock();
         if backend.cluster_id() != self.id || listed.is_empty() || self.members.is_empty() {
@@ -64,7 +67,9 @@ impl Choice {
     }
 
     fn excludes(&self, backend: &Backend) -> bool {
-        self.has_other_id(backend) || self.has_other_members(backend) || self.terms.is_copy(backend.addr)
+        self.has_other_id(backend)
+            || self.has_other_members(backend)
+            || self.terms.is_copy(backend.addr)
     }
 
     /// Lets a cluster with the same id take over if no node of the chosen one responds.
@@ -103,9 +108,16 @@ impl Cluster {
         self.choice.lock().is_confirmed
     }
 
-    /// Records the cluster id that a healthy node reports; 0 means unknown. If the node comes from a seed, its cluster
-    /// replaces a provisional choice. Returns whether the id or the state of the node has changed.
-    pub(crate) fn reported(&self, backend: &Backend, id: u64, is_seed: bool, check: &LastCheck) -> bool {
+    /// Records the cluster id that a healthy node reports; 0 means unknown. If the node comes from
+    /// a seed, its cluster replaces a provisional choice. Returns whether the id or the state of
+    /// the node has changed.
+    pub(crate) fn reported(
+        &self,
+        backend: &Backend,
+        id: u64,
+        is_seed: bool,
+        check: &LastCheck,
+    ) -> bool {
         let mut choice = self.choice.lock();
         let is_new_id = backend.set_cluster_id(id);
         if !choice.is_confirmed && is_seed && id != 0 {
@@ -120,7 +132,8 @@ impl Cluster {
         judge(backend, &choice, is_new_id) || is_new_id
     }
 
-    /// Records the term in a node's health check. Returns whether the state of the node has changed.
+    /// Records the term in a node's health check. Returns whether the state of the node has
+    /// changed.
     pub(crate) fn checked(&self, backend: &Backend, check: &LastCheck) -> bool {
         let mut choice = self.choice.lock();
         if choice.has_other_id(backend) {
@@ -132,15 +145,16 @@ impl Cluster {
         judge(backend, &choice, false)
     }
 
-    /// Whether a successful check must not bring a node up yet, because the node may belong to a copy. A node that is up stays up, so
-    /// that an election interrupts nothing.
+    /// Whether a successful check must not bring a node up yet, because the node may belong to a
+    /// copy. A node that is up stays up, so that an election interrupts nothing.
     pub(crate) fn must_wait(&self, backend: &Backend, check: &LastCheck) -> bool {
         let choice = self.choice.lock();
-        matches!(backend.state().0, State::Unchecked | State::Down) && choice.terms.contradicts(check)
+        matches!(backend.state().0, State::Unchecked | State::Down)
+            && choice.terms.contradicts(check)
     }
 
-    /// Reviews the choice, and excludes the nodes of other clusters. `backends` yields each backend and whether it comes
-    /// from a seed.
+    /// Reviews the choice, and excludes the nodes of other clusters. `backends` yields each backend
+    /// and whether it comes from a seed.
     pub(crate) fn choose<'a>(&self, backends: impl Iterator<Item = (&'a Backend, bool)> + Clone) {
         let mut choice = self.choice.lock();
         let seeds = backends.clone().filter(|(_, is_seed)| *is_seed);
@@ -157,10 +171,11 @@ impl Cluster {
         let is_kept = match (choice.id, favorite) {
             (Some(_), None) => own.next().is_some(),
             (Some(id), Some(favorite)) if choice.is_confirmed => {
-                // A survivor without a quorum may have the only data, while wiped nodes have formed an empty cluster.
-                let has_survivor = own
-                    .clone()
-                    .any(|(backend, _)| backend.last_check().is_some_and(|check| check.has_response));
+                // A survivor without a quorum may have the only data, while wiped nodes have formed
+                // an empty cluster.
+                let has_survivor = own.clone().any(|(backend, _)| {
+                    backend.last_check().is_some_and(|check| check.has_response)
+                });
                 let has_majority = count(&seeds, favorite) * 2 > seeds.len();
                 let is_outvoted = count(&seeds, id) == 0 || (has_majority && !has_survivor);
                 !is_outvoted || own.any(|(backend, _)| backend.state().0 != State::Down)

@@ -1,6 +1,8 @@
-//! The released ways to start a balancer. They convert into [`AllFlags`] and [`Settings`], and nothing else in the crate uses them.
+//! The released ways to start a balancer. They convert into [`AllFlags`] and [`Settings`], and
+//! nothing else in the crate uses them.
 //!
-//! Users construct these types, so they never change. A new flag or setting gets the value here that keeps their behaviour.
+//! Users construct these types, so they never change. A new flag or setting gets the value here
+//! that keeps their behaviour.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -45,7 +47,8 @@ pub struct Config {
     pub limits: Limits,
     /// Limits for clients, per listener.
     pub listener: ListenerLimits,
-    /// Maximum number of requests in flight per announced path, for all instances of the service together.
+    /// Maximum number of requests in flight per announced path, for all instances of the service
+    /// together.
     pub route_in_flight_max: usize,
     /// Log of the requests on the web listener.
     pub access_log: Option<Arc<AccessLog>>,
@@ -103,7 +106,9 @@ impl Balancer {
         options: &Options,
         resolver: Arc<dyn Resolve>,
     ) -> Result<Balancer, StartError> {
-        Settings::from_released(config, options).start(resolver).await
+        Settings::from_released(config, options)
+            .start(resolver)
+            .await
     }
 }
 
@@ -151,7 +156,8 @@ impl Args {
     /// Converts the arguments into a configuration.
     ///
     /// # Errors
-    /// If the certificates, the password or the access log cannot be used; the error names the flag and the file.
+    /// If the certificates, the password or the access log cannot be used; the error names the flag
+    /// and the file.
     pub fn into_config(self) -> Result<Config, StartError> {
         let settings = Flags::from(self).into_all().into_settings()?;
         Ok(Config {
@@ -174,7 +180,8 @@ impl Args {
     }
 }
 
-/// Runs a balancer until `shutdown` resolves, then drains it. [`Flags::run`] does that with [`Options`].
+/// Runs a balancer until `shutdown` resolves, then drains it. [`Flags::run`] does that with
+/// [`Options`].
 ///
 /// # Errors
 /// If a file, a password or a listening address cannot be used; the error names the flag.
@@ -202,7 +209,8 @@ mod tests {
             let expected = format!("{:?}", parse::<AllFlags>(line).into_settings().unwrap());
             let flags: Flags = parse(line);
             let of_flags = flags.clone().into_all().into_settings().unwrap();
-            let of_config = Settings::from_released(flags.args.into_config().unwrap(), &flags.options);
+            let of_config =
+                Settings::from_released(flags.args.into_config().unwrap(), &flags.options);
             assert_eq!(format!("{of_flags:?}"), expected);
             assert_eq!(format!("{of_config:?}"), expected);
         }

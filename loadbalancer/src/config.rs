@@ -1,6 +1,7 @@
 //! The settings of a balancer.
 //!
-//! New ones go into [`Settings`]. The other structs here are released, and users construct them, so they cannot grow.
+//! New ones go into [`Settings`]. The other structs here are released, and users construct them, so
+//! they cannot grow.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -77,7 +78,8 @@ pub struct Settings {
     pub web: Option<PoolConfig>,
     /// Address of the stats listener.
     pub stats: SocketAddr,
-    /// The port at which browsers reach the listener of the nodes, if it is forwarded from another one.
+    /// The port at which browsers reach the listener of the nodes, if it is forwarded from another
+    /// one.
     pub console_port: Option<u16>,
     /// The port at which browsers reach the web listener, if it is forwarded from another one.
     pub site_port: Option<u16>,
@@ -95,7 +97,8 @@ pub struct Settings {
     pub limits: Limits,
     /// Limits for clients, per listener.
     pub listener: ListenerLimits,
-    /// Maximum number of requests in flight per announced path, for all instances of the service together.
+    /// Maximum number of requests in flight per announced path, for all instances of the service
+    /// together.
     pub route_in_flight_max: usize,
     /// Log of the requests on the web listener.
     pub access_log: Option<Arc<AccessLog>>,

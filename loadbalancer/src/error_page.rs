@@ -1,11 +1,13 @@
-//! The page that a browser gets instead of a backend's response. It needs no script and no other file.
+//! The page that a browser gets instead of a backend's response. It needs no script and no other
+//! file.
 
 use http::StatusCode;
 
 use crate::resend::SavedForm;
 
 /// Allows only the page's own style, and keeps other sites from framing its button.
-pub(crate) const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'";
+pub(crate) const POLICY: &str =
+    "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'";
 
 const STYLE: &str = ":root{color-scheme:light dark}\
     body{font:1rem/1.5 system-ui,sans-serif;max-width:36rem;margin:4rem auto;padding:0 1rem}\

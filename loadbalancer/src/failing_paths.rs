@@ -1,8 +1,8 @@
 //! Distinguishes a page that fails from an instance that fails.
 //!
-//! A failed request counts against its instance only if the previous request for that path did not fail as well.
-//! Round-robin puts the successes of healthy instances between the failures of a broken one, so those all count.
-//! A page that fails everywhere counts once.
+//! A failed request counts against its instance only if the previous request for that path did not
+//! fail as well. Round-robin puts the successes of healthy instances between the failures of a
+//! broken one, so those all count. A page that fails everywhere counts once.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

@@ -59,7 +59,8 @@ impl Files {
     /// Serves a file. In place of a folder, that is its `index.html`.
     ///
     /// # Errors
-    /// [`ProxyError::NoFile`] if there is no such file, [`ProxyError::NotAllowed`] for methods other than GET and HEAD.
+    /// [`ProxyError::NoFile`] if there is no such file, [`ProxyError::NotAllowed`] for methods
+    /// other than GET and HEAD.
     pub(crate) async fn serve(&self, parts: &Parts) -> Result<Response<ProxyBody>, ProxyError> {
         if parts.method != Method::GET && parts.method != Method::HEAD {
             return Err(ProxyError::NotAllowed);
@@ -84,9 +85,11 @@ impl Files {
                     tracing::warn!(path = parts.uri.path(), %error, "cannot read a file");
                     ProxyError::NoFile
                 })?;
-            // `ServeDir` ignores `If-Range`. A client that continues a download needs the whole file if it has changed.
+            // `ServeDir` ignores `If-Range`. A client that continues a download needs the whole
+            // file if it has changed.
             let known = headers.remove(IF_RANGE);
-            let is_same = known.is_none_or(|known| response.headers().get(LAST_MODIFIED) == Some(&known));
+            let is_same =
+                known.is_none_or(|known| response.headers().get(LAST_MODIFIED) == Some(&known));
             if is_same || headers.remove(RANGE).is_none() {
                 break response;
             }
@@ -95,26 +98,37 @@ impl Files {
             return Err(ProxyError::NoFile);
         }
         if response.status().is_redirection() && response.headers().contains_key(LOCATION) {
-            // A folder without a slash at the end. `ServeDir` does not know the path that it is below.
+            // A folder without a slash at the end. `ServeDir` does not know the path that it is
+            // below.
             return Ok(redirect(&parts.uri));
         }
-        let mut response = response.map(|body| ProxyBody::File(body.map_err(Into::into).boxed_unsync()));
+        let mut response =
+            response.map(|body| ProxyBody::File(body.map_err(Into::into).boxed_unsync()));
         let headers = response.headers_mut();
-        headers.insert("x-content-type-options", HeaderValue::from_static("nosniff"));
+        headers.insert(
+            "x-content-type-options",
+            HeaderValue::from_static("nosniff"),
+        );
         // Browsers ask each time, and get status 304 unless the file has changed.
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         Ok(response)
     }
 
-    /// Whether a path leads to a file or a folder. To open anything else, such as a named pipe, could block a thread forever.
-    /// Hidden files, such as `.env` and `.git`, are not served, except for `.well-known` (RFC 8615).
+    /// Whether a path leads to a file or a folder. To open anything else, such as a named pipe,
+    /// could block a thread forever. Hidden files, such as `.env` and `.git`, are not served,
+    /// except for `.well-known` (RFC 8615).
     async fn is_readable(&self, path: &str) -> bool {
-        let rest = self.path.rest(path).unwrap_or_default().trim_start_matches('/');
+        let rest = self
+            .path
+            .rest(path)
+            .unwrap_or_default()
+            .trim_start_matches('/');
         let Ok(rest) = percent_decode_str(rest).decode_utf8() else {
             return false;
         };
         let rest = path::Path::new(&*rest);
-        let is_public = |name: &OsStr| name == ".well-known" || !name.as_encoded_bytes().starts_with(b".");
+        let is_public =
+            |name: &OsStr| name == ".well-known" || !name.as_encoded_bytes().starts_with(b".");
         let is_below = rest
             .components()
             .all(|part| matches!(part, path::Component::Normal(name) if is_public(name)));
@@ -135,7 +149,10 @@ fn redirect(uri: &Uri) -> Response<ProxyBody> {
     let mut response = own(StatusCode::PERMANENT_REDIRECT, "text/plain", String::new());
     // Two slashes at the beginning would name another host.
     let path = uri.path().trim_start_matches('/');
-    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let query = uri
+        .query()
+        .map(|query| format!("?{query}"))
+        .unwrap_or_default();
     if let Ok(location) = HeaderValue::from_str(&format!("/{path}/{query}")) {
         response.headers_mut().insert(LOCATION, location);
     }

@@ -44,7 +44,10 @@ impl AllFlags {
     pub fn run(self, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), StartError>> {
         Box::pin(async move {
             let drain_timeout = self.args.drain_timeout;
-            let balancer = self.into_settings()?.start(Arc::new(SystemResolver)).await?;
+            let balancer = self
+                .into_settings()?
+                .start(Arc::new(SystemResolver))
+                .await?;
             shutdown.await;
 
             tracing::info!("draining");
@@ -144,7 +147,11 @@ impl AllFlags {
 /// A client with which the balancer itself logs in and reads the store.
 fn store(args: &Args, credentials: Option<Credentials>) -> Result<Client, kv_client::Error> {
     let scheme = |seed: &Seed| if seed.tls { "" } else { "http://" };
-    let mut config = kv_client::Config::new(args.seed.iter().map(|seed| format!("{}{seed}", scheme(seed))));
+    let mut config = kv_client::Config::new(
+        args.seed
+            .iter()
+            .map(|seed| format!("{}{seed}", scheme(seed))),
+    );
     config.credentials = credentials;
     config.tls = kv_client::Tls {
         ca: args.tls.backend_cacert.clone(),
@@ -196,7 +203,10 @@ mod tests {
 
     #[test]
     fn a_listener_without_seeds_is_not_configured() {
-        let config = parse(&["--web-seed", "webapp"]).unwrap().into_settings().unwrap();
+        let config = parse(&["--web-seed", "webapp"])
+            .unwrap()
+            .into_settings()
+            .unwrap();
         assert!(config.nodes.is_none() && config.web.is_some());
     }
 
@@ -204,7 +214,10 @@ mod tests {
     fn a_service_replaces_seeds() {
         let flags = parse(&["--seed", "kv-node", "--web-service", "webapp"]).unwrap();
         let web = flags.into_settings().unwrap().web.unwrap();
-        assert_eq!((web.seeds.len(), web.service.as_deref()), (0, Some("webapp")));
+        assert_eq!(
+            (web.seeds.len(), web.service.as_deref()),
+            (0, Some("webapp"))
+        );
     }
 
     #[test]
@@ -222,8 +235,14 @@ mod tests {
     fn errors_name_the_flag() {
         for (args, flag) in [
             (&[][..], "--seed"),
-            (&["--seed", "a", "--check-interval", "5"], "--check-interval"),
-            (&["--seed", "a", "--check-interval", "0s"], "--check-interval"),
+            (
+                &["--seed", "a", "--check-interval", "5"],
+                "--check-interval",
+            ),
+            (
+                &["--seed", "a", "--check-interval", "0s"],
+                "--check-interval",
+            ),
             (&["--seed", "a", "--listen-http", "8080"], "--listen-http"),
             (&["--seed", "https://:1"], "--seed"),
             (&["--seed", "a", "--rise", "0"], "--rise"),

@@ -1,9 +1,11 @@
-//! Forwards one request: chooses a backend, connects, sends the request and passes the response on. After a
-//! failure, it tries another backend or tells the client whether the request may have been executed.
+//! Forwards one request: chooses a backend, connects, sends the request and passes the response on.
+//! After a failure, it tries another backend or tells the client whether the request may have been
+//! executed.
 //!
-//! A request is retried if it certainly was not executed. One that only reads, or that allows it ([`crate::resend`]),
-//! is also retried once after its backend has died or frozen, but never after a timeout. Retries need the whole
-//! request body in memory. If no node can serve a call of etcd's API, it waits for one ([`hold`]).
+//! A request is retried if it certainly was not executed. One that only reads, or that allows it
+//! ([`crate::resend`]), is also retried once after its backend has died or frozen, but never after
+//! a timeout. Retries need the whole request body in memory. If no node can serve a call of etcd's
+//! API, it waits for one ([`hold`]).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,7 +33,8 @@ pub(crate) use attempt::Attempt;
 
 /// Maximum number of backends tried in a row for a request.
 const ATTEMPTS_MAX: usize = 5;
-/// Maximum number of backends that may execute a request, because the request itself may be what crashes them.
+/// Maximum number of backends that may execute a request, because the request itself may be what
+/// crashes them.
 const EXECUTIONS_MAX: usize = 2;
 
 /// The response to a request that cannot be forwarded to any backend.
@@ -104,7 +107,9 @@ impl Delivery<'_> {
             };
             let backend = Arc::clone(lease.backend());
 
-            if self.attempt.is_grpc && (backend.kind, backend.dial.protocol) == (Kind::Web, Protocol::Http) {
+            if self.attempt.is_grpc
+                && (backend.kind, backend.dial.protocol) == (Kind::Web, Protocol::Http)
+            {
                 if self.error == ProxyError::NotExecuted {
                     self.error = ProxyError::NoGrpc;
                 }
@@ -123,7 +128,10 @@ impl Delivery<'_> {
     }
 
     /// Chooses a backend. If the request has failed on another one, that counts as a retry.
-    fn next_backend(&mut self, failed_on: Option<Arc<Backend>>) -> Result<Option<Lease>, ProxyError> {
+    fn next_backend(
+        &mut self,
+        failed_on: Option<Arc<Backend>>,
+    ) -> Result<Option<Lease>, ProxyError> {
         let totals = &self.pool.totals;
         if failed_on.is_some() && !self.pool.retries.spend() {
             totals.retries_denied.fetch_add(1, Relaxed);
@@ -132,7 +140,9 @@ impl Delivery<'_> {
 
         let lease = match self.picker.next_backend() {
             Ok(lease) => lease,
-            Err(NoBackend::Full) if self.error == ProxyError::NotExecuted => return Err(ProxyError::Full),
+            Err(NoBackend::Full) if self.error == ProxyError::NotExecuted => {
+                return Err(ProxyError::Full);
+            }
             Err(_) => return Ok(None),
         };
 
@@ -152,7 +162,8 @@ impl Delivery<'_> {
         let backend = lease.backend();
         let end_streams = self.attempt.end_streams;
         // Pings detect a frozen node on the connections of gRPC.
-        let may_abandon = self.may_execute_again() && !self.attempt.is_grpc && backend.is_concurrent();
+        let may_abandon =
+            self.may_execute_again() && !self.attempt.is_grpc && backend.is_concurrent();
 
         let result = tokio::select! {
             biased;
@@ -169,7 +180,12 @@ impl Delivery<'_> {
         if self.retries_after(&response) {
             return Ok(None);
         }
-        Ok(Some(pass_on(response, &self.attempt, lease, self.share.take())))
+        Ok(Some(pass_on(
+            response,
+            &self.attempt,
+            lease,
+            self.share.take(),
+        )))
     }
 
     fn handle_failure(&mut self, backend: &Backend, failure: &Failure) -> Delivered {
@@ -214,7 +230,9 @@ impl Delivery<'_> {
     fn retries_after(&self, response: &Response<Source>) -> bool {
         let headers = response.headers();
         // A web app may pass on an error of the store after it has done something itself.
-        if self.pool.kind != Kind::Node || !hold::is_refusal(headers) || !self.attempt.replay.is_replayable()
+        if self.pool.kind != Kind::Node
+            || !hold::is_refusal(headers)
+            || !self.attempt.replay.is_replayable()
         {
             return false;
         }
@@ -243,16 +261,19 @@ impl Delivery<'_> {
 
     /// Replaces an error with one after which the client repeats the call, if that is safe.
     fn client_error(&self, error: ProxyError) -> ProxyError {
-        let is_safe =
-            error == ProxyError::NotExecuted || (error == ProxyError::Broken && self.attempt.is_idempotent);
+        let is_safe = error == ProxyError::NotExecuted
+            || (error == ProxyError::Broken && self.attempt.is_idempotent);
         match self.attempt.hold {
-            Some(hold) if is_safe && hold.policy.needs_no_connection_error() => ProxyError::NoConnection,
+            Some(hold) if is_safe && hold.policy.needs_no_connection_error() => {
+                ProxyError::NoConnection
+            }
             _ => error,
         }
     }
 }
 
-/// Resolves once a backend is frozen and another one can take its request. Without one, waiting is the best chance.
+/// Resolves once a backend is frozen and another one can take its request. Without one, waiting is
+/// the best chance.
 async fn until_replaceable(backend: &Backend, picker: &Picker<'_>) {
     loop {
         backend.frozen().await;
@@ -271,9 +292,11 @@ fn pass_on(
 ) -> Response<ProxyBody> {
     attempt.replay.commit();
     let backend = lease.backend();
-    let is_gateway =
-        backend.kind == Kind::Node && !attempt.is_grpc && attempt.parts.uri.path().starts_with("/v3");
-    let is_stream = attempt.is_open_ended || streams::is_subscription(&attempt.parts, response.headers());
+    let is_gateway = backend.kind == Kind::Node
+        && !attempt.is_grpc
+        && attempt.parts.uri.path().starts_with("/v3");
+    let is_stream =
+        attempt.is_open_ended || streams::is_subscription(&attempt.parts, response.headers());
     let interruption = is_stream.then(|| attempt.interruption(backend));
 
     response.map(|source| {

@@ -4,11 +4,12 @@ use http::{HeaderMap, HeaderValue};
 use kv_proto::internals::{self, ERROR_HEADER, OUTCOME_HEADER};
 
 /// etcd's message for an unknown outcome, which its clients recognize.
-pub(crate) const UNKNOWN_OUTCOME: &str = "etcdserver: request timed out, possibly due to connection lost";
+pub(crate) const UNKNOWN_OUTCOME: &str =
+    "etcdserver: request timed out, possibly due to connection lost";
 
-/// The trailers of a gRPC response that broke off: the connection to the node was lost, or the node has cancelled it. The
-/// request may have been executed, so this must not be the error of a rejected one. With this code, etcd's client libraries
-/// also resume a watch.
+/// The trailers of a gRPC response that broke off: the connection to the node was lost, or the node
+/// has cancelled it. The request may have been executed, so this must not be the error of a
+/// rejected one. With this code, etcd's client libraries also resume a watch.
 #[must_use]
 pub(crate) fn broken_stream_trailers() -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(4);
@@ -31,7 +32,9 @@ pub(crate) fn add_error_code(headers: &mut HeaderMap, code: &'static str, may_be
 pub(crate) fn add_status(headers: &mut HeaderMap, code: tonic::Code, message: &'static str) {
     // A message of printable ASCII without '%' needs no percent-encoding.
     assert!(
-        message.bytes().all(|b| (b' '..=b'~').contains(&b) && b != b'%'),
+        message
+            .bytes()
+            .all(|b| (b' '..=b'~').contains(&b) && b != b'%'),
         "{message:?}"
     );
     headers.insert("grpc-status", HeaderValue::from(code as i32));

@@ -1,5 +1,5 @@
-//! Rewrites the heads of requests and responses: removes headers that apply to a single connection, and tells
-//! backends the address of the client.
+//! Rewrites the heads of requests and responses: removes headers that apply to a single connection,
+//! and tells backends the address of the client.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -18,8 +18,9 @@ use crate::visitor::Visitor;
 
 pub(crate) const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
-/// Headers that apply to a single connection (RFC 9110, 7.6.1), besides those listed in `Connection`. `Expect` is
-/// handled by the balancer: hyper sends status 100 when the body is first read.
+/// Headers that apply to a single connection (RFC 9110, 7.6.1), besides those listed in
+/// `Connection`. `Expect` is handled by the balancer: hyper sends status 100 when the body is first
+/// read.
 static HOP_BY_HOP: [HeaderName; 9] = [
     CONNECTION,
     KEEP_ALIVE,
@@ -32,14 +33,16 @@ static HOP_BY_HOP: [HeaderName; 9] = [
     EXPECT,
 ];
 
-/// The balancer has added these to the request, so the client cannot have them removed by listing them in `Connection`.
+/// The balancer has added these to the request, so the client cannot have them removed by listing
+/// them in `Connection`.
 const ADDED: [&str; 3] = ["cdn-loop", "traceparent", "x-request-id"];
 
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 
 /// Removes the headers that apply only to the connection on which a message arrived.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
-    // Most messages have none or one. Comparing names is faster than looking up each of the nine, which hashes it.
+    // Most messages have none or one. Comparing names is faster than looking up each of the nine,
+    // which hashes it.
     let is_hop_by_hop = |name: &&HeaderName| HOP_BY_HOP.contains(name);
     let found: Vec<HeaderName> = headers.keys().filter(is_hop_by_hop).cloned().collect();
     for name in found {
@@ -59,8 +62,8 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// Tells the client how long the backend took to answer (W3C Server Timing). Browsers show it, and the
-/// console of the cluster draws the path of a request with it.
+/// Tells the client how long the backend took to answer (W3C Server Timing). Browsers show it, and
+/// the console of the cluster draws the path of a request with it.
 pub(crate) fn set_timing(headers: &mut HeaderMap, took: Duration) {
     let value = format!("upstream;dur={:.3}", took.as_secs_f64() * 1000.0);
     if let Ok(value) = HeaderValue::try_from(value) {
@@ -68,8 +71,9 @@ pub(crate) fn set_timing(headers: &mut HeaderMap, took: Duration) {
     }
 }
 
-/// Whether this is the handshake of a WebSocket (RFC 6455, 4.1). The balancer ignores all other upgrades (RFC 9110, 7.8): with one to
-/// `h2c`, for example, a client could send requests past the routes.
+/// Whether this is the handshake of a WebSocket (RFC 6455, 4.1). The balancer ignores all other
+/// upgrades (RFC 9110, 7.8): with one to `h2c`, for example, a client could send requests past the
+/// routes.
 #[must_use]
 pub(crate) fn wants_websocket(parts: &Parts) -> bool {
     has_token(&parts.headers, &UPGRADE, "websocket")
@@ -77,7 +81,8 @@ pub(crate) fn wants_websocket(parts: &Parts) -> bool {
         && (&parts.method, parts.version) == (&Method::GET, Version::HTTP_11)
 }
 
-/// Whether a body has a transfer coding besides the chunks that hyper removes. The balancer cannot pass it on.
+/// Whether a body has a transfer coding besides the chunks that hyper removes. The balancer cannot
+/// pass it on.
 #[must_use]
 pub(crate) fn has_other_coding(headers: &HeaderMap) -> bool {
     let mut codings = headers.get_all(TRANSFER_ENCODING).iter();
@@ -109,7 +114,8 @@ pub(crate) fn accepts_html(headers: &HeaderMap) -> bool {
 /// The media type of server-sent events.
 pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 
-/// Whether a request accepts nothing but server-sent events, like that of a browser's `EventSource`.
+/// Whether a request accepts nothing but server-sent events, like that of a browser's
+/// `EventSource`.
 #[must_use]
 pub(crate) fn is_event_source(parts: &Parts) -> bool {
     let accepted = parts.headers.get(http::header::ACCEPT);
@@ -136,7 +142,8 @@ pub(crate) fn has_token(headers: &HeaderMap, name: &HeaderName, wanted: &str) ->
     tokens(headers, name).any(|token| token.eq_ignore_ascii_case(wanted))
 }
 
-/// Whether the head is too large for a service with HTTP/2. Above 64 KiB, servers may close the connection, which all clients share.
+/// Whether the head is too large for a service with HTTP/2. Above 64 KiB, servers may close the
+/// connection, which all clients share.
 #[must_use]
 pub(crate) fn is_too_large(head: &Request<()>) -> bool {
     const BYTES_MAX: usize = 60 << 10;
@@ -179,7 +186,8 @@ impl Forwarded<'_> {
         if self.length.is_none() {
             // Otherwise hyper would drop the body of a GET.
             headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
-            // Without this, hyper drops the trailers (RFC 9112, 7.1.2): some servers take them for headers.
+            // Without this, hyper drops the trailers (RFC 9112, 7.1.2): some servers take them for
+            // headers.
             headers.remove(TRAILER);
         }
         if is_websocket {
@@ -194,12 +202,14 @@ impl Forwarded<'_> {
     pub(crate) fn to_http2(self, scheme: Scheme) -> Request<()> {
         let host = self.host();
         let mut headers = self.headers(&host);
-        // Some servers close the whole connection if a value begins or ends with a space (RFC 9113, 8.2.1).
+        // Some servers close the whole connection if a value begins or ends with a space (RFC 9113,
+        // 8.2.1).
         for value in headers
             .values_mut()
             .filter(|value| value.as_bytes().trim_ascii().len() < value.len())
         {
-            *value = HeaderValue::from_bytes(value.as_bytes().trim_ascii()).expect("part of a valid value");
+            *value = HeaderValue::from_bytes(value.as_bytes().trim_ascii())
+                .expect("part of a valid value");
         }
         self.head(Version::HTTP_2, self.url(scheme, &host), headers)
     }
@@ -211,7 +221,8 @@ impl Forwarded<'_> {
             Some(_) => self.parts.uri.clone(),
             None => self.url(Scheme::HTTP, &self.host()),
         };
-        // There are no connection-specific headers: HTTP/2 forbids them (RFC 9113, 8.2.2), so hyper has rejected them.
+        // There are no connection-specific headers: HTTP/2 forbids them (RFC 9113, 8.2.2), so hyper
+        // has rejected them.
         let mut headers = self.parts.headers.clone();
         headers.remove(HOST);
         headers.insert("x-forwarded-for", self.client.forwarded_for());
@@ -227,14 +238,20 @@ impl Forwarded<'_> {
         request
     }
 
-    /// The host that the client has asked for: web apps compare it with `Origin`. Without one, the address of the backend.
+    /// The host that the client has asked for: web apps compare it with `Origin`. Without one, the
+    /// address of the backend.
     fn host(self) -> HeaderValue {
         let in_url = self.parts.uri.authority().and_then(|authority| {
             let without_user = authority.as_str().rsplit('@').next()?;
             HeaderValue::from_str(without_user).ok()
         });
         let host = in_url.or_else(|| self.parts.headers.get(HOST).cloned());
-        host.unwrap_or_else(|| self.backend.to_string().try_into().expect("visible characters"))
+        host.unwrap_or_else(|| {
+            self.backend
+                .to_string()
+                .try_into()
+                .expect("visible characters")
+        })
     }
 
     fn path(self) -> PathAndQuery {
@@ -243,7 +260,8 @@ impl Forwarded<'_> {
     }
 
     fn url(self, scheme: Scheme, host: &HeaderValue) -> Uri {
-        let host = Authority::try_from(host.as_bytes()).or_else(|_| self.backend.to_string().try_into());
+        let host =
+            Authority::try_from(host.as_bytes()).or_else(|_| self.backend.to_string().try_into());
         let mut url = http::uri::Parts::default();
         url.scheme = Some(scheme);
         url.authority = host.ok();
@@ -258,18 +276,21 @@ impl Forwarded<'_> {
             .filter(|option| !option.eq_ignore_ascii_case("keep-alive"))
             .filter_map(|option| option.parse().ok())
             .collect();
-        let is_option = |name: &HeaderName| options.contains(name) && !ADDED.contains(&name.as_str());
+        let is_option =
+            |name: &HeaderName| options.contains(name) && !ADDED.contains(&name.as_str());
         let mut headers = HeaderMap::with_capacity(sent.len() + 4);
         let mut cookies = Vec::new();
         for (name, value) in sent {
             match *name {
                 HOST | CONTENT_LENGTH | TE => {}
-                _ if HOP_BY_HOP.contains(name) || is_option(name) || self.client.replaces(name) => {}
+                _ if HOP_BY_HOP.contains(name) || is_option(name) || self.client.replaces(name) => {
+                }
                 COOKIE => cookies.push(value.as_bytes()),
                 _ => drop(headers.append(name, value.clone())),
             }
         }
-        // HTTP/2 can split the cookies into several headers, but HTTP/1.1 and applications cannot (RFC 9113, 8.2.3).
+        // HTTP/2 can split the cookies into several headers, but HTTP/1.1 and applications cannot
+        // (RFC 9113, 8.2.3).
         if !cookies.is_empty() {
             let joined = Bytes::from(cookies.join(&b"; "[..]));
             headers.insert(
@@ -287,9 +308,10 @@ impl Forwarded<'_> {
         {
             headers.insert(CONTENT_LENGTH, length.into());
         }
-        self.client.describe(self.parts, host.clone(), |name, value| {
-            headers.append(name, value);
-        });
+        self.client
+            .describe(self.parts, host.clone(), |name, value| {
+                headers.append(name, value);
+            });
         headers
     }
 }
@@ -319,7 +341,9 @@ mod tests {
 
     fn http1_headers(parts: &Parts) -> Vec<String> {
         let request = forwarded(parts, &client()).to_http1(false);
-        let line = |(name, value): (_, &HeaderValue)| format!("{name}: {}", value.as_bytes().escape_ascii());
+        let line = |(name, value): (_, &HeaderValue)| {
+            format!("{name}: {}", value.as_bytes().escape_ascii())
+        };
         let mut headers: Vec<String> = request.headers().iter().map(line).collect();
         headers.sort();
         headers
@@ -411,7 +435,8 @@ mod tests {
 
     #[test]
     fn an_absolute_url_gives_the_host_and_the_target() {
-        let parts = parts(Request::get("http://user:secret@a.example?b").header("host", "other.example"));
+        let parts =
+            parts(Request::get("http://user:secret@a.example?b").header("host", "other.example"));
         let request = forwarded(&parts, &client()).to_http1(false);
         assert_eq!(request.uri().to_string(), "/?b");
         assert_eq!(request.headers()["host"], "a.example");

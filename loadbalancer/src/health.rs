@@ -1,11 +1,11 @@
-//! Decides whether a backend receives requests: a state machine driven by the results of health checks and
-//! requests. Time is an argument, so tests do not have to wait.
+//! Decides whether a backend receives requests: a state machine driven by the results of health
+//! checks and requests. Time is an argument, so tests do not have to wait.
 //!
-//! - **Health checks** move a backend between `Up` and `Down` after `rise` successes or `fall` failures in a row.
-//!   The very first result decides at once.
-//! - **Requests** eject a backend by opening its circuit breaker: at once if no connection could be made, otherwise
-//!   after `eject_after` failures in a row. After a while the circuit is half open, and a single request finds out
-//!   whether the backend has recovered.
+//! - **Health checks** move a backend between `Up` and `Down` after `rise` successes or `fall`
+//!   failures in a row. The very first result decides at once.
+//! - **Requests** eject a backend by opening its circuit breaker: at once if no connection could be
+//!   made, otherwise after `eject_after` failures in a row. After a while the circuit is half open,
+//!   and a single request finds out whether the backend has recovered.
 //!
 //! A backend that becomes `Up` again, or answers a request, is no longer ejected.
 
@@ -86,7 +86,8 @@ impl State {
 pub(crate) enum FailureKind {
     /// No connection could be made.
     Connect,
-    /// The connection broke, no response came in time, or a service responded with status 500 or 502.
+    /// The connection broke, no response came in time, or a service responded with status 500
+    /// or 502.
     Request,
 }
 
@@ -205,14 +206,17 @@ impl Health {
         self.checked == Some(false)
     }
 
-    /// Whether it can be tried if no backend is usable. Health checks can be wrong, and failed requests may concern
-    /// only some pages, so such backends are tried. A service that accepts no connections is left alone, so that its
-    /// clients fail at once. Storage nodes are tried in any case: the only one that works may have had a bad moment.
+    /// Whether it can be tried if no backend is usable. Health checks can be wrong, and failed
+    /// requests may concern only some pages, so such backends are tried. A service that accepts no
+    /// connections is left alone, so that its clients fail at once. Storage nodes are tried in any
+    /// case: the only one that works may have had a bad moment.
     #[must_use]
     pub(crate) fn is_last_resort(&self, is_service: bool) -> bool {
         match self.shown {
             State::Draining | State::WrongCluster => false,
-            State::Ejected | State::HalfOpen => !is_service || self.failure == Some(FailureKind::Request),
+            State::Ejected | State::HalfOpen => {
+                !is_service || self.failure == Some(FailureKind::Request)
+            }
             State::Unchecked | State::Down | State::Up => true,
         }
     }
@@ -292,7 +296,10 @@ mod tests {
             health.failed(FailureKind::Connect, t);
             assert_eq!(health.state(t).0, State::Ejected);
             assert!(!health.admits(after(t, 999)));
-            assert_eq!(health.state(after(t, 1500)), (State::HalfOpen, after(t, 1000)));
+            assert_eq!(
+                health.state(after(t, 1500)),
+                (State::HalfOpen, after(t, 1000))
+            );
             assert!(health.admits(after(t, 1500)));
             assert!(!health.admits(after(t, 1500)), "one at a time");
             if recovered {

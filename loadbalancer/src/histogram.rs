@@ -5,8 +5,8 @@ use std::time::Duration;
 
 /// Upper bounds of the buckets, in microseconds. An additional bucket counts longer times.
 pub(crate) const BOUNDS_US: [u64; 14] = [
-    100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
-    5_000_000,
+    100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000,
+    1_000_000, 5_000_000,
 ];
 
 /// Counts per bucket, and the sum.
@@ -28,7 +28,8 @@ impl Histogram {
         self.sum_us.fetch_add(us, Relaxed);
     }
 
-    /// Cumulative counts per bucket (the last is the number of observations), and the sum in microseconds.
+    /// Cumulative counts per bucket (the last is the number of observations), and the sum in
+    /// microseconds.
     #[must_use]
     pub(crate) fn cumulative(&self) -> ([u64; BOUNDS_US.len() + 1], u64) {
         let mut total = 0;

@@ -1,13 +1,16 @@
-//! Quorate's load balancer: a reverse proxy for the storage nodes (gRPC and HTTP) and the web apps (HTTP).
+//! Quorate's load balancer: a reverse proxy for the storage nodes (gRPC and HTTP) and the web apps
+//! (HTTP).
 //!
-//! - Requests, not connections, are distributed evenly. Bodies and streams of any length pass through in both
-//!   directions, including trailers.
-//! - A request is retried on another backend only if the first one certainly did not execute it, or if it is safe
-//!   to repeat. If no backend answers, the client learns whether the request may have been executed.
+//! - Requests, not connections, are distributed evenly. Bodies and streams of any length pass
+//!   through in both directions, including trailers.
+//! - A request is retried on another backend only if the first one certainly did not execute it, or
+//!   if it is safe to repeat. If no backend answers, the client learns whether the request may have
+//!   been executed.
 //!
-//! The path of a request: `kv_serve` → `proxy` → `routes` (chooses a service) → `forward` → `pool` (chooses a backend) →
-//! `upstream` (connection) → `body` (response). In the background, `discovery` and `services` find
-//! backends, and `check` and `health` decide which ones are usable. `stats` reports on everything.
+//! The path of a request: `kv_serve` → `proxy` → `routes` (chooses a service) → `forward` → `pool`
+//! (chooses a backend) → `upstream` (connection) → `body` (response). In the background,
+//! `discovery` and `services` find backends, and `check` and `health` decide which ones are usable.
+//! `stats` reports on everything.
 
 // `println!` and `eprintln!` panic if their output is closed: use `outln!` and `errln!`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]

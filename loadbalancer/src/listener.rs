@@ -14,11 +14,11 @@ use crate::pool::Pool;
 use crate::proxy::Proxy;
 use crate::visitor::Visitor;
 
-/// How long streams continue after their port has closed. In that time, a call for a free lock finishes, and clients
-/// of HTTP/2 learn that they must resume on another connection.
+/// How long streams continue after their port has closed. In that time, a call for a free lock
+/// finishes, and clients of HTTP/2 learn that they must resume on another connection.
 const STREAM_GRACE: Duration = Duration::from_millis(50);
-/// How long clients of the store have to read their last responses and disconnect. A frozen client never does, and
-/// the site stays closed until the balancer has exited.
+/// How long clients of the store have to read their last responses and disconnect. A frozen client
+/// never does, and the site stays closed until the balancer has exited.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -54,7 +54,8 @@ impl ProxyListener {
         }
     }
 
-    /// Closes the port, ends streams, and waits for the other requests. Returns whether they finished in time.
+    /// Closes the port, ends streams, and waits for the other requests. Returns whether they
+    /// finished in time.
     pub(crate) async fn drain(mut self, deadline: Instant) -> bool {
         self.stop.cancel();
         if let Ok(finished) = timeout(STREAM_GRACE, &mut self.task).await {

@@ -1,11 +1,13 @@
-//! Authenticates the balancer to the storage nodes. If authentication is enabled, only users can query the
-//! member list. The user needs no role for that.
+//! Authenticates the balancer to the storage nodes. If authentication is enabled, only users can
+//! query the member list. The user needs no role for that.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use kv_client::{Client, Error};
-use kv_proto::etcdserverpb::{MemberListRequest, MemberListResponse, cluster_client::ClusterClient};
+use kv_proto::etcdserverpb::{
+    MemberListRequest, MemberListResponse, cluster_client::ClusterClient,
+};
 use parking_lot::Mutex;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
@@ -37,12 +39,15 @@ impl Login {
         }
     }
 
-    /// Asks a node for the members known to it, which works without a leader. The response header contains the
-    /// node's own ids.
+    /// Asks a node for the members known to it, which works without a leader. The response header
+    /// contains the node's own ids.
     ///
     /// # Errors
     /// The node's status.
-    pub(crate) async fn members(&self, channel: &Channel) -> Result<MemberListResponse, Box<Status>> {
+    pub(crate) async fn members(
+        &self,
+        channel: &Channel,
+    ) -> Result<MemberListResponse, Box<Status>> {
         let mut answer = self.ask(channel).await;
         // The token may have expired, or authentication may just have been enabled.
         if let (Err(status), Some(client)) = (&answer, &self.client)
@@ -55,18 +60,24 @@ impl Login {
             Ok(_) if self.has_warned.swap(false, Relaxed) => {
                 tracing::info!("the member list is available again")
             }
-            Err(status) if is_refusal(status) && !self.has_warned.swap(true, Relaxed) => self.warn(status),
+            Err(status) if is_refusal(status) && !self.has_warned.swap(true, Relaxed) => {
+                self.warn(status)
+            }
             _ => {}
         }
         answer
     }
 
     async fn ask(&self, channel: &Channel) -> Result<MemberListResponse, Box<Status>> {
-        let mut request = Request::new(MemberListRequest { linearizable: false });
+        let mut request = Request::new(MemberListRequest {
+            linearizable: false,
+        });
         if let Some(token) = self.token().await {
             request.metadata_mut().insert("token", token);
         }
-        let answer = ClusterClient::new(channel.clone()).member_list(request).await;
+        let answer = ClusterClient::new(channel.clone())
+            .member_list(request)
+            .await;
         Ok(answer?.into_inner())
     }
 

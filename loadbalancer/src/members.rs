@@ -49,20 +49,26 @@ impl MemberSource {
         })
     }
 
-    /// Returns the id of the cluster (0 if not reported) and its members, as known to this node. This works without
-    /// a leader.
+    /// Returns the id of the cluster (0 if not reported) and its members, as known to this node.
+    /// This works without a leader.
     ///
     /// # Errors
     /// The node's status.
-    pub(crate) async fn members(&self, login: &Login) -> Result<(u64, Vec<Member>), Box<tonic::Status>> {
+    pub(crate) async fn members(
+        &self,
+        login: &Login,
+    ) -> Result<(u64, Vec<Member>), Box<tonic::Status>> {
         let response = login.members(&self.channel).await?;
         let cluster = response.header.map_or(0, |header| header.cluster_id);
         Ok((cluster, members_of(&response)))
     }
 
-    /// Like [`MemberSource::members`], but without a login, which would need a quorum. The header has the node's own ids.
+    /// Like [`MemberSource::members`], but without a login, which would need a quorum. The header
+    /// has the node's own ids.
     pub(crate) async fn members_without_login(self) -> Option<(ResponseHeader, Vec<Member>)> {
-        let request = MemberListRequest { linearizable: false };
+        let request = MemberListRequest {
+            linearizable: false,
+        };
         let response = ClusterClient::new(self.channel).member_list(request).await;
         let response = response.ok()?.into_inner();
         Some((response.header?, members_of(&response)))
@@ -91,9 +97,9 @@ fn usable_urls(urls: &[String]) -> Vec<Seed> {
 
 /// Whether an advertised address can belong to a member, as seen from this machine.
 ///
-/// `0.0.0.0`, multicast addresses and the balancer's own listeners cannot. Loopback addresses can only if the seeds
-/// use them too, because then everything runs on one machine. Otherwise they would lead back to the balancer's own
-/// container.
+/// `0.0.0.0`, multicast addresses and the balancer's own listeners cannot. Loopback addresses can
+/// only if the seeds use them too, because then everything runs on one machine. Otherwise they
+/// would lead back to the balancer's own container.
 #[must_use]
 pub(crate) fn is_reachable(addr: SocketAddr, seeds_on_loopback: bool, own: &[SocketAddr]) -> bool {
     let ip = addr.ip().to_canonical();

@@ -1,13 +1,14 @@
 //! A pool of backends, used in turn.
 //!
-//! Discovery replaces the whole list ([`Pool::publish`]), and requests read it without a lock. Each request takes a
-//! snapshot of the list ([`Pool::picker_for`]) and tries each backend at most once. Requests are distributed evenly over
-//! the usable backends. If there are none, the unhealthy ones are tried as well: at worst, the client gets the
-//! error that it would get anyway.
+//! Discovery replaces the whole list ([`Pool::publish`]), and requests read it without a lock. Each
+//! request takes a snapshot of the list ([`Pool::picker_for`]) and tries each backend at most once.
+//! Requests are distributed evenly over the usable backends. If there are none, the unhealthy ones
+//! are tried as well: at worst, the client gets the error that it would get anyway.
 //!
 //! [`Turns`] decides which requests share a rotation.
 //!
-//! Each announced path has its own pool, so that a slow path does not use up the limit or open the circuit of another.
+//! Each announced path has its own pool, so that a slow path does not use up the limit or open the
+//! circuit of another.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -48,7 +49,8 @@ pub(crate) struct Totals {
     pub cached: AtomicU64,
     /// Requests that no backend accepted.
     pub undelivered: AtomicU64,
-    /// Requests with an unknown outcome: after they were sent, the connection broke or the response timed out.
+    /// Requests with an unknown outcome: after they were sent, the connection broke or the response
+    /// timed out.
     pub broken: AtomicU64,
     /// Requests rejected because the backends had reached their limit.
     pub rejected: AtomicU64,
@@ -63,7 +65,8 @@ pub(crate) struct Totals {
 }
 
 impl Totals {
-    /// Counts a request that no backend answered. One that only reads has no effect, so its outcome is never unknown.
+    /// Counts a request that no backend answered. One that only reads has no effect, so its outcome
+    /// is never unknown.
     pub(crate) fn count(&self, error: ProxyError, is_read_only: bool) {
         let counter = match error {
             ProxyError::Broken | ProxyError::Timeout if is_read_only => &self.undelivered,
@@ -84,7 +87,8 @@ pub(crate) struct Pool {
     pub kind: Kind,
     /// Counters.
     pub totals: Totals,
-    /// Clients of the listener. Together they can have as many requests in flight as the backends accept.
+    /// Clients of the listener. Together they can have as many requests in flight as the backends
+    /// accept.
     pub visitors: Option<Clients>,
     /// Limits retries.
     pub retries: RetryBudget,
@@ -155,7 +159,8 @@ impl Pool {
             backends.len() <= BACKENDS_MAX,
             "discovery limits the number of backends"
         );
-        // Exclude the free capacity of unusable backends: a single client may use half of the total, which could be all that is usable.
+        // Exclude the free capacity of unusable backends: a single client may use half of the
+        // total, which could be all that is usable.
         let places = |backend: &Arc<Backend>| {
             if backend.is_usable() {
                 backend.in_flight_max
@@ -179,8 +184,8 @@ impl Pool {
         self.backends.load_full()
     }
 
-    /// The circuit to the service as a whole. It is open if requests fail at once, because every backend is ejected and
-    /// none is tried anyway.
+    /// The circuit to the service as a whole. It is open if requests fail at once, because every
+    /// backend is ejected and none is tried anyway.
     #[must_use]
     pub(crate) fn circuit(&self) -> Circuit {
         let backends = self.backends.load();
@@ -199,7 +204,11 @@ impl Pool {
     /// Number of usable backends.
     #[must_use]
     pub(crate) fn usable(&self) -> usize {
-        self.backends.load().iter().filter(|b| b.is_usable()).count()
+        self.backends
+            .load()
+            .iter()
+            .filter(|b| b.is_usable())
+            .count()
     }
 
     /// Requests in flight to all backends.
@@ -212,7 +221,8 @@ impl Pool {
             .sum()
     }
 
-    /// Counts a request against its client's share of the limit. `None` for the pool of a listener, which does that itself.
+    /// Counts a request against its client's share of the limit. `None` for the pool of a listener,
+    /// which does that itself.
     ///
     /// # Errors
     /// [`ProxyError::Full`] if the client has used up its share.
@@ -221,12 +231,19 @@ impl Pool {
             return Ok(None);
         }
         let free = self.in_flight_max.saturating_sub(self.in_flight());
-        self.shares.take(client, free).map(Some).ok_or(ProxyError::Full)
+        self.shares
+            .take(client, free)
+            .map(Some)
+            .ok_or(ProxyError::Full)
     }
 
     /// Starts to choose backends for this request.
     #[must_use]
-    pub(crate) fn picker_for(&self, request: &http::request::Parts, is_read_only: bool) -> Picker<'_> {
+    pub(crate) fn picker_for(
+        &self,
+        request: &http::request::Parts,
+        is_read_only: bool,
+    ) -> Picker<'_> {
         self.totals.requests.fetch_add(1, Relaxed);
         self.retries.save();
         Picker {
@@ -262,7 +279,8 @@ impl Picker<'_> {
     /// # Errors
     /// [`NoBackend`] if there is none left.
     pub(crate) fn next_backend(&mut self) -> Result<Lease, NoBackend> {
-        if self.pool.in_flight_max < usize::MAX && self.pool.in_flight() >= self.pool.in_flight_max {
+        if self.pool.in_flight_max < usize::MAX && self.pool.in_flight() >= self.pool.in_flight_max
+        {
             return Err(NoBackend::Full);
         }
         let mut full = false;
@@ -310,7 +328,8 @@ impl Picker<'_> {
 
     /// The least suspect of the backends that can be tried if none is usable.
     fn last_resorts(&self) -> u64 {
-        let at_most = |most| self.mask(|backend| backend.is_last_resort() && backend.suspicion() <= most);
+        let at_most =
+            |most| self.mask(|backend| backend.is_last_resort() && backend.suspicion() <= most);
         let mut masks = [Suspicion::None, Suspicion::Silent, Suspicion::Failing]
             .into_iter()
             .map(at_most);
@@ -360,7 +379,8 @@ mod tests {
             ..Limits::default()
         };
         let make = |(i, good): (usize, &bool)| {
-            let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 1000 + u16::try_from(i).unwrap()));
+            let addr =
+                std::net::SocketAddr::from(([127, 0, 0, 1], 1000 + u16::try_from(i).unwrap()));
             let backend = Backend::new(addr.into(), kind, Thresholds::default(), &limits);
             let check = LastCheck {
                 good: *good,
@@ -420,7 +440,9 @@ mod tests {
     #[test]
     fn full_backends_are_skipped_and_then_the_request_is_rejected() {
         let pool = pool(&[true, true, false], 2);
-        let held: Vec<_> = (0..4).map(|_| pool.picker().next_backend().unwrap()).collect();
+        let held: Vec<_> = (0..4)
+            .map(|_| pool.picker().next_backend().unwrap())
+            .collect();
         assert_eq!(pool.picker().next_backend().err(), Some(NoBackend::Full));
         drop(held);
         assert!(pool.picker().next_backend().is_ok());

@@ -9,16 +9,25 @@ use crate::body::ProxyBody;
 
 const HTTPS_PORT: u16 = 443;
 
-/// The response to a request over plain HTTP: the same address over HTTPS, on another port if one is given.
+/// The response to a request over plain HTTP: the same address over HTTPS, on another port if one
+/// is given.
 #[must_use]
 pub(crate) fn to_https(uri: &Uri, headers: &HeaderMap, port: Option<u16>) -> Response<ProxyBody> {
     let host = uri.authority().map(|host| host.as_str().as_bytes());
-    to_https_at(host.or_else(|| Some(headers.get(HOST)?.as_bytes())), uri, port)
+    to_https_at(
+        host.or_else(|| Some(headers.get(HOST)?.as_bytes())),
+        uri,
+        port,
+    )
 }
 
 /// Like [`to_https`], for the host that the client has asked for.
 #[must_use]
-pub(crate) fn to_https_at(host: Option<&[u8]>, uri: &Uri, port: Option<u16>) -> Response<ProxyBody> {
+pub(crate) fn to_https_at(
+    host: Option<&[u8]>,
+    uri: &Uri,
+    port: Option<u16>,
+) -> Response<ProxyBody> {
     const TEXT: &str = "text/plain; charset=utf-8";
     let Some(location) = host.and_then(|host| location(host, uri, port)) else {
         return own(
@@ -60,7 +69,12 @@ mod tests {
                 None,
                 Some("https://shop.example:8080/a?b=c"),
             ),
-            ("/", "shop.example:80", Some(443), Some("https://shop.example/")),
+            (
+                "/",
+                "shop.example:80",
+                Some(443),
+                Some("https://shop.example/"),
+            ),
             (
                 "/",
                 "shop.example",
@@ -76,7 +90,12 @@ mod tests {
             ),
             ("/", "", Some(443), None),
             ("/", "a b", Some(443), None),
-            ("*", "shop.example", Some(443), Some("https://shop.example/")),
+            (
+                "*",
+                "shop.example",
+                Some(443),
+                Some("https://shop.example/"),
+            ),
         ] {
             let mut headers = HeaderMap::new();
             if !host.is_empty() {

@@ -1,8 +1,8 @@
 //! A request body that can be sent again.
 //!
-//! Until the response begins, the parts of the body that were already sent are kept, up to [`REPLAY_BYTES_MAX`]. Large ones
-//! share their bytes instead of copying them. If an attempt fails without being executed, the next one starts with the kept
-//! parts and continues with the rest.
+//! Until the response begins, the parts of the body that were already sent are kept, up to
+//! [`REPLAY_BYTES_MAX`]. Large ones share their bytes instead of copying them. If an attempt fails
+//! without being executed, the next one starts with the kept parts and continues with the rest.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -17,14 +17,16 @@ use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
-/// Maximum number of bytes of a body that are kept for a retry: etcd's limit for a request is 1.5 MiB, plus some
-/// space for framing.
+/// Maximum number of bytes of a body that are kept for a retry: etcd's limit for a request is
+/// 1.5 MiB, plus some space for framing.
 pub(crate) const REPLAY_BYTES_MAX: usize = 2 << 20;
 
-/// The most bytes that are kept for all requests together. Beyond this limit, requests are not retried.
+/// The most bytes that are kept for all requests together. Beyond this limit, requests are not
+/// retried.
 const KEPT_BYTES_MAX: usize = 128 << 20;
 static KEPT_BYTES: AtomicUsize = AtomicUsize::new(0);
-/// Smaller parts are copied, except for the first: each belongs to a buffer of at least this size, which would stay in memory.
+/// Smaller parts are copied, except for the first: each belongs to a buffer of at least this size,
+/// which would stay in memory.
 const SHARED_BYTES_MIN: usize = 8 << 10;
 
 /// Errors of a forwarded body.
@@ -50,7 +52,8 @@ struct Shared<B> {
     length: Option<u64>,
     /// When the last part was read.
     received: Option<Instant>,
-    /// The attempt that may read the body. Earlier ones, whose tasks may still be running, get an error.
+    /// The attempt that may read the body. Earlier ones, whose tasks may still be running, get an
+    /// error.
     attempt: u32,
 }
 
@@ -100,7 +103,8 @@ impl<B: Body<Data = Bytes> + Unpin> Replay<B> {
         Replay(Arc::new(Mutex::new(shared)))
     }
 
-    /// The body from its beginning, for the next attempt. `None` if the beginning has not been kept.
+    /// The body from its beginning, for the next attempt. `None` if the beginning has not been
+    /// kept.
     #[must_use]
     pub(crate) fn attempt(&self) -> Option<ReplayBody<B>> {
         let mut shared = self.0.lock();
@@ -137,7 +141,8 @@ impl<B: Body<Data = Bytes> + Unpin> Replay<B> {
         self.0.lock().is_http2
     }
 
-    /// Waits for something that the backend does once it has the request. `None` after `limit`, which restarts with each part of the body.
+    /// Waits for something that the backend does once it has the request. `None` after `limit`,
+    /// which restarts with each part of the body.
     pub(crate) async fn within<F: Future>(&self, limit: Duration, future: F) -> Option<F::Output> {
         let mut future = pin!(future);
         let mut since = Instant::now();
@@ -145,12 +150,16 @@ impl<B: Body<Data = Bytes> + Unpin> Replay<B> {
             if let Ok(output) = timeout_at(since + limit, &mut future).await {
                 return Some(output);
             }
-            since = self.0.lock().received.filter(|received| *received > since)?;
+            since = self
+                .0
+                .lock()
+                .received
+                .filter(|received| *received > since)?;
         }
     }
 
-    /// Declares that there will be no further attempt. The kept parts are freed once the current attempt has read
-    /// them.
+    /// Declares that there will be no further attempt. The kept parts are freed once the current
+    /// attempt has read them.
     pub(crate) fn commit(&self) {
         let mut shared = self.0.lock();
         shared.replayable = false;
@@ -226,7 +235,9 @@ where
         let this = self.get_mut();
         let mut shared = this.shared.lock();
         if shared.attempt != this.attempt {
-            return Poll::Ready(Some(Err("the request was retried on another backend".into())));
+            return Poll::Ready(Some(Err(
+                "the request was retried on another backend".into()
+            )));
         }
         if let Some(kept) = shared.kept.get(this.next) {
             this.next += 1;
@@ -283,11 +294,18 @@ mod tests {
     use http_body_util::{BodyExt, StreamBody};
     use std::convert::Infallible;
 
-    fn source(parts: &[usize]) -> Replay<impl Body<Data = Bytes, Error = Infallible> + Unpin + use<>> {
+    fn source(
+        parts: &[usize],
+    ) -> Replay<impl Body<Data = Bytes, Error = Infallible> + Unpin + use<>> {
         let frames: Vec<_> = parts
             .iter()
             .enumerate()
-            .map(|(i, len)| Ok(Frame::data(Bytes::from(vec![u8::try_from(i).unwrap(); *len]))))
+            .map(|(i, len)| {
+                Ok(Frame::data(Bytes::from(vec![
+                    u8::try_from(i).unwrap();
+                    *len
+                ])))
+            })
             .collect();
         Replay::new(StreamBody::new(stream::iter(frames)), Version::HTTP_11)
     }

@@ -1,17 +1,19 @@
-//! Normalizes the path of a request, so that the balancer and the backend agree on the route that it belongs to.
+//! Normalizes the path of a request, so that the balancer and the backend agree on the route that
+//! it belongs to.
 //!
-//! Dot segments are always resolved (RFC 3986, 5.2.4). Servers differ about the rest: some take `%2F` or a backslash for a slash,
-//! drop `;parameters` or merge slashes, and others have IDs that contain all of these. So a path is left alone if its route is the
-//! same in every reading.
+//! Dot segments are always resolved (RFC 3986, 5.2.4). Servers differ about the rest: some take
+//! `%2F` or a backslash for a slash, drop `;parameters` or merge slashes, and others have IDs that
+//! contain all of these. So a path is left alone if its route is the same in every reading.
 //!
-//! Decoding everything would break IDs with `%2F`, and routing by the decoded path while forwarding the original would let
-//! the two disagree. URL libraries implement only one reading.
+//! Decoding everything would break IDs with `%2F`, and routing by the decoded path while forwarding
+//! the original would let the two disagree. URL libraries implement only one reading.
 
 use std::borrow::Cow;
 
 use percent_encoding::percent_decode_str;
 
-/// What servers do to a path, in the order in which they do it. Each takes only some of these steps.
+/// What servers do to a path, in the order in which they do it. Each takes only some of these
+/// steps.
 const STEPS: [fn(&str) -> String; 9] = [
     // The URL parsers of Node.js and browsers.
     without_backslashes,
@@ -26,7 +28,8 @@ const STEPS: [fn(&str) -> String; 9] = [
     with_merged_slashes,
     without_dot_segments,
 ];
-/// Limits the work for one path. To have more readings, it must mix most of the spellings that servers differ about.
+/// Limits the work for one path. To have more readings, it must mix most of the spellings that
+/// servers differ about.
 const READINGS_MAX: usize = 32;
 
 /// The route of a path depends on who reads it.
@@ -57,12 +60,14 @@ pub(crate) fn normalize<R: PartialEq>(
     is_clear(&tidy).then_some(Cow::Owned(tidy)).ok_or(Ambiguous)
 }
 
-/// Whether all servers find the same segments in the path. Other escapes, such as `%20`, cannot be part of a route.
+/// Whether all servers find the same segments in the path. Other escapes, such as `%20`, cannot be
+/// part of a route.
 fn is_plain(path: &str) -> bool {
     let bytes = path.as_bytes();
     bytes.iter().enumerate().all(|(at, byte)| match byte {
         b'/' => !matches!(bytes.get(at + 1), Some(b'/' | b'.')),
-        b'%' => !escaped(&bytes[at..]).is_some_and(|byte| is_unreserved(byte) || b"/\\;".contains(&byte)),
+        b'%' => !escaped(&bytes[at..])
+            .is_some_and(|byte| is_unreserved(byte) || b"/\\;".contains(&byte)),
         b'\\' | b';' => false,
         _ => true,
     })
@@ -154,7 +159,9 @@ fn with_unreserved_decoded(mut path: &str) -> String {
 
 /// The byte whose escape is at the start of `text`.
 fn escaped(text: &[u8]) -> Option<u8> {
-    let [b'%', high, low, ..] = *text else { return None };
+    let [b'%', high, low, ..] = *text else {
+        return None;
+    };
     let digit = |byte| char::from(byte).to_digit(16);
     u8::try_from(digit(high)? * 16 + digit(low)?).ok()
 }
@@ -232,7 +239,10 @@ mod tests {
     #[test]
     fn usual_paths_are_not_copied() {
         for path in ["/", "/a/style.min.css", "/a/caf%C3%A9%20au%20lait/"] {
-            assert!(matches!(normalize(path, route), Ok(Cow::Borrowed(_))), "{path}");
+            assert!(
+                matches!(normalize(path, route), Ok(Cow::Borrowed(_))),
+                "{path}"
+            );
         }
     }
 
@@ -241,7 +251,11 @@ mod tests {
         let path = percent_decode_str(path).decode_utf8_lossy();
         let mut names = Vec::new();
         for segment in path.split(separators).skip(1) {
-            match segment.split(|c| has_parameters && c == ';').next().unwrap() {
+            match segment
+                .split(|c| has_parameters && c == ';')
+                .next()
+                .unwrap()
+            {
                 "." => {}
                 "" if merges => {}
                 ".." => drop(names.pop()),

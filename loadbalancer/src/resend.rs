@@ -1,8 +1,8 @@
 //! Writes that their service has declared safe to send twice, such as a form with a unique ticket.
 //!
-//! The declaration is the query parameter `quorate-resend=NAME`, because a form cannot set headers. If an earlier
-//! attempt may have been executed, the balancer adds `NAME=1`, so that the service does not report that nothing
-//! has changed.
+//! The declaration is the query parameter `quorate-resend=NAME`, because a form cannot set headers.
+//! If an earlier attempt may have been executed, the balancer adds `NAME=1`, so that the service
+//! does not report that nothing has changed.
 
 use std::time::Duration;
 
@@ -40,7 +40,8 @@ pub(crate) fn mark(uri: &Uri) -> Option<Uri> {
     }
 
     let mut parts = uri.clone().into_parts();
-    parts.path_and_query = Some(PathAndQuery::try_from(format!("{}?{query}&{marker}", uri.path())).ok()?);
+    parts.path_and_query =
+        Some(PathAndQuery::try_from(format!("{}?{query}&{marker}", uri.path())).ok()?);
     Uri::from_parts(parts).ok()
 }
 
@@ -53,10 +54,14 @@ pub(crate) struct SavedForm {
 
 impl SavedForm {
     /// Reads the form of a request, if it is safe to send again.
-    pub(crate) async fn read(request: &Parts, body: &Replay, may_be_executed: bool) -> Option<SavedForm> {
+    pub(crate) async fn read(
+        request: &Parts,
+        body: &Replay,
+        may_be_executed: bool,
+    ) -> Option<SavedForm> {
         let content_type = request.headers.get(CONTENT_TYPE)?.as_bytes();
-        let is_form =
-            request.method == Method::POST && content_type.starts_with(b"application/x-www-form-urlencoded");
+        let is_form = request.method == Method::POST
+            && content_type.starts_with(b"application/x-www-form-urlencoded");
         // Sent from the error page, the form of another site would pass for one of this site.
         let is_cross_site = kv_proto::origin::is_another(&request.uri, &request.headers);
         if !is_form || is_cross_site || !is_allowed(&request.uri) {

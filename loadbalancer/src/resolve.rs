@@ -15,7 +15,11 @@ pub trait Resolve: Send + Sync + 'static {
     ///
     /// # Errors
     /// If the name is unknown, or no name server answers.
-    fn resolve<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>>;
+    fn resolve<'a>(
+        &'a self,
+        host: &'a str,
+        port: u16,
+    ) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>>;
 }
 
 /// The system's resolver.
@@ -23,10 +27,16 @@ pub trait Resolve: Send + Sync + 'static {
 pub(crate) struct SystemResolver;
 
 impl Resolve for SystemResolver {
-    fn resolve<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
+    fn resolve<'a>(
+        &'a self,
+        host: &'a str,
+        port: u16,
+    ) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
         Box::pin(async move {
             let lookup = tokio::net::lookup_host((host, port));
-            Ok(tokio::time::timeout(RESOLVE_TIMEOUT, lookup).await??.collect())
+            Ok(tokio::time::timeout(RESOLVE_TIMEOUT, lookup)
+                .await??
+                .collect())
         })
     }
 }

@@ -25,7 +25,8 @@ impl Path {
         &self.0
     }
 
-    /// Whether a request for `path` belongs here: `/admin` covers `/admin/items`, but not `/administrator`.
+    /// Whether a request for `path` belongs here: `/admin` covers `/admin/items`, but not
+    /// `/administrator`.
     #[must_use]
     pub(crate) fn covers(&self, path: &str) -> bool {
         self.rest(path).is_some()

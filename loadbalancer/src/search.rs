@@ -43,7 +43,11 @@ struct Shared {
 }
 
 impl Search {
-    pub(crate) fn new(settings: Settings, own: Vec<SocketAddr>, resolver: Arc<dyn Resolve>) -> Search {
+    pub(crate) fn new(
+        settings: Settings,
+        own: Vec<SocketAddr>,
+        resolver: Arc<dyn Resolve>,
+    ) -> Search {
         Search {
             settings: Arc::new(settings),
             own,
@@ -78,7 +82,8 @@ impl Search {
         }
     }
 
-    /// Follows the announcements below a prefix. The channel is closed when `stop` is cancelled, or at once without a store.
+    /// Follows the announcements below a prefix. The channel is closed when `stop` is cancelled, or
+    /// at once without a store.
     fn follow(
         &self,
         prefix: String,
@@ -93,13 +98,15 @@ impl Search {
                 Arc::clone(&shared.rejections),
                 found,
             );
-            self.tasks.spawn(stop.clone().run_until_cancelled_owned(follow));
+            self.tasks
+                .spawn(stop.clone().run_until_cancelled_owned(follow));
         }
         changes
     }
 
     fn sources(&self, store: Client) -> Sources {
-        // A program that embeds the balancer can keep announcements in another store than the one it serves.
+        // A program that embeds the balancer can keep announcements in another store than the one
+        // it serves.
         let mut seeds = self.settings.nodes.iter().flat_map(|nodes| &nodes.seeds);
         let is_served = seeds.any(|seed| has_endpoint(&store, &seed.host, seed.port));
         let nodes = self.nodes.get().filter(|_| is_served).cloned();
@@ -146,7 +153,8 @@ impl Search {
             });
         }
         self.tasks.spawn(discovery.run(stop.clone()));
-        self.tasks.spawn(sample_rates(Arc::clone(pool), stop.clone()));
+        self.tasks
+            .spawn(sample_rates(Arc::clone(pool), stop.clone()));
     }
 }
 

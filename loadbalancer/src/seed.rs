@@ -58,13 +58,17 @@ mod tests {
 
     #[test]
     fn forms() {
-        let show = |text| Seed::parse(text, 2379).map_or_else(|e| e.to_string(), |seed| seed.to_string());
+        let show =
+            |text| Seed::parse(text, 2379).map_or_else(|e| e.to_string(), |seed| seed.to_string());
         for (text, expected) in [
             ("kv-node", "kv-node:2379"),
             ("[::1]", "[::1]:2379"),
             ("http://node-1:1/", "node-1:1"),
             ("https://node-1/", "https://node-1:2379"),
-            ("a:0", "\"0\" is not a port (1 to 65535): expected HOST:PORT"),
+            (
+                "a:0",
+                "\"0\" is not a port (1 to 65535): expected HOST:PORT",
+            ),
         ] {
             assert_eq!(show(text), expected, "{text:?}");
         }

@@ -1,7 +1,9 @@
-//! `GET /v1/balancer/health` on the port of the store: the states of the announced instances, for the console's page Services. A node cannot
-//! tell them, because it never connects to an address that a client has announced.
+//! `GET /v1/balancer/health` on the port of the store: the states of the announced instances, for
+//! the console's page Services. A node cannot tell them, because it never connects to an address
+//! that a client has announced.
 //!
-//! The route needs no login, so it names no service and no address. An instance is known by a tag that the page computes from its key.
+//! The route needs no login, so it names no service and no address. An instance is known by a tag
+//! that the page computes from its key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -21,10 +23,12 @@ pub(crate) struct ServiceHealth(OnceLock<(Arc<Pool>, Arc<Routes>)>);
 
 impl ServiceHealth {
     pub(crate) fn report_on(&self, pool: &Arc<Pool>, routes: &Arc<Routes>) {
-        self.0.get_or_init(|| (Arc::clone(pool), Arc::clone(routes)));
+        self.0
+            .get_or_init(|| (Arc::clone(pool), Arc::clone(routes)));
     }
 
-    /// An instance can have several backends: one for each address of its host, and for each of its paths.
+    /// An instance can have several backends: one for each address of its host, and for each of its
+    /// paths.
     pub(crate) fn answer(&self) -> Response<ProxyBody> {
         let mut states: BTreeMap<u32, BTreeSet<&str>> = BTreeMap::new();
         if let Some((pool, routes)) = self.0.get() {

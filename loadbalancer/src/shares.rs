@@ -1,4 +1,5 @@
-//! Counts the requests that each client has in flight to a service, so that no client can use up its limit alone.
+//! Counts the requests that each client has in flight to a service, so that no client can use up
+//! its limit alone.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,8 +19,8 @@ pub(crate) struct Share {
 }
 
 impl Shares {
-    /// Counts a request; `None` if its client already has as many as are `free`. This is the rule of [`kv_serve`] for a whole listener:
-    /// a client gets at most half of what was free.
+    /// Counts a request; `None` if its client already has as many as are `free`. This is the rule
+    /// of [`kv_serve`] for a whole listener: a client gets at most half of what was free.
     pub(crate) fn take(&self, address: IpAddr, free: usize) -> Option<Share> {
         let client = kv_serve::client_of(address);
         let mut counts = self.0.lock();

@@ -1,13 +1,15 @@
 //! Tells the served cluster from a copy that has the same cluster and member IDs. No I/O.
 //!
-//! Each leader draws an ID for its term, which nodes report in their health checks. A successful check includes a linearizable read, and
-//! a cluster never serves such a read in an earlier term again. Two terms that serve at the same time therefore belong to two clusters.
-//! Different IDs alone prove nothing, because an election or a restore may lie between two checks.
+//! Each leader draws an ID for its term, which nodes report in their health checks. A successful
+//! check includes a linearizable read, and a cluster never serves such a read in an earlier term
+//! again. Two terms that serve at the same time therefore belong to two clusters. Different IDs
+//! alone prove nothing, because an election or a restore may lie between two checks.
 //!
-//! Nodes are compared with the healthy node that has been served for the longest time. Nodes that report no term, such as etcd and
-//! releases up to 0.1.4, are not compared.
+//! Nodes are compared with the healthy node that has been served for the longest time. Nodes that
+//! report no term, such as etcd and releases up to 0.1.4, are not compared.
 //!
-//! A proven copy stays excluded while the served nodes are down, because a pause or a restart would otherwise move all clients to it.
+//! A proven copy stays excluded while the served nodes are down, because a pause or a restart would
+//! otherwise move all clients to it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -43,7 +45,8 @@ struct Node {
     standing: Standing,
     /// `None` if its last check has failed.
     term: Option<Term>,
-    /// Since when it has been served without a sign of a restart. After a restart, it may have other data.
+    /// Since when it has been served without a sign of a restart. After a restart, it may have
+    /// other data.
     served_since: Option<Instant>,
 }
 
@@ -69,7 +72,8 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    /// Records a health check, and judges the node if it has passed. `has_other_members` is whether its member list excludes it.
+    /// Records a health check, and judges the node if it has passed. `has_other_members` is whether
+    /// its member list excludes it.
     pub(crate) fn record(&mut self, addr: SocketAddr, check: &LastCheck, has_other_members: bool) {
         if check.good && check.term_id.is_none() {
             return self.forget(addr);
@@ -96,7 +100,8 @@ impl Terms {
 
         let node = self.nodes.entry(addr).or_default();
         node.standing = standing;
-        node.served_since = (standing == Standing::Served).then_some(node.served_since.unwrap_or(check.at));
+        node.served_since =
+            (standing == Standing::Served).then_some(node.served_since.unwrap_or(check.at));
     }
 
     /// Whether a node is proven to belong to another cluster.
@@ -106,7 +111,8 @@ impl Terms {
             .is_some_and(|node| node.standing == Standing::Copy)
     }
 
-    /// Whether a successful check reports another term than the served one. Later checks show whether an election explains that.
+    /// Whether a successful check reports another term than the served one. Later checks show
+    /// whether an election explains that.
     pub(crate) fn contradicts(&self, check: &LastCheck) -> bool {
         let terms = check.term_id.zip(self.served_term());
         check.good && terms.is_some_and(|(id, served)| id != served.id)
@@ -126,16 +132,24 @@ impl Terms {
             .nodes
             .values()
             .filter_map(|node| node.served_since.zip(node.term));
-        healthy.min_by_key(|(since, _)| *since).map(|(_, term)| term)
+        healthy
+            .min_by_key(|(since, _)| *since)
+            .map(|(_, term)| term)
     }
 
     fn has_served_node(&self) -> bool {
-        self.nodes.values().any(|node| node.standing == Standing::Served)
+        self.nodes
+            .values()
+            .any(|node| node.standing == Standing::Served)
     }
 
-    /// Whether a node is a proven copy, or follows the leader of one. A served node that does so has been moved there on purpose.
+    /// Whether a node is a proven copy, or follows the leader of one. A served node that does so
+    /// has been moved there on purpose.
     fn belongs_to_copy(&self, addr: SocketAddr, term_id: u64) -> bool {
-        let copies = self.nodes.values().filter(|node| node.standing == Standing::Copy);
+        let copies = self
+            .nodes
+            .values()
+            .filter(|node| node.standing == Standing::Copy);
         let mut terms = copies.filter_map(|node| node.term);
         self.nodes[&addr].standing != Standing::Served && terms.any(|term| term.id == term_id)
     }
@@ -147,8 +161,9 @@ mod tests {
 
     use super::*;
 
-    /// The excluded nodes after a series of checks. `a1`: node a is ready in term 1. `a1!`: it has no quorum. `a?`: it is ready, and
-    /// reports no term. `a?!`: it is starting. `a-`: it is down, and does not respond. `a1*`: it lists other members. `ax`: it is no backend any more.
+    /// The excluded nodes after a series of checks. `a1`: node a is ready in term 1. `a1!`: it has
+    /// no quorum. `a?`: it is ready, and reports no term. `a?!`: it is starting. `a-`: it is down,
+    /// and does not respond. `a1*`: it lists other members. `ax`: it is no backend any more.
     fn copies_after(checks: &str) -> String {
         let addr = |name: u8| SocketAddr::from(([127, 0, 0, 1], u16::from(name)));
         let mut terms = Terms::default();
@@ -194,7 +209,11 @@ mod tests {
             ("a restore of two members", "a1 b1 c1 a2 b2 c?! a2 b2", ""),
             ("an earlier release", "a1 b? a1 b?", ""),
             ("the oldest node is wiped", "a1 b1 a?! a2 b1 a2", "a"),
-            ("a copy appears during an outage", "a1 a1! b2 a3 b2 a3 b2", "b"),
+            (
+                "a copy appears during an outage",
+                "a1 a1! b2 a3 b2 a3 b2",
+                "b",
+            ),
         ] {
             assert_eq!(copies_after(checks), copies, "{what}");
         }
@@ -214,7 +233,11 @@ mod tests {
             ("the served node is removed", "ax b2", ""),
             ("the replaced cluster returns", "ax b2 a3 b2 a3", "a"),
         ] {
-            assert_eq!(copies_after(&format!("a1 b2 a1 b2 {checks}")), copies, "{what}");
+            assert_eq!(
+                copies_after(&format!("a1 b2 a1 b2 {checks}")),
+                copies,
+                "{what}"
+            );
         }
     }
 }

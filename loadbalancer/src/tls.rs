@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use kv_tls::{
-    Allowed, ClientFiles, ClientTls, Flags, RevocationFile, ServerFiles, ServerName, ServerTls, TlsError,
+    Allowed, ClientFiles, ClientTls, Flags, RevocationFile, ServerFiles, ServerName, ServerTls,
+    TlsError,
 };
 
 use crate::seed::Seed;
@@ -28,8 +29,8 @@ pub struct TlsArgs {
     /// CA certificates for verifying backends with https:// addresses [default: the system's].
     #[arg(long, value_name = "FILE", env = "QUORATE_BACKEND_CACERT")]
     pub backend_cacert: Option<PathBuf>,
-    /// Certificate to present to backends. It must not have a common name: nodes that authenticate by certificate
-    /// would treat every client of the balancer as that user.
+    /// Certificate to present to backends. It must not have a common name: nodes that authenticate
+    /// by certificate would treat every client of the balancer as that user.
     #[arg(long, value_name = "FILE", env = "QUORATE_BACKEND_CERT")]
     pub backend_cert: Option<PathBuf>,
     /// Private key for --backend-cert.
@@ -41,8 +42,8 @@ pub struct TlsArgs {
     /// Private key for --cert-file.
     #[arg(long, value_name = "FILE", env = "QUORATE_KEY_FILE")]
     pub key_file: Option<PathBuf>,
-    /// CA certificates for verifying clients of the storage nodes, which must then present a certificate signed by
-    /// one of them. Clients of the web apps never need one.
+    /// CA certificates for verifying clients of the storage nodes, which must then present a
+    /// certificate signed by one of them. Clients of the web apps never need one.
     #[arg(long, value_name = "FILE", env = "QUORATE_TRUSTED_CA_FILE")]
     pub trusted_ca_file: Option<PathBuf>,
 }
@@ -64,7 +65,8 @@ pub(crate) struct ClientRestrictions {
 /// An empty name is ignored, as on a node.
 fn parse_host(text: &str) -> Result<Option<ServerName<'static>>, &'static str> {
     let host = (!text.is_empty()).then(|| ServerName::try_from(text.to_owned()));
-    host.transpose().map_err(|_| "expected a host name or an address")
+    host.transpose()
+        .map_err(|_| "expected a host name or an address")
 }
 
 impl ClientRestrictions {
@@ -72,7 +74,11 @@ impl ClientRestrictions {
     fn into_allowed(self, has_ca: bool) -> Result<Allowed, TlsError> {
         let allowed = Allowed {
             common_names: Vec::new(),
-            hosts: self.client_cert_allowed_hostname.into_iter().flatten().collect(),
+            hosts: self
+                .client_cert_allowed_hostname
+                .into_iter()
+                .flatten()
+                .collect(),
             revoked: self.client_crl_file.map(|path| RevocationFile {
                 flag: "--client-crl-file",
                 path,
@@ -98,10 +104,14 @@ impl TlsArgs {
     ///
     /// # Errors
     /// If a file cannot be used.
-    pub fn backends(&self, seeds: &[Seed], web_seeds: &[Seed]) -> Result<Option<ClientTls>, TlsError> {
+    pub fn backends(
+        &self,
+        seeds: &[Seed],
+        web_seeds: &[Seed],
+    ) -> Result<Option<ClientTls>, TlsError> {
         let files = [&self.backend_cacert, &self.backend_cert, &self.backend_key];
-        let is_wanted =
-            files.iter().any(|file| file.is_some()) || seeds.iter().chain(web_seeds).any(|seed| seed.tls);
+        let is_wanted = files.iter().any(|file| file.is_some())
+            || seeds.iter().chain(web_seeds).any(|seed| seed.tls);
         if !is_wanted {
             return Ok(None);
         }
@@ -137,6 +147,9 @@ impl TlsArgs {
             ..files.clone()
         };
         let clients = ServerFiles { allowed, ..files };
-        Ok([Some(ServerTls::load(clients)?), Some(ServerTls::load(browsers)?)])
+        Ok([
+            Some(ServerTls::load(clients)?),
+            Some(ServerTls::load(browsers)?),
+        ])
     }
 }

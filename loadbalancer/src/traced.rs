@@ -1,7 +1,7 @@
 //! The span and the ID of a request on the web listener.
 //!
-//! `traceparent` is written only for spans that are recorded. Backends follow its flag, so a made-up one would overrule their
-//! samplers.
+//! `traceparent` is written only for spans that are recorded. Backends follow its flag, so a
+//! made-up one would overrule their samplers.
 
 use http::header::CONNECTION;
 use http::{HeaderMap, HeaderValue, Request, Response};
@@ -18,8 +18,9 @@ pub(crate) struct Traced {
 impl Traced {
     /// Starts the span, and writes the ID into the request for the backend.
     ///
-    /// The ID that a request already has is kept, so that it is the same in the logs of a proxy in front and of all services that call each
-    /// other. Backends follow `traceparent` in whether they record a trace, so it is only touched if this span is recorded.
+    /// The ID that a request already has is kept, so that it is the same in the logs of a proxy in
+    /// front and of all services that call each other. Backends follow `traceparent` in whether
+    /// they record a trace, so it is only touched if this span is recorded.
     pub(crate) fn start<B>(request: &mut Request<B>, visitor: &Visitor) -> Traced {
         let mut span = Span::http(request, visitor.is_secure);
         let headers = request.headers_mut();
@@ -40,14 +41,16 @@ impl Traced {
         self.id.to_str().expect("visible characters")
     }
 
-    /// Ends the span, and tells the client the ID, which users can quote when they report a problem.
+    /// Ends the span, and tells the client the ID, which users can quote when they report a
+    /// problem.
     pub(crate) fn answered<B>(mut self, response: &mut Response<B>) {
         self.span.answered(response.status());
         response.headers_mut().insert(REQUEST_ID, self.id);
     }
 }
 
-/// Takes the ID off the list in `Connection`, with which a client could have it removed on the way to the backend.
+/// Takes the ID off the list in `Connection`, with which a client could have it removed on the way
+/// to the backend.
 fn keep_for_backend(headers: &mut HeaderMap) {
     let http::header::Entry::Occupied(mut lists) = headers.entry(CONNECTION) else {
         return;
@@ -57,7 +60,8 @@ fn keep_for_backend(headers: &mut HeaderMap) {
         let names = list.as_bytes().split(|byte| *byte == b',');
         if names.clone().any(|name| is_id(&name)) {
             let others: Vec<_> = names.filter(|name| !is_id(name)).collect();
-            *list = HeaderValue::from_bytes(others.join(&b',').trim_ascii()).expect("parts of a header");
+            *list = HeaderValue::from_bytes(others.join(&b',').trim_ascii())
+                .expect("parts of a header");
         }
     }
 }

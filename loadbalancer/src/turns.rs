@@ -1,13 +1,16 @@
 //! Round-robin counters, which decide the backend that a request tries first.
 //!
-//! Clients repeat sequences of requests: a form and the page that it redirects to, a page and its pictures, a write and a read. In a single
-//! rotation, a sequence whose length is a multiple of the number of backends sends each of its steps to the same backend every time. So
-//! only similar requests share a rotation:
+//! Clients repeat sequences of requests: a form and the page that it redirects to, a page and its
+//! pictures, a write and a read. In a single rotation, a sequence whose length is a multiple of the
+//! number of backends sends each of its steps to the same backend every time. So only similar
+//! requests share a rotation:
 //!
 //! - Writes, and the pages that browsers navigate to, have a rotation for each method and path.
-//! - A new path begins with the next turn of its pattern, in which segments with digits count as IDs: `/orders/7/pay` follows
-//!   `/orders/6/pay`. A new pattern begins with the next turn among new patterns. Paths that are used only once are thus distributed too.
-//! - Other reads, and requests for storage nodes, are most of the traffic. They only increment a counter.
+//! - A new path begins with the next turn of its pattern, in which segments with digits count as
+//!   IDs: `/orders/7/pay` follows `/orders/6/pay`. A new pattern begins with the next turn among
+//!   new patterns. Paths that are used only once are thus distributed too.
+//! - Other reads, and requests for storage nodes, are most of the traffic. They only increment a
+//!   counter.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -22,8 +25,9 @@ use parking_lot::Mutex;
 use crate::backend::Kind;
 use crate::headers::accepts_html;
 
-/// Maximum number of paths and patterns in a [`ByPath`], which then takes about 4 KiB. Clients choose the paths, so a full one starts over.
-/// At worst, that gives a backend two turns of a path in a row.
+/// Maximum number of paths and patterns in a [`ByPath`], which then takes about 4 KiB. Clients
+/// choose the paths, so a full one starts over. At worst, that gives a backend two turns of a path
+/// in a row.
 const ROTATIONS_MAX: usize = 200;
 
 /// The rotations of one pool.
@@ -75,7 +79,8 @@ fn navigates(request: &HeaderMap) -> bool {
 /// A rotation for each method and path.
 #[derive(Debug, Default)]
 struct ByPath {
-    /// The last turn of each path and pattern, by its hash. Two with the same hash merely share a rotation.
+    /// The last turn of each path and pattern, by its hash. Two with the same hash merely share a
+    /// rotation.
     last: Mutex<HashMap<u64, usize>>,
     new_patterns: AtomicUsize,
 }
@@ -109,7 +114,10 @@ fn advance(turn: &mut usize) -> usize {
 pub(crate) fn hash_pattern(request: &Parts) -> u64 {
     let is_word = |segment: &&str| !segment.bytes().any(|byte| byte.is_ascii_digit());
     let segments = request.uri.path().split('/');
-    hash(request, segments.map(|segment| Some(segment).filter(is_word)))
+    hash(
+        request,
+        segments.map(|segment| Some(segment).filter(is_word)),
+    )
 }
 
 fn hash(request: &Parts, path: impl IntoIterator<Item = impl Hash>) -> u64 {
@@ -136,7 +144,11 @@ mod tests {
     }
 
     fn take(turns: &Turns, method: &str, path: &str, destination: &str) -> usize {
-        turns.take(Kind::Web, &request(method, path, destination), method == "GET")
+        turns.take(
+            Kind::Web,
+            &request(method, path, destination),
+            method == "GET",
+        )
     }
 
     /// `#` stands for a number that differs in each round.
@@ -180,7 +192,10 @@ mod tests {
     fn paths_that_never_repeat_take_turns_in_bounded_memory() {
         let turns = Turns::default();
         for n in 0..5 * ROTATIONS_MAX {
-            assert_eq!(take(&turns, "PUT", &format!("/{}", "a".repeat(n)), "empty"), n);
+            assert_eq!(
+                take(&turns, "PUT", &format!("/{}", "a".repeat(n)), "empty"),
+                n
+            );
             assert_eq!(take(&turns, "GET", &format!("/orders/{n}"), "document"), n);
             assert_eq!(take(&turns, "POST", "/names", "document"), n);
             assert!(turns.writes.last.lock().len() <= ROTATIONS_MAX);

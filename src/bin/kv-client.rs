@@ -1,4 +1,5 @@
-//! `kv-client` for `cargo build` and `cargo install`, which cannot make links: runs the `quorate` beside it under this name.
+//! `kv-client` for `cargo build` and `cargo install`, which cannot make links: runs the `quorate`
+//! beside it under this name.
 //!
 //! A client of its own would take minutes to link.
 
@@ -18,7 +19,8 @@ fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Replaces this process, so that signals and the exit code need no forwarding. Returns only the reason for a failure.
+/// Replaces this process, so that signals and the exit code need no forwarding. Returns only the
+/// reason for a failure.
 fn become_quorate() -> String {
     let own = match env::current_exe().and_then(|own| own.canonicalize()) {
         Ok(own) => own,
@@ -29,7 +31,8 @@ fn become_quorate() -> String {
         return format!("{} is kv-client under another name", quorate.display());
     }
 
-    // The name selects the behavior, and hints repeat the path. Any other name would select all of `quorate`.
+    // The name selects the behavior, and hints repeat the path. Any other name would select all of
+    // `quorate`.
     let mut called = PathBuf::from(env::args_os().next().unwrap_or_default());
     if !called.ends_with("kv-client") && !called.ends_with("etcdctl") {
         called = own.with_file_name("kv-client");

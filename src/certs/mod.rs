@@ -1,7 +1,8 @@
 //! `quorate certs`: creates two CAs, and the certificates of nodes, clients and administrators.
 //!
-//! Members have a separate CA, because anyone with a certificate from it can read and change everything. Existing CAs
-//! are reused, renewed certificates keep their hosts, and keys are never readable by other users.
+//! Members have a separate CA, because anyone with a certificate from it can read and change
+//! everything. Existing CAs are reused, renewed certificates keep their hosts, and keys are never
+//! readable by other users.
 
 mod pkcs12;
 mod scope;
@@ -17,8 +18,8 @@ use anyhow::{Context, bail, ensure};
 use kv_process::{outln, private};
 use kv_tls::{ServerName, pem};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, PublicKeyData,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
 };
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
@@ -71,12 +72,12 @@ const ADMINISTRATOR: Flags = &[
 pub(crate) struct Args {
     /// Directory for the certificates; existing CAs in it are reused
     dir: PathBuf,
-    /// Host names and IP addresses of nodes and balancers, in addition to those in existing certificates; wildcards such as
-    /// *.example.com are allowed
+    /// Host names and IP addresses of nodes and balancers, in addition to those in existing
+    /// certificates; wildcards such as *.example.com are allowed
     #[arg(long, value_name = "HOST,…", value_delimiter = ',', value_parser = host)]
     host: Vec<String>,
-    /// Users who log in with a certificate, as root does. Other existing certificates are kept, unless --host is also given
-    /// and all these users exist
+    /// Users who log in with a certificate, as root does. Other existing certificates are kept,
+    /// unless --host is also given and all these users exist
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = user)]
     user: Vec<String>,
 }
@@ -149,7 +150,9 @@ fn host(text: &str) -> Result<String, String> {
 
 fn user(text: &str) -> Result<String, String> {
     if text.is_empty() || text.contains('/') || text.contains(char::is_control) {
-        return Err("it is used as a file name: it must not be empty or contain a slash".to_owned());
+        return Err(
+            "it is used as a file name: it must not be empty or contain a slash".to_owned(),
+        );
     }
     Ok(text.to_owned())
 }
@@ -187,10 +190,12 @@ impl Certs {
         let users = all_users(&known_users, users)?;
 
         let mut leaves = vec![
-            // The server certificate is also a client certificate, because etcd's servers connect to themselves.
+            // The server certificate is also a client certificate, because etcd's servers connect
+            // to themselves.
             (&clients, "server".to_owned(), None, hosts.as_slice()),
             (&peers, "peer".to_owned(), None, hosts.as_slice()),
-            // Without a name, so that a server that presents it on behalf of its clients is not taken for a user.
+            // Without a name, so that a server that presents it on behalf of its clients is not
+            // taken for a user.
             (&clients, "client".to_owned(), None, &[]),
         ];
         for user in &users {
@@ -246,7 +251,10 @@ impl Certs {
             })?);
         }
 
-        let first = ends.into_iter().min().context("there are no certificates")?;
+        let first = ends
+            .into_iter()
+            .min()
+            .context("there are no certificates")?;
         Ok(first.to_datetime().date().to_string())
     }
 
@@ -316,15 +324,21 @@ impl Authority {
         if !cert.exists() && !key.exists() {
             Authority::make(dir, name)?;
         }
-        let issuer = pem::private_key(&key).with_context(|| format!("cannot read {}", key.display()))?;
         let issuer =
-            KeyPair::try_from(&issuer).with_context(|| format!("{} is not a private key", key.display()))?;
+            pem::private_key(&key).with_context(|| format!("cannot read {}", key.display()))?;
+        let issuer = KeyPair::try_from(&issuer)
+            .with_context(|| format!("{} is not a private key", key.display()))?;
         let (end, has_key) = inspect(&cert, |certificate| {
             let end = u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0);
             let has_key = certificate.public_key().raw == issuer.subject_public_key_info();
             Ok((UNIX_EPOCH + Duration::from_secs(end), has_key))
         })?;
-        ensure!(has_key, "{} is not the key of {}", key.display(), cert.display());
+        ensure!(
+            has_key,
+            "{} is not the key of {}",
+            key.display(),
+            cert.display()
+        );
         ensure!(
             end > SystemTime::now(),
             "{} has expired: move it and its key away, run this again, and distribute the new one",
@@ -360,7 +374,10 @@ impl Authority {
         hosts: &[String],
     ) -> anyhow::Result<()> {
         let key = KeyPair::generate()?;
-        let mut params = params(user, self.end.min(SystemTime::now() + DAY * CERTIFICATE_DAYS));
+        let mut params = params(
+            user,
+            self.end.min(SystemTime::now() + DAY * CERTIFICATE_DAYS),
+        );
         params.subject_alt_names = CertificateParams::new(hosts)?.subject_alt_names;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -520,7 +537,13 @@ mod tests {
 
     #[test]
     fn hosts_and_users_that_make_no_certificate_are_refused() {
-        for good in ["a", "kv.example.com", "10.0.0.1", "::1", "*.kv-node.quorate.svc"] {
+        for good in [
+            "a",
+            "kv.example.com",
+            "10.0.0.1",
+            "::1",
+            "*.kv-node.quorate.svc",
+        ] {
             assert_eq!(host(good).as_deref(), Ok(good));
         }
         for bad in [
@@ -554,14 +577,21 @@ mod tests {
 
     /// Runs the command, and returns the certificates of which it has replaced any file.
     fn replaced_by(dir: &Path, hosts: &str, users: &str) -> Vec<String> {
-        let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+        let paths = fs::read_dir(dir)
+            .unwrap()
+            .map(|entry| entry.unwrap().path());
         let before: Vec<_> = paths.map(|path| (fs::read(&path).unwrap(), path)).collect();
         Certs::make(dir, &words(hosts), &words(users)).unwrap();
 
         let mut names = BTreeSet::new();
         for (contents, path) in before {
             if fs::read(&path).unwrap() != contents {
-                names.insert(path.file_stem().unwrap().to_string_lossy().replace("-key", ""));
+                names.insert(
+                    path.file_stem()
+                        .unwrap()
+                        .to_string_lossy()
+                        .replace("-key", ""),
+                );
             }
         }
         names.into_iter().collect()
@@ -641,11 +671,15 @@ mod tests {
         );
         fs::copy(&key, files(dir.path(), "client-ca").1).unwrap();
         let wrong = make();
-        assert!(wrong.contains("peer-ca-key.pem is not the key of"), "{wrong}");
+        assert!(
+            wrong.contains("peer-ca-key.pem is not the key of"),
+            "{wrong}"
+        );
         assert_eq!(fs::read(&cert).unwrap(), ca);
     }
 
-    /// The manifests set the flags that the command prints, by their variables, and no variable that nothing reads.
+    /// The manifests set the flags that the command prints, by their variables, and no variable
+    /// that nothing reads.
     #[test]
     fn kubernetes_is_given_the_same() {
         let tls = include_str!("../../deploy/kubernetes/tls/kustomization.yaml");
@@ -668,7 +702,10 @@ mod tests {
                 } else {
                     format!("/certs/{file}")
                 };
-                let line = format!("{{name: {}, value: {value}}}", arg.and_then(variable).unwrap());
+                let line = format!(
+                    "{{name: {}, value: {value}}}",
+                    arg.and_then(variable).unwrap()
+                );
                 assert!(patch.contains(&line), "{line}");
             }
         }
@@ -694,7 +731,13 @@ mod tests {
 
     #[test]
     fn a_long_command_is_broken_before_flags() {
-        let words = ["quorate node", "--cert-file", "a file", "--client-cert-auth"].map(str::to_owned);
+        let words = [
+            "quorate node",
+            "--cert-file",
+            "a file",
+            "--client-cert-auth",
+        ]
+        .map(str::to_owned);
         assert_eq!(
             wrapped(&words),
             "  quorate node --cert-file 'a file' --client-cert-auth"

@@ -1,4 +1,5 @@
-//! Writes a certificate and its key as PKCS #12 (RFC 7292), the only form in which browsers and system key stores import a key.
+//! Writes a certificate and its key as PKCS #12 (RFC 7292), the only form in which browsers and
+//! system key stores import a key.
 
 use p12_keystore::{Certificate, KeyStore, KeyStoreEntry, PrivateKey, PrivateKeyChain};
 use rand::distr::{Alphanumeric, SampleString};
@@ -15,7 +16,8 @@ pub(super) struct Bundle {
     pub(super) password: String,
 }
 
-/// Bundles an X.509 certificate and its PKCS #8 key, both in DER. Key stores list them under `name`.
+/// Bundles an X.509 certificate and its PKCS #8 key, both in DER. Key stores list them under
+/// `name`.
 pub(super) fn bundle(name: &str, certificate: &[u8], key: &[u8]) -> anyhow::Result<Bundle> {
     // Importers pair a key with its certificate by this ID.
     let id = rand::random::<[u8; 20]>().to_vec();

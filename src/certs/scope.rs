@@ -19,7 +19,8 @@ impl<'a> Scope<'a> {
         known_users: &[String],
     ) -> Scope<'a> {
         // Renewal scripts repeat the command that created the directory, with all its flags.
-        let repeats_setup = !hosts.is_empty() && users.iter().all(|user| known_users.contains(user));
+        let repeats_setup =
+            !hosts.is_empty() && users.iter().all(|user| known_users.contains(user));
         if users.is_empty() || repeats_setup {
             return Scope::All;
         }

@@ -1,4 +1,5 @@
-//! Replaces several files together, so that a full disk leaves no key beside another key's certificate.
+//! Replaces several files together, so that a full disk leaves no key beside another key's
+//! certificate.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -7,12 +8,18 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-/// The paths whose new contents are written beside them. Dropping it discards those that are not committed.
+/// The paths whose new contents are written beside them. Dropping it discards those that are not
+/// committed.
 #[derive(Default)]
 pub(super) struct Staged(Vec<PathBuf>);
 
 impl Staged {
-    pub(super) fn write(&mut self, path: &Path, contents: impl AsRef<[u8]>, mode: u32) -> anyhow::Result<()> {
+    pub(super) fn write(
+        &mut self,
+        path: &Path,
+        contents: impl AsRef<[u8]>,
+        mode: u32,
+    ) -> anyhow::Result<()> {
         self.0.push(path.to_owned());
         let new = temporary(path);
         let write = || {
@@ -29,10 +36,12 @@ impl Staged {
         write().with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// A server that reloads its files meanwhile keeps its old pair, because it rejects files that do not match.
+    /// A server that reloads its files meanwhile keeps its old pair, because it rejects files that
+    /// do not match.
     pub(super) fn commit(self) -> anyhow::Result<()> {
         self.0.iter().try_for_each(|path| {
-            fs::rename(temporary(path), path).with_context(|| format!("cannot write {}", path.display()))
+            fs::rename(temporary(path), path)
+                .with_context(|| format!("cannot write {}", path.display()))
         })
     }
 }

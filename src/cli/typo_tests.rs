@@ -17,7 +17,8 @@ fn is_dangerous(word: &str) -> bool {
     DANGEROUS.split(' ').any(|dangerous| dangerous == word)
 }
 
-/// The word with a letter dropped, doubled, replaced or swapped with the previous one, and its beginnings.
+/// The word with a letter dropped, doubled, replaced or swapped with the previous one, and its
+/// beginnings.
 fn typos(word: &str) -> BTreeSet<String> {
     let mut typos = BTreeSet::new();
     for (at, letter) in word.char_indices().filter(|(_, letter)| *letter != '-') {
@@ -47,10 +48,15 @@ fn mistyped_lines(command: &Command, path: &str) -> Vec<String> {
         .filter_map(|flag| Some(format!("--{}", flag.get_long()?)))
         .filter(|flag| is_dangerous(flag));
 
-    let mistyped = names.flat_map(typos).chain(flags.flat_map(|flag| typos(&flag)));
+    let mistyped = names
+        .flat_map(typos)
+        .chain(flags.flat_map(|flag| typos(&flag)));
     let mut lines: Vec<_> = mistyped.map(|typo| format!("{path} {typo}")).collect();
     for child in command.get_subcommands() {
-        lines.extend(mistyped_lines(child, &format!("{path} {}", child.get_name())));
+        lines.extend(mistyped_lines(
+            child,
+            &format!("{path} {}", child.get_name()),
+        ));
     }
     lines
 }

@@ -1,4 +1,5 @@
-//! A child process of the demo: it is started, probed until ready, restarted if it dies, and stopped at the end.
+//! A child process of the demo: it is started, probed until ready, restarted if it dies, and
+//! stopped at the end.
 //!
 //! Ctrl-C in the terminal reaches only the demo, which then stops its children in order.
 
@@ -18,12 +19,14 @@ use super::data::DataDir;
 use super::plan::{self, ChildSpec, Role};
 use crate::http_get::get;
 
-/// Pause between two readiness probes. It grows with the wait, so that probes do not slow down a start on a busy machine.
+/// Pause between two readiness probes. It grows with the wait, so that probes do not slow down a
+/// start on a busy machine.
 const PROBE_PAUSE_MIN: Duration = Duration::from_millis(25);
 const PROBE_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// A probe that takes longer counts as "not ready".
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause before a dead child is restarted. It doubles with each death, from the first value up to the second.
+/// Pause before a dead child is restarted. It doubles with each death, from the first value up to
+/// the second.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The pause is reset if a child has run for this long before it dies.
@@ -122,7 +125,8 @@ pub(crate) struct Supervisor {
     pub(crate) password_file: Option<String>,
     /// The directory of its log.
     pub(crate) data: Arc<DataDir>,
-    /// The channel for its events. It is bounded: a supervisor waits until the demo has printed earlier ones.
+    /// The channel for its events. It is bounded: a supervisor waits until the demo has printed
+    /// earlier ones.
     pub(crate) events: mpsc::Sender<Event>,
     /// What the console does to it.
     pub(crate) orders: mpsc::Receiver<Order>,
@@ -173,17 +177,24 @@ impl Supervisor {
         }
         let log = self.data.open_log(&self.spec.name)?;
         let log_from = log.metadata()?.len();
-        let environment = self.login.iter().flat_map(|Credentials { name, password }| {
-            let secret = match &self.password_file {
-                Some(file) => ("QUORATE_PASSWORD_FILE", file),
-                None => ("QUORATE_PASSWORD", password),
-            };
-            let variables = [("QUORATE_USER", name), secret];
-            variables.map(|(variable, value)| (variable.to_owned(), value.clone()))
-        });
+        let environment = self
+            .login
+            .iter()
+            .flat_map(|Credentials { name, password }| {
+                let secret = match &self.password_file {
+                    Some(file) => ("QUORATE_PASSWORD_FILE", file),
+                    None => ("QUORATE_PASSWORD", password),
+                };
+                let variables = [("QUORATE_USER", name), secret];
+                variables.map(|(variable, value)| (variable.to_owned(), value.clone()))
+            });
         let program = Program {
             prefix: Vec::new(),
-            binary: self.spec.program.clone().unwrap_or_else(|| self.binary.clone()),
+            binary: self
+                .spec
+                .program
+                .clone()
+                .unwrap_or_else(|| self.binary.clone()),
             arguments: self.spec.args.clone(),
             environment: environment.collect(),
         };
@@ -191,7 +202,12 @@ impl Supervisor {
     }
 
     /// Watches a running child. Returns `None` once it was stopped on request.
-    async fn watch(&mut self, mut running: Running, log_from: u64, started: Instant) -> Option<End> {
+    async fn watch(
+        &mut self,
+        mut running: Running,
+        log_from: u64,
+        started: Instant,
+    ) -> Option<End> {
         self.report(EventKind::Started { pid: running.id() }).await;
         let mut was_ready = false;
         let mut is_killed = false;
@@ -231,7 +247,8 @@ impl Supervisor {
         None
     }
 
-    /// Waits until the console starts the child again. Returns `false` if the demo ends before that.
+    /// Waits until the console starts the child again. Returns `false` if the demo ends before
+    /// that.
     async fn started_again(&mut self) -> bool {
         loop {
             tokio::select! {
@@ -276,8 +293,9 @@ impl Supervisor {
     }
 }
 
-/// The pause before restarting a balancer or web app that somebody has stopped or killed. It does not grow, because the server has
-/// not crashed. The site is closed without the balancer, so that one returns from a graceful stop at once.
+/// The pause before restarting a balancer or web app that somebody has stopped or killed. It does
+/// not grow, because the server has not crashed. The site is closed without the balancer, so that
+/// one returns from a graceful stop at once.
 fn pause_after_signal(role: Role, status: ExitStatus) -> Option<Duration> {
     let was_killed = status.signal() == Some(Signal::KILL.as_raw());
     match role {
@@ -311,7 +329,11 @@ async fn stopping(stop: &mut watch::Receiver<Stop>, least: Stop) {
 }
 
 /// Completes when the URL has responded with a wanted status.
-pub(super) async fn responds(url: Option<&str>, tls: Option<&ClientTls>, is_wanted: fn(StatusCode) -> bool) {
+pub(super) async fn responds(
+    url: Option<&str>,
+    tls: Option<&ClientTls>,
+    is_wanted: fn(StatusCode) -> bool,
+) {
     let Some(url) = url else { return };
     let started = Instant::now();
     loop {

@@ -1,4 +1,5 @@
-//! Keeps the current time in the store, for the console's lesson about reads: a partitioned node returns a stale time.
+//! Keeps the current time in the store, for the console's lesson about reads: a partitioned node
+//! returns a stale time.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,7 +10,8 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 const KEY: &str = "demo/time";
-/// Timeout for a response. A node without a quorum can write nothing, and does not respond to linearizable reads.
+/// Timeout for a response. A node without a quorum can write nothing, and does not respond to
+/// linearizable reads.
 const WITHIN: Duration = Duration::from_secs(1);
 
 /// The names of all nodes and their client URLs.
@@ -39,7 +41,8 @@ impl Answer {
     }
 }
 
-/// Writes the time, and waits until a node knows it. A follower learns later than the client that the write is committed.
+/// Writes the time, and waits until a node knows it. A follower learns later than the client that
+/// the write is committed.
 pub(super) async fn write_to(nodes: &Nodes, name: &str) {
     write(nodes).await;
     if let Some((_, url)) = nodes.iter().find(|(node, _)| node == name) {
@@ -49,7 +52,9 @@ pub(super) async fn write_to(nodes: &Nodes, name: &str) {
 
 /// Writes the time, if there is a quorum. All nodes are asked, because some may be cut off.
 async fn write(nodes: &Nodes) {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     let puts = nodes.iter().map(|(_, url)| {
         Box::pin(async move {
             let put = PutRequest {

@@ -1,7 +1,8 @@
-//! The control port of the demo: the console uses it to break things, and to show what the checker finds.
+//! The control port of the demo: the console uses it to break things, and to show what the checker
+//! finds.
 //!
-//! Only for this machine. Requests must come from the console, and contain the token that is in the address that the demo
-//! prints.
+//! Only for this machine. Requests must come from the console, and contain the token that is in the
+//! address that the demo prints.
 //!
 //! | request | effect |
 //! | --- | --- |
@@ -237,7 +238,9 @@ impl Control {
 
     /// Adds an action of the visitor to the timeline.
     fn note(&self, text: String) {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
         let mut timeline = self.0.timeline.lock();
         if timeline.len() == TIMELINE_MAX {
             timeline.pop_front();
@@ -267,7 +270,8 @@ impl Control {
     }
 }
 
-/// The faults of each node, by its peer port. If a node is cut off, it and the others cannot reach each other.
+/// The faults of each node, by its peer port. If a node is cut off, it and the others cannot reach
+/// each other.
 fn settings(nodes: &BTreeMap<String, Controlled>) -> Vec<(u16, FaultSettings)> {
     let is_cut = |node: &Controlled| node.condition == Condition::CutOff;
     let one = |(name, node): (&String, &Controlled)| {
@@ -298,7 +302,9 @@ async fn events(State(control): State<Control>) -> Response {
                 // A change is reported at once.
                 let _ = tokio::time::timeout(INTERVAL, control.0.changed.notified()).await;
             }
-            let event = Event::default().json_data(control.report()).unwrap_or_default();
+            let event = Event::default()
+                .json_data(control.report())
+                .unwrap_or_default();
             Some((Ok::<_, Infallible>(event), (control, listening, true)))
         },
     );
@@ -317,7 +323,8 @@ async fn register(State(control): State<Control>, json: String) -> Response {
         return (StatusCode::NOT_FOUND, "this demo has no web apps\n").into_response();
     };
     let response = names::register(form, json).await;
-    response.unwrap_or_else(|error| (StatusCode::BAD_GATEWAY, format!("{error:#}\n")).into_response())
+    response
+        .unwrap_or_else(|error| (StatusCode::BAD_GATEWAY, format!("{error:#}\n")).into_response())
 }
 
 async fn compare_reads(State(control): State<Control>) -> Json<Vec<clock::Reads>> {
@@ -325,7 +332,10 @@ async fn compare_reads(State(control): State<Control>) -> Json<Vec<clock::Reads>
     Json(clock::compare(&nodes).await)
 }
 
-async fn act(State(control): State<Control>, Path((name, action)): Path<(String, String)>) -> Response {
+async fn act(
+    State(control): State<Control>,
+    Path((name, action)): Path<(String, String)>,
+) -> Response {
     let (order, condition, done) = match action.as_str() {
         "kill" => (Some(Order::Kill), Condition::Down, "killed"),
         "start" => (Some(Order::Start), Condition::Running, "started"),
@@ -338,7 +348,8 @@ async fn act(State(control): State<Control>, Path((name, action)): Path<(String,
         _ => return (StatusCode::NOT_FOUND, "there is no such action\n").into_response(),
     };
     if condition == Condition::CutOff {
-        // From now on, it grows old on this node. Once the node counts as cut off, that can happen at any moment.
+        // From now on, it grows old on this node. Once the node counts as cut off, that can happen
+        // at any moment.
         let nodes = control.0.clients.borrow().clone();
         clock::write_to(&nodes, &name).await;
     }
@@ -346,7 +357,8 @@ async fn act(State(control): State<Control>, Path((name, action)): Path<(String,
         let mut nodes = control.0.nodes.lock();
         let mut others = nodes.iter().filter(|(other, _)| **other != name);
         if !condition.responds() && !others.any(|(_, node)| node.condition.responds()) {
-            let why = "This is the last running node, and this page needs one. Start another one first.";
+            let why =
+                "This is the last running node, and this page needs one. Start another one first.";
             return (StatusCode::CONFLICT, why).into_response();
         }
         let Some(node) = nodes.get_mut(&name) else {
@@ -368,8 +380,8 @@ async fn act(State(control): State<Control>, Path((name, action)): Path<(String,
     StatusCode::NO_CONTENT.into_response()
 }
 
-/// Rejects everything but requests of the console with the right token, and answers the browser's question whether the console
-/// may send requests here.
+/// Rejects everything but requests of the console with the right token, and answers the browser's
+/// question whether the console may send requests here.
 async fn guard(State(control): State<Control>, request: Request, next: Next) -> Response {
     let ControlInner { origin, token, .. } = &*control.0;
     let headers = request.headers();
@@ -441,7 +453,10 @@ mod tests {
                 vec!["127.0.0.1:10"]
             ]
         );
-        let delays: Vec<u64> = found.iter().map(|(_, faults)| faults.sync_delay_ms).collect();
+        let delays: Vec<u64> = found
+            .iter()
+            .map(|(_, faults)| faults.sync_delay_ms)
+            .collect();
         assert_eq!(delays, [0, SLOW_DISK_MS, 0]);
     }
 

@@ -1,8 +1,8 @@
 //! The data directory of a demo: permanent or temporary, and locked while a demo uses it.
 //!
-//! A demo's nodes know each other by the addresses of the first start, so the data can only be used with the
-//! same number of nodes and the same ports. `demo.json` stores both, and a start with different ones is
-//! rejected before anything runs.
+//! A demo's nodes know each other by the addresses of the first start, so the data can only be used
+//! with the same number of nodes and the same ports. `demo.json` stores both, and a start with
+//! different ones is rejected before anything runs.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -28,7 +28,8 @@ pub(crate) struct Shape {
     pub(crate) tls: bool,
 }
 
-/// A directory that is locked for this demo until it is dropped. If it is temporary, it is then removed.
+/// A directory that is locked for this demo until it is dropped. If it is temporary, it is then
+/// removed.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
@@ -49,7 +50,10 @@ impl DataDir {
         check_shape(&path, shape)?;
         // Release 0.1.0 left it readable by others.
         if let Err(error) = private::shut(&path, is_own) {
-            errln!("other users of this machine can read {}: {error}", path.display());
+            errln!(
+                "other users of this machine can read {}: {error}",
+                path.display()
+            );
         }
         DataDir {
             path,
@@ -62,7 +66,8 @@ impl DataDir {
     /// Creates a new directory below the system's temporary directory.
     pub(crate) fn ephemeral() -> anyhow::Result<DataDir> {
         let place = std::env::temp_dir();
-        // In a container, the process ID is the same at every start, and a killed demo leaves its directory behind.
+        // In a container, the process ID is the same at every start, and a killed demo leaves its
+        // directory behind.
         let path = place.join(format!("quorate-demo-{:08x}", rand::random::<u32>()));
         fs::create_dir(&path).with_context(|| {
             format!(
@@ -94,8 +99,8 @@ impl DataDir {
         self.path.join("logs").join(format!("{child}.log"))
     }
 
-    /// Empties the directory of a node that was removed from the cluster, because its data cannot be used again. Returns
-    /// whether there was one.
+    /// Empties the directory of a node that was removed from the cluster, because its data cannot
+    /// be used again. Returns whether there was one.
     pub(crate) fn empty_if_removed(&self, node: &str) -> anyhow::Result<bool> {
         #[derive(Deserialize)]
         struct Identity {
@@ -103,7 +108,8 @@ impl DataDir {
         }
         let dir = self.path.join(node);
         let identity = fs::read(dir.join("identity.json")).unwrap_or_default();
-        let is_removed = serde_json::from_slice::<Identity>(&identity).is_ok_and(|identity| identity.removed);
+        let is_removed =
+            serde_json::from_slice::<Identity>(&identity).is_ok_and(|identity| identity.removed);
         if is_removed {
             fs::remove_dir_all(&dir).with_context(|| format!("cannot empty {}", dir.display()))?;
         }
@@ -299,7 +305,9 @@ mod tests {
         let fresh = data.open_log("n1").unwrap();
         assert_eq!(fresh.metadata().unwrap().len(), 0);
         assert_eq!(
-            fs::metadata(dir.path().join("logs/n1.log.1")).unwrap().len(),
+            fs::metadata(dir.path().join("logs/n1.log.1"))
+                .unwrap()
+                .len(),
             LOG_BYTES_MAX + 1
         );
     }
@@ -310,7 +318,10 @@ mod tests {
         let data = DataDir::open(dir.path(), THREE).unwrap();
         fs::remove_dir(dir.path().join("logs")).unwrap();
         let error = format!("{:#}", data.open_log("n1").unwrap_err());
-        let expected = format!("cannot write {}: ", dir.path().join("logs/n1.log").display());
+        let expected = format!(
+            "cannot write {}: ",
+            dir.path().join("logs/n1.log").display()
+        );
         assert!(error.starts_with(&expected), "{error}");
     }
 }

@@ -1,10 +1,10 @@
 //! `quorate demo`: a complete system on one machine, as child processes of one command.
 //!
-//! All children have ended when the demo has ended, however that happens. A child that dies is reported and
-//! restarted. Nothing outside the data directory is changed.
+//! All children have ended when the demo has ended, however that happens. A child that dies is
+//! reported and restarted. Nothing outside the data directory is changed.
 //!
-//! Nodes are cut off and slowed down through their `Env`, the seam that the simulation uses as well, so a partition needs no
-//! privileges. The load runs only while the console is open.
+//! Nodes are cut off and slowed down through their `Env`, the seam that the simulation uses as
+//! well, so a partition needs no privileges. The load runs only while the console is open.
 
 mod child;
 mod clock;
@@ -35,7 +35,9 @@ use crate::certs::Certs;
 use child::{Event, EventKind, Order, Stop, Supervisor};
 use control::Control;
 use data::{DataDir, Shape};
-use plan::{BASE_PORT_MAX, BASE_PORT_MIN, ChildSpec, Extra, NODES_ADDED_UP_TO, NODES_MAX, Ports, Role};
+use plan::{
+    BASE_PORT_MAX, BASE_PORT_MIN, ChildSpec, Extra, NODES_ADDED_UP_TO, NODES_MAX, Ports, Role,
+};
 
 /// Timeout until all children are ready.
 const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -43,9 +45,11 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 const LATE_AFTER: Duration = Duration::from_secs(10);
 /// The demo gives up if a child has died this often without ever being ready.
 const FAILED_STARTS_MAX: u32 = 3;
-/// Time between SIGTERM and SIGKILL of one child. The balancer needs up to 10 s for requests in flight.
+/// Time between SIGTERM and SIGKILL of one child. The balancer needs up to 10 s for requests in
+/// flight.
 const STOP_GRACE: Duration = Duration::from_secs(15);
-/// An interrupt this soon after the first one is ignored, because some senders signal both process and process group.
+/// An interrupt this soon after the first one is ignored, because some senders signal both process
+/// and process group.
 const SECOND_INTERRUPT_AFTER: Duration = Duration::from_millis(500);
 /// Events waiting to be printed. If there are more, supervisors wait.
 const EVENTS_MAX: usize = 64;
@@ -75,14 +79,16 @@ pub(crate) struct Args {
     /// Serve the files in a directory under a path, such as /assets=./public. Can be repeated
     #[arg(long, value_name = "PATH=DIR")]
     web_files: Vec<String>,
-    /// Also run this command, and restart it if it fails, such as --run 'api=./my-service --port 3000'. Can be repeated
+    /// Also run this command, and restart it if it fails, such as --run 'api=./my-service --port
+    /// 3000'. Can be repeated
     #[arg(long = "run", value_name = "NAME=COMMAND")]
     extras: Vec<Extra>,
-    /// Print the addresses only once this URL returns a status other than 404 or 5xx. Use with --run. Can be repeated
+    /// Print the addresses only once this URL returns a status other than 404 or 5xx. Use with
+    /// --run. Can be repeated
     #[arg(long, value_name = "URL")]
     wait_for: Vec<http::Uri>,
-    /// Text to print with the addresses. If it contains passwords, set the variable, because other users can see flags. Child
-    /// processes do not inherit it
+    /// Text to print with the addresses. If it contains passwords, set the variable, because other
+    /// users can see flags. Child processes do not inherit it
     #[arg(long, env = "QUORATE_DEMO_NOTE", hide = true, hide_env_values = true)]
     note: Option<String>,
     /// For the balancer and the web apps
@@ -97,7 +103,8 @@ fn base_port_help() -> String {
     )
 }
 
-/// Runs the demo until `shutdown` completes. An interrupt while it stops kills the remaining children.
+/// Runs the demo until `shutdown` completes. An interrupt while it stops kills the remaining
+/// children.
 pub(crate) async fn run(
     args: Args,
     shutdown: impl Future<Output = ()> + Send + 'static,
@@ -123,7 +130,11 @@ pub(crate) async fn run(
         .then(|| Certs::make(&data.path().join("certs"), &[], &[]));
     let (newcomers, wanted) = mpsc::channel(1);
     // The load and the faults of the console need a cluster without TLS and users.
-    let has_user = args.login.user.as_deref().is_some_and(|user| !user.is_empty());
+    let has_user = args
+        .login
+        .user
+        .as_deref()
+        .is_some_and(|user| !user.is_empty());
     let form = (!args.no_web_apps).then(|| plan::store_url(ports.http, None));
     let control = if args.tls || has_user {
         None
@@ -404,11 +415,14 @@ impl Demo {
         }
     }
 
-    /// Removes the members that `quorate chaos` had added when the demo was last stopped, if there are any.
+    /// Removes the members that `quorate chaos` had added when the demo was last stopped, if there
+    /// are any.
     async fn remove_guests(&self) {
         let url = |node: &plan::NodePorts| plan::store_url(node.client, None);
         let urls: Vec<String> = self.ports.nodes.iter().map(url).collect();
-        if let Err(error) = remove_left_guests(self.data.path(), &urls, self.starter.login.clone()).await {
+        if let Err(error) =
+            remove_left_guests(self.data.path(), &urls, self.starter.login.clone()).await
+        {
             errln!("warning: cannot clean up after `quorate chaos`: {error:#}");
         }
     }
@@ -417,7 +431,8 @@ impl Demo {
     async fn until_ready(&mut self) -> anyhow::Result<()> {
         while !self.late().is_empty() {
             let url = self.awaited.first().map(String::as_str);
-            let is_served = |status: StatusCode| status != StatusCode::NOT_FOUND && !status.is_server_error();
+            let is_served =
+                |status: StatusCode| status != StatusCode::NOT_FOUND && !status.is_server_error();
             tokio::select! {
                 event = self.events.recv() => self.note(event.context("all supervisors ended")?)?,
                 () = child::responds(url, self.starter.tls.as_ref(), is_served), if url.is_some() => {
@@ -506,7 +521,10 @@ impl Demo {
         let is_late = |child: &&ChildState| !child.ready && child.spec.role != Role::Extra;
         let late = self.children.iter().filter(is_late);
         let names = late.map(|child| &child.spec.name);
-        names.chain(self.awaited.first()).map(String::as_str).collect()
+        names
+            .chain(self.awaited.first())
+            .map(String::as_str)
+            .collect()
     }
 
     fn not_ready(&self) -> anyhow::Error {
@@ -533,7 +551,8 @@ impl Demo {
         )
     }
 
-    /// Stops the web apps, then the balancer, then the nodes, so that clients stop before their servers.
+    /// Stops the web apps, then the balancer, then the nodes, so that clients stop before their
+    /// servers.
     async fn stop(self) -> anyhow::Result<()> {
         let Demo {
             children,
@@ -556,7 +575,8 @@ impl Demo {
         let mut rest = supervisors;
         let mut now = false;
         for role in [Role::Extra, Role::Web, Role::Balancer, Role::Node] {
-            let (stage, later): (Vec<_>, Vec<_>) = rest.into_iter().partition(|child| child.role == role);
+            let (stage, later): (Vec<_>, Vec<_>) =
+                rest.into_iter().partition(|child| child.role == role);
             rest = later;
             let mut stopping = JoinSet::new();
             let stops: Vec<watch::Sender<Stop>> = stage
@@ -581,11 +601,16 @@ impl Demo {
                 }
             }
         }
-        printer.await.context("the task that prints events failed")?;
+        printer
+            .await
+            .context("the task that prints events failed")?;
         if data.is_ephemeral() {
             outln!("Stopped; the data is removed.");
         } else {
-            outln!("Stopped; the data is kept in {}.", report::short(data.path()));
+            outln!(
+                "Stopped; the data is kept in {}.",
+                report::short(data.path())
+            );
         }
         Ok(())
     }

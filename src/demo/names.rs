@@ -1,4 +1,5 @@
-//! Passes the name that is typed in the tour on to the web apps. The console cannot ask them itself: they have another origin.
+//! Passes the name that is typed in the tour on to the web apps. The console cannot ask them
+//! itself: they have another origin.
 
 use std::time::Duration;
 

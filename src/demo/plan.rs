@@ -9,7 +9,8 @@ use kv_process::child::NodeFlags;
 
 use crate::certs::Certs;
 
-/// Maximum number of nodes: the default port of a seventh node would be 72379, which is not a valid port.
+/// Maximum number of nodes: the default port of a seventh node would be 72379, which is not a valid
+/// port.
 pub(crate) const NODES_MAX: u16 = 6;
 
 /// The console adds nodes up to this number. Autopilot would not let more of them vote.
@@ -51,8 +52,9 @@ pub(crate) struct Ports {
 impl Ports {
     /// The ports for `nodes` nodes.
     ///
-    /// Without a base: node i on i·10000 + 2379 and the next, balancer on 2379, 8080 and 8404, web apps on 3001
-    /// and 3002. With base B: balancer on B, B+1 and B+2, web apps on B+3 and B+4, node i on B+10·i and the next.
+    /// Without a base: node i on i·10000 + 2379 and the next, balancer on 2379, 8080 and 8404, web
+    /// apps on 3001 and 3002. With base B: balancer on B, B+1 and B+2, web apps on B+3 and B+4,
+    /// node i on B+10·i and the next.
     pub(crate) fn new(nodes: u16, base: Option<u16>) -> Ports {
         assert!(
             (1..=NODES_MAX).contains(&nodes),
@@ -97,7 +99,8 @@ impl FromStr for Extra {
     fn from_str(text: &str) -> Result<Extra, &'static str> {
         let example = "expected a name and a command, such as 'api=./my-service --port 3000'";
         let (name, command) = text.split_once('=').ok_or(example)?;
-        let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+        let is_name =
+            !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
         let words = shlex::split(command).filter(|words| is_name && !words.is_empty());
         Ok(Extra {
             name: name.to_owned(),
@@ -195,9 +198,12 @@ pub(crate) fn join(args: &mut Vec<String>) {
         return;
     };
     take("--initial-cluster-state");
-    let urls = members.split(',').filter_map(|member| member.split_once('='));
+    let urls = members
+        .split(',')
+        .filter_map(|member| member.split_once('='));
     let urls = joined(urls.map(|(_, url)| url.to_owned()));
-    // Like the founders, it never removes dead members. Otherwise, that would depend on which node leads.
+    // Like the founders, it never removes dead members. Otherwise, that would depend on which node
+    // leads.
     args.extend(["--join", &urls, "--reap-after", "0"].map(str::to_owned));
 }
 
@@ -216,12 +222,21 @@ fn node(ports: &Ports, index: usize, data: &Path, certs: Option<&Certs>) -> Chil
         data_dir: &data.join(&name),
         client_url: &url(own.client),
         peer_url: &url(own.peer),
-        members: &ports.nodes.iter().enumerate().map(member).collect::<Vec<_>>(),
+        members: &ports
+            .nodes
+            .iter()
+            .enumerate()
+            .map(member)
+            .collect::<Vec<_>>(),
         is_added: false,
     };
     let tls = certs.map(Certs::node).unwrap_or_default();
-    let archive =
-        archive_url(data).map(|url| vec![format!("--archive={url}"), "--archive-retention=1h".to_owned()]);
+    let archive = archive_url(data).map(|url| {
+        vec![
+            format!("--archive={url}"),
+            "--archive-retention=1h".to_owned(),
+        ]
+    });
     ChildSpec {
         role: Role::Node,
         args: [
@@ -248,8 +263,9 @@ fn balancer(ports: &Ports, certs: Option<&Certs>) -> ChildSpec {
         ("--listen-http", address(ports.http)),
         ("--listen-stats", address(ports.stats)),
         ("--seed", joined(seeds)),
-        // All processes share one machine. If that is busy, the default would take a node for frozen, and fail the writes in flight.
-        // With a longer timeout, visitors would wait for more than 3 s at a frozen web app.
+        // All processes share one machine. If that is busy, the default would take a node for
+        // frozen, and fail the writes in flight. With a longer timeout, visitors would wait for
+        // more than 3 s at a frozen web app.
         ("--check-timeout", "1s".to_owned()),
     ];
     let mut args = command("balancer", flags, certs.map(Certs::balancer));
@@ -278,7 +294,10 @@ fn web(ports: &Ports, index: usize, certs: Option<&Certs>) -> ChildSpec {
         ("--listen", address(port)),
         ("--endpoints", store_url(ports.kv, certs)),
         ("--host-name", name.clone()),
-        ("--console", format!("{}/console/", store_url(ports.kv, certs))),
+        (
+            "--console",
+            format!("{}/console/", store_url(ports.kv, certs)),
+        ),
         ("--advertise", url(port)),
     ];
     ChildSpec {

@@ -17,7 +17,9 @@ pub(crate) struct Refused {
 impl std::fmt::Display for Refused {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.error.kind() {
-            io::ErrorKind::AddrInUse => write!(f, "port {} is in use ({})", self.port, self.wanted_by),
+            io::ErrorKind::AddrInUse => {
+                write!(f, "port {} is in use ({})", self.port, self.wanted_by)
+            }
             _ => write!(
                 f,
                 "port {} cannot be used ({}): {}",
@@ -52,10 +54,12 @@ pub(crate) fn outgoing() -> Option<RangeInclusive<u16>> {
     Some(ends.next()??..=ends.next()??)
 }
 
-/// What else to say about ports that are not free. A closed outgoing connection keeps its port for a minute, and then even `SO_REUSEADDR`,
-/// which every listener here sets, does not help. So there is no process to be found.
+/// What else to say about ports that are not free. A closed outgoing connection keeps its port for
+/// a minute, and then even `SO_REUSEADDR`, which every listener here sets, does not help. So there
+/// is no process to be found.
 pub(crate) fn advice(refused: &[Refused], outgoing: Option<RangeInclusive<u16>>) -> String {
-    let taken = |range: &RangeInclusive<u16>| refused.iter().any(|refused| range.contains(&refused.port));
+    let taken =
+        |range: &RangeInclusive<u16>| refused.iter().any(|refused| range.contains(&refused.port));
     outgoing.filter(taken).map_or_else(String::new, |range| {
         let (first, last) = range.into_inner();
         format!(
@@ -80,10 +84,15 @@ mod tests {
         let mut plan = children(&Ports::new(1, None), Path::new("/data"), None);
         plan.truncate(1);
         plan[0].ports = vec![(port, "its clients")];
-        let text = refused(&plan).iter().map(ToString::to_string).collect::<Vec<_>>();
+        let text = refused(&plan)
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>();
         assert_eq!(
             text,
-            [format!("port {port} is in use (needed by n1 for its clients)")]
+            [format!(
+                "port {port} is in use (needed by n1 for its clients)"
+            )]
         );
         let advice = |outgoing| advice(&refused(&plan), Some(outgoing));
         assert_eq!(advice(port + 1..=60_999), "");

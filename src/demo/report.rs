@@ -26,7 +26,10 @@ const ASK_WITHIN: Duration = Duration::from_secs(2);
 
 /// Prints what is being started.
 pub(crate) fn starting(children: &[ChildState], data: &DataDir) {
-    let names: Vec<&str> = children.iter().map(|child| child.spec.name.as_str()).collect();
+    let names: Vec<&str> = children
+        .iter()
+        .map(|child| child.spec.name.as_str())
+        .collect();
     outln!(
         "Starting {} (logs in {}).",
         names.join(", "),
@@ -34,7 +37,8 @@ pub(crate) fn starting(children: &[ChildState], data: &DataDir) {
     );
 }
 
-/// Prints an event of a child. Once the demo is ready, only the progress of children that start later is printed.
+/// Prints an event of a child. Once the demo is ready, only the progress of children that start
+/// later is printed.
 pub(crate) fn event(name: &str, pid: Option<u32>, what: &EventKind, announced: bool) {
     let process = pid.map_or_else(String::new, |pid| format!(" (process {pid})"));
     match what {
@@ -61,7 +65,9 @@ pub(crate) fn event(name: &str, pid: Option<u32>, what: &EventKind, announced: b
             );
         }
         EventKind::Ordered(Order::Kill) => {
-            outln!("{name}{process} was killed from the console, and stays down until it is started there.")
+            outln!(
+                "{name}{process} was killed from the console, and stays down until it is started there."
+            )
         }
         EventKind::Ordered(Order::Start) => outln!("{name} was started from the console."),
         EventKind::Ordered(Order::Pause) => outln!("{name}{process} was paused from the console."),
@@ -85,7 +91,10 @@ pub(crate) fn late(names: &[&str], data: &DataDir) {
 pub(crate) async fn ready(demo: &Demo, after: Duration) {
     let Demo { ports, data, .. } = demo;
     let certs = demo.certs.as_ref();
-    let nodes = demo.children.iter().filter(|child| child.spec.role == Role::Node);
+    let nodes = demo
+        .children
+        .iter()
+        .filter(|child| child.spec.role == Role::Node);
     let pids: Vec<Option<u32>> = nodes.map(|child| child.pid).collect();
     let program = program();
     let kept = if data.is_ephemeral() {
@@ -98,12 +107,16 @@ pub(crate) async fn ready(demo: &Demo, after: Duration) {
         outln!("{note}\n");
     }
     let console = format!("{}/console/", store_url(ports.kv, certs));
-    let lesson = demo.control.as_ref().map_or_else(String::new, Control::fragment);
+    let lesson = demo
+        .control
+        .as_ref()
+        .map_or_else(String::new, Control::fragment);
     outln!("  see the cluster   {console}{lesson}");
     if let Some(login) = &demo.login_hints {
         outln!("                    ({})", login.console);
     }
-    // With a note, the demo runs an example, which has chosen its flags and has printed its own address.
+    // With a note, the demo runs an example, which has chosen its flags and has printed its own
+    // address.
     if demo.control.is_none() && demo.note.is_none() {
         outln!(
             "                    (the guided tour, with load and faults, needs a demo without --tls and --user)"
@@ -129,7 +142,11 @@ pub(crate) async fn ready(demo: &Demo, after: Duration) {
             .copied()
             .flatten()
             .map_or_else(String::new, |pid| format!("process {pid}"));
-        let role = if leader == Some(index) { ", leader" } else { "" };
+        let role = if leader == Some(index) {
+            ", leader"
+        } else {
+            ""
+        };
         outln!(
             "  n{:<16} {} ({pid}{role})",
             index + 1,
@@ -179,12 +196,15 @@ fn after_a_kill(nodes: usize) -> &'static str {
     match nodes {
         1 => "the only node: the demo restarts it, with all data",
         // One of two is not a majority, so there is no leader until the other one is back.
-        2 => "the leader: both nodes are needed, so nothing is served until the demo has restarted it",
+        2 => {
+            "the leader: both nodes are needed, so nothing is served until the demo has restarted it"
+        }
         _ => "the leader: another node takes over, nothing is lost, and the demo restarts this one",
     }
 }
 
-/// Index of the leader, if it can be found. Uses the nodes' metrics, which do not require authentication.
+/// Index of the leader, if it can be found. Uses the nodes' metrics, which do not require
+/// authentication.
 async fn leader(ports: &Ports, certs: Option<&Certs>) -> Option<usize> {
     let tls = certs.and_then(|certs| certs.administrator().load().ok());
     for (index, node) in ports.nodes.iter().enumerate() {
@@ -208,13 +228,18 @@ pub(crate) fn log_tail(path: &Path, from: u64) {
 fn last_lines(path: &Path, from: u64) -> std::io::Result<Vec<String>> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(from.max(length.saturating_sub(TAIL_BYTES_MAX))))?;
+    file.seek(SeekFrom::Start(
+        from.max(length.saturating_sub(TAIL_BYTES_MAX)),
+    ))?;
     let mut bytes = Vec::new();
     file.take(TAIL_BYTES_MAX).read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes);
     let lines: Vec<&str> = text.lines().collect();
     let from = lines.len().saturating_sub(TAIL_LINES_MAX);
-    Ok(lines[from..].iter().map(|line| (*line).to_owned()).collect())
+    Ok(lines[from..]
+        .iter()
+        .map(|line| (*line).to_owned())
+        .collect())
 }
 
 /// A path as it would be typed in the current directory.
@@ -228,7 +253,10 @@ pub(crate) fn short(path: &Path) -> String {
 
 /// The command that starts this program again.
 fn program() -> String {
-    let called = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
+    let called = std::env::args_os()
+        .next()
+        .map(PathBuf::from)
+        .unwrap_or_default();
     if called.components().count() <= 1 {
         return "quorate".to_owned();
     }

@@ -88,7 +88,8 @@ impl LogFile {
                 renamed => renamed?,
             }
             *file = open(&self.path)?;
-            // A running node creates files that only its user can read, but a collector may be another user.
+            // A running node creates files that only its user can read, but a collector may be
+            // another user.
             kv_process::private::ignore_refusal(file.set_permissions(full.permissions()))?;
             self.remove_old(rotation, now)
         });
@@ -120,7 +121,8 @@ impl LogFile {
         old.sort();
         for (newer, (time, path)) in old.iter().rev().enumerate() {
             let is_surplus = rotation.files > 0 && newer >= rotation.files;
-            let has_expired = rotation.days > 0 && now - time > TimeDelta::days(rotation.days.into());
+            let has_expired =
+                rotation.days > 0 && now - time > TimeDelta::days(rotation.days.into());
             if is_surplus || has_expired {
                 fs::remove_file(path)?;
             }
@@ -139,7 +141,8 @@ mod tests {
 
     use super::*;
 
-    /// The files after a line of 0.6 MiB on each of the first five days of 1970, with the day of their line.
+    /// The files after a line of 0.6 MiB on each of the first five days of 1970, with the day of
+    /// their line.
     fn after_five_days(config: &str) -> Vec<String> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("etcd.log");

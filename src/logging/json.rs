@@ -1,4 +1,5 @@
-//! Log lines as JSON objects with etcd's fields: `level`, `ts`, `caller` and `msg`, followed by those of the event.
+//! Log lines as JSON objects with etcd's fields: `level`, `ts`, `caller` and `msg`, followed by
+//! those of the event.
 
 use std::{fmt, time::SystemTime};
 
@@ -18,7 +19,12 @@ where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
 {
-    fn format_event(&self, _: &FmtContext<'_, S, N>, mut out: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+    fn format_event(
+        &self,
+        _: &FmtContext<'_, S, N>,
+        mut out: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
         let site = event.metadata();
         let mut fields = Fields {
             message: "".into(),
@@ -35,7 +41,8 @@ where
             Level::INFO => "info",
             _ => "debug",
         };
-        let ts = DateTime::<Utc>::from(SystemTime::now()).to_rfc3339_opts(SecondsFormat::Micros, true);
+        let ts =
+            DateTime::<Utc>::from(SystemTime::now()).to_rfc3339_opts(SecondsFormat::Micros, true);
         let caller = Value::from(fields.caller());
         let msg = &fields.message;
         write!(
@@ -72,7 +79,10 @@ impl Fields {
     /// As in etcd: the file with its directory, and the line.
     fn caller(&self) -> String {
         let path = self.file.as_str().unwrap_or_default();
-        let start = path.rmatch_indices('/').nth(1).map_or(0, |(slash, _)| slash + 1);
+        let start = path
+            .rmatch_indices('/')
+            .nth(1)
+            .map_or(0, |(slash, _)| slash + 1);
         format!("{}:{}", &path[start..], self.line)
     }
 }

@@ -1,5 +1,6 @@
-//! Limits how often one place in the code logs a warning or an error, also in libraries. Anybody who can reach a port can cause some
-//! of them, such as a failed TLS handshake or login, and must not be able to fill the disk or to bury other lines.
+//! Limits how often one place in the code logs a warning or an error, also in libraries. Anybody
+//! who can reach a port can cause some of them, such as a failed TLS handshake or login, and must
+//! not be able to fill the disk or to bury other lines.
 //!
 //! Other levels have no limit: `info` is the record of changes, and `debug` must be asked for.
 

@@ -26,7 +26,8 @@ use file::{LogFile, Rotation};
 
 /// Maximum size of the queued lines. Further ones are dropped.
 const WAITING_BYTES_MAX: usize = 4 << 20;
-/// How long a thread waits for its line to be written. Short, so that a stalled output cannot cause an election.
+/// How long a thread waits for its line to be written. Short, so that a stalled output cannot cause
+/// an election.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(10);
 /// The write timeout for an error, which may be the last line of the process.
 const ERROR_WRITE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -48,7 +49,12 @@ struct Log {
 pub(crate) fn start(filter: Targets, flags: &LogArgs) -> io::Result<()> {
     let mut warnings = Vec::new();
     let log = LOG.get_or_init(|| Log::open(flags, &mut warnings));
-    let report = |lines| tracing::warn!(lines, "lines were dropped from this log: its output was too slow");
+    let report = |lines| {
+        tracing::warn!(
+            lines,
+            "lines were dropped from this log: its output was too slow"
+        )
+    };
     let queue = LineQueue::start(WAITING_BYTES_MAX, |line| log.write(line), report)?;
     let queue = Lines(QUEUE.get_or_init(|| queue), WRITE_TIMEOUT);
     // A failed write would be reported to standard error, with a panic if that fails, too.
@@ -56,7 +62,10 @@ pub(crate) fn start(filter: Targets, flags: &LogArgs) -> io::Result<()> {
     let lines = if log.is_json {
         lines.event_format(json::Json).boxed()
     } else {
-        lines.fmt_fields(LogFields).with_ansi(log.is_terminal()).boxed()
+        lines
+            .fmt_fields(LogFields)
+            .with_ansi(log.is_terminal())
+            .boxed()
     };
     let limit = limit::Limit::default();
     tracing_subscriber::registry()
@@ -77,9 +86,11 @@ pub(crate) fn flush() {
     }
 }
 
-/// Logs why the server ends, unless the log is just text on standard error. Returns whether standard error now has the reason.
+/// Logs why the server ends, unless the log is just text on standard error. Returns whether
+/// standard error now has the reason.
 pub(crate) fn log_failure(reason: &str) -> bool {
-    let is_plain = |log: &Log| !log.is_json && log.to_stderr && !log.to_stdout && log.files.is_empty();
+    let is_plain =
+        |log: &Log| !log.is_json && log.to_stderr && !log.to_stdout && log.files.is_empty();
     let Some(log) = LOG.get().filter(|log| !is_plain(log)) else {
         return false;
     };
@@ -99,7 +110,9 @@ impl Log {
             Some("json") => true,
             Some("console") => false,
             Some(other) => {
-                warnings.push(format!("--log-format {other} has no effect: use json or console"));
+                warnings.push(format!(
+                    "--log-format {other} has no effect: use json or console"
+                ));
                 false
             }
             None => flags.logger.as_deref() == Some("zap"),
@@ -166,7 +179,14 @@ impl MakeWriter<'_> for Lines {
 
     fn make_writer_for(&self, event: &Metadata<'_>) -> Lines {
         let is_error = *event.level() == Level::ERROR;
-        Lines(self.0, if is_error { ERROR_WRITE_TIMEOUT } else { self.1 })
+        Lines(
+            self.0,
+            if is_error {
+                ERROR_WRITE_TIMEOUT
+            } else {
+                self.1
+            },
+        )
     }
 }
 

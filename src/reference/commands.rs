@@ -14,7 +14,9 @@ A node also accepts `--config-file` and [etcd's other flags](etcd-flags.md). See
 pub(super) fn page(tree: &Command) -> String {
     let mut client = kv_cli::internals::Cli::parser("quorate");
     client.build();
-    let shared: Vec<_> = documented(&client).filter(|arg| arg.is_global_set()).collect();
+    let shared: Vec<_> = documented(&client)
+        .filter(|arg| arg.is_global_set())
+        .collect();
     let bench = tree.find_subcommand("bench").unwrap();
     let bench_put = bench.find_subcommand("put").unwrap();
     let mut parts = vec![
@@ -48,30 +50,41 @@ fn is_top_level(command: &Command) -> bool {
 
 fn index(tree: &Command) -> String {
     let row = |command: &Command| {
-        let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+        let about = command
+            .get_about()
+            .map(ToString::to_string)
+            .unwrap_or_default();
         [link(command), text(&about)]
     };
     let commands = descendants(tree)
         .into_iter()
         .filter(|command| is_top_level(command));
-    table(["command", "purpose"], &commands.map(row).collect::<Vec<_>>())
+    table(
+        ["command", "purpose"],
+        &commands.map(row).collect::<Vec<_>>(),
+    )
 }
 
-/// `shared` are the flags of all client commands, which are listed only once. So are the flags of `base`, if the command has them all.
+/// `shared` are the flags of all client commands, which are listed only once. So are the flags of
+/// `base`, if the command has them all.
 fn section(command: &Command, shared: &[&Arg], base: &Command) -> Vec<String> {
     let level = if is_top_level(command) { "##" } else { "###" };
     let mut parts = vec![format!("{level} {}", path(command))];
     let about = command.get_long_about().or(command.get_about());
-    parts.extend(paragraphs(&about.map(ToString::to_string).unwrap_or_default()));
+    parts.extend(paragraphs(
+        &about.map(ToString::to_string).unwrap_or_default(),
+    ));
     let aliases: Vec<_> = command.get_all_aliases().map(code).collect();
     if !aliases.is_empty() {
         parts.push(format!("Also called {}.", aliases.join(", ")));
     }
     parts.push(block(&usage(command)));
 
-    let is_shared = |arg: &&Arg| arg.is_global_set() && shared.iter().any(|other| row(other) == row(arg));
+    let is_shared =
+        |arg: &&Arg| arg.is_global_set() && shared.iter().any(|other| row(other) == row(arg));
     let (inherited, mut own): (Vec<_>, Vec<_>) = documented(command).partition(is_shared);
-    let extends_base = path(command) != path(base) && documented(base).all(|arg| has_flag(command, arg));
+    let extends_base =
+        path(command) != path(base) && documented(base).all(|arg| has_flag(command, arg));
     if extends_base {
         own.retain(|arg| !has_flag(base, arg));
         parts.push(format!("The flags and notes of {} apply.", link(base)));
@@ -95,8 +108,10 @@ fn section(command: &Command, shared: &[&Arg], base: &Command) -> Vec<String> {
         parts.extend((!below.is_empty()).then(|| flags(&below)));
     }
     if !inherited.is_empty() && is_top_level(command) {
-        parts
-            .push("Also takes the [flags of all client commands](#flags-of-all-client-commands).".to_owned());
+        parts.push(
+            "Also takes the [flags of all client commands](#flags-of-all-client-commands)."
+                .to_owned(),
+        );
     }
     if !extends_base || own_notes(command) != own_notes(base) {
         parts.extend(paragraphs(&own_notes(command)));
@@ -192,7 +207,11 @@ fn values(arg: &Arg) -> String {
         return format!("<br>One of {}", names.join(", "));
     }
     let lines = values.iter().map(|value| match value.get_help() {
-        Some(help) => format!("<br>{}: {}", code(value.get_name()), text(&help.to_string())),
+        Some(help) => format!(
+            "<br>{}: {}",
+            code(value.get_name()),
+            text(&help.to_string())
+        ),
         None => format!("<br>{}", code(value.get_name())),
     });
     lines.collect()

@@ -11,7 +11,8 @@ use clap_mangen::{
 use super::{is_laid_out, notes, path, usage};
 
 pub(super) fn page(command: &Command) -> io::Result<String> {
-    // clap_mangen would list every flag in the synopsis, and reflow the tables and examples in the notes.
+    // clap_mangen would list every flag in the synopsis, and reflow the tables and examples in the
+    // notes.
     let short = command.clone().override_usage(usage(command));
     let man = Man::new(short.after_help(Reset).after_long_help(Reset))
         .title(path(command).replace(' ', "-").to_uppercase())

@@ -10,9 +10,9 @@ use super::is_laid_out;
 pub(super) const NOTICE: &str =
     "<!-- Generated from the help texts in the code by scripts/reference. Do not edit. -->";
 
-/// Code in backquotes, an example in quotes, a flag, a variable, or a URL, which must not become a link.
-const CODE: &str =
-    r"`[^`]*`|\B'\w+=[^']*'|\B--[a-z][a-z0-9-]*|\$?\b[A-Z]+(_[A-Z]+)+\b|\b[a-z]+://(\S*[^\s,.;:)])?";
+/// Code in backquotes, an example in quotes, a flag, a variable, or a URL, which must not become a
+/// link.
+const CODE: &str = r"`[^`]*`|\B'\w+=[^']*'|\B--[a-z][a-z0-9-]*|\$?\b[A-Z]+(_[A-Z]+)+\b|\b[a-z]+://(\S*[^\s,.;:)])?";
 
 /// Text on one line, in which nothing is taken for markup.
 pub(super) fn text(plain: &str) -> String {
@@ -54,11 +54,18 @@ pub(super) fn table<const N: usize>(headings: [&str; N], rows: &[[String; N]]) -
         .filter(|&at| rows.iter().any(|row| !row[at].is_empty()))
         .collect();
     let line = |cells: [&str; N]| {
-        let cells: Vec<_> = used.iter().map(|&at| cells[at].replace('|', r"\|")).collect();
+        let cells: Vec<_> = used
+            .iter()
+            .map(|&at| cells[at].replace('|', r"\|"))
+            .collect();
         format!("| {} |", cells.join(" | "))
     };
     let rows = rows.iter().map(|row| row.each_ref().map(String::as_str));
-    let lines: Vec<_> = [headings, ["---"; N]].into_iter().chain(rows).map(line).collect();
+    let lines: Vec<_> = [headings, ["---"; N]]
+        .into_iter()
+        .chain(rows)
+        .map(line)
+        .collect();
     lines.join("\n")
 }
 

@@ -1,7 +1,8 @@
-//! The reference of commands, flags and variables, and the man pages, all from clap's tree of commands.
+//! The reference of commands, flags and variables, and the man pages, all from clap's tree of
+//! commands.
 //!
-//! These are tests, because no other crate can see the commands, and the program does not need the code. `scripts/reference`
-//! runs them.
+//! These are tests, because no other crate can see the commands, and the program does not need the
+//! code. `scripts/reference` runs them.
 
 mod commands;
 mod man;
@@ -17,7 +18,11 @@ const WRITE: &str = "QUORATE_REFERENCE_WRITE";
 /// The folder for the man pages. Without it, they are checked and thrown away.
 const MAN_DIR: &str = "QUORATE_MAN_DIR";
 /// Hidden flags that only `quorate` passes to itself, or that a command inherits but does not use.
-const INTERNAL: [(&str, &str); 3] = [("node", "demo"), ("demo", "note"), ("announce", "write_out")];
+const INTERNAL: [(&str, &str); 3] = [
+    ("node", "demo"),
+    ("demo", "note"),
+    ("announce", "write_out"),
+];
 
 /// All commands, with their global flags passed on.
 fn tree() -> Command {
@@ -70,7 +75,8 @@ fn is_laid_out(paragraph: &str) -> bool {
     paragraph.lines().any(|line| line.starts_with(' '))
 }
 
-/// The arguments and flags that are for users. etcd's flags without effect have no help, and a page of their own.
+/// The arguments and flags that are for users. etcd's flags without effect have no help, and a page
+/// of their own.
 fn documented(command: &Command) -> impl Iterator<Item = &Arg> {
     command.get_arguments().filter(|arg| {
         let id = arg.get_id().as_str();
@@ -88,7 +94,10 @@ fn check(name: &str, expected: &str) {
         return fs::write(file, expected).unwrap();
     }
     let found = fs::read_to_string(file).unwrap();
-    let difference = found.lines().zip(expected.lines()).find(|(old, new)| old != new);
+    let difference = found
+        .lines()
+        .zip(expected.lines())
+        .find(|(old, new)| old != new);
     let (old, new) = difference.unwrap_or_default();
     assert!(
         found == expected,

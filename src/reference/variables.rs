@@ -19,6 +19,9 @@ pub(super) fn page(tree: &Command) -> String {
         .filter(|name| accepted.contains(name))
         .collect();
     names.sort();
-    let items: Vec<String> = names.iter().map(|name| format!("- {}", code(name))).collect();
+    let items: Vec<String> = names
+        .iter()
+        .map(|name| format!("- {}", code(name)))
+        .collect();
     TEMPLATE.replace("{{etcd}}", &items.join("\n"))
 }

@@ -16,19 +16,28 @@ pub(crate) fn abbreviate(commit: &str) -> &str {
     commit.get(..DIGITS).filter(|_| is_hash).unwrap_or(commit)
 }
 
-/// Files and folders of which one changes with [`head`]. All exist, because a missing one would make cargo rebuild every time.
+/// Files and folders of which one changes with [`head`]. All exist, because a missing one would
+/// make cargo rebuild every time.
 pub(crate) fn paths_to_watch(root: &Path) -> Vec<PathBuf> {
     let folder = |flag| git(root, &["rev-parse", flag]).map(|path| root.join(path));
     // The two directories differ in a linked work tree.
     let Some((own, common)) = folder("--git-dir").zip(folder("--git-common-dir")) else {
         return Vec::new();
     };
-    let mut paths = vec![own.join("HEAD"), own.join("reftable"), common.join("reftable")];
+    let mut paths = vec![
+        own.join("HEAD"),
+        own.join("reftable"),
+        common.join("reftable"),
+    ];
     paths.retain(|path| path.exists());
     if let Some(branch) = git(root, &["symbolic-ref", "HEAD"]) {
         // A packed branch has no file until its next commit.
         let file = common.join(branch);
-        paths.extend(file.ancestors().find(|path| path.exists()).map(Path::to_owned));
+        paths.extend(
+            file.ancestors()
+                .find(|path| path.exists())
+                .map(Path::to_owned),
+        );
     }
     paths
 }
@@ -39,7 +48,8 @@ fn git(root: &Path, args: &[&str]) -> Option<String> {
     for name in ["GIT_COMMON_DIR", "GIT_INDEX_FILE", "GIT_WORK_TREE"] {
         git.env_remove(name);
     }
-    // Otherwise git would search upwards, and find any repository in which a source archive was unpacked.
+    // Otherwise git would search upwards, and find any repository in which a source archive was
+    // unpacked.
     git.current_dir(root).arg("--git-dir=.git");
     let output = git.args(args).output().ok()?;
     let text = String::from_utf8(output.stdout).ok()?;
@@ -54,8 +64,7 @@ mod tests {
 
     use super::*;
 
-    const COMMIT: &str =
-        "-c user.name=t -c user.email=t@example.com commit --allow-empty --no-gpg-sign --no-verify -m t";
+    const COMMIT: &str = "-c user.name=t -c user.email=t@example.com commit --allow-empty --no-gpg-sign --no-verify -m t";
 
     fn run(root: &Path, line: &str) -> String {
         git(root, &line.split(' ').collect::<Vec<_>>()).expect(line)

@@ -1,5 +1,5 @@
-//! A misbehaving client, which does not read responses or does not complete requests. It uses HTTP/2 directly, because
-//! client libraries do not allow this.
+//! A misbehaving client, which does not read responses or does not complete requests. It uses
+//! HTTP/2 directly, because client libraries do not allow this.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use http::Request;
 use prost::Message;
 use tokio::net::TcpSocket;
 
-/// The largest possible window of a connection, so that unread data on one stream does not block the others, as with
-/// gRPC's clients.
+/// The largest possible window of a connection, so that unread data on one stream does not block
+/// the others, as with gRPC's clients.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 /// Timeout for requests that must get a response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -62,16 +62,27 @@ impl Attacker {
     }
 
     /// Starts a call with these bytes and additional metadata. The request stream stays open.
-    pub(crate) async fn call(&mut self, path: &str, bytes: Bytes, metadata: &[(&str, &str)]) -> Call {
+    pub(crate) async fn call(
+        &mut self,
+        path: &str,
+        bytes: Bytes,
+        metadata: &[(&str, &str)],
+    ) -> Call {
         let ready = tokio::time::timeout(CALL_TIMEOUT, self.send.clone().ready());
-        self.send = ready.await.expect("the server accepts another request").unwrap();
+        self.send = ready
+            .await
+            .expect("the server accepts another request")
+            .unwrap();
         let mut request = Request::post(format!("http://{}{path}", self.address))
             .header("content-type", "application/grpc")
             .header("te", "trailers");
         for (name, value) in metadata {
             request = request.header(*name, *value);
         }
-        let (response, mut upload) = self.send.send_request(request.body(()).unwrap(), false).unwrap();
+        let (response, mut upload) = self
+            .send
+            .send_request(request.body(()).unwrap(), false)
+            .unwrap();
         upload.send_data(bytes, false).unwrap();
         Call { response, upload }
     }

@@ -1,4 +1,5 @@
-//! A simple browser for registering names: it opens the page, fills in and submits the form, and follows the redirect.
+//! A simple browser for registering names: it opens the page, fills in and submits the form, and
+//! follows the redirect.
 
 use std::time::{Duration, Instant};
 
@@ -57,8 +58,8 @@ impl Browser {
         Ok((status, answer.text().await.map_err(|e| format!("{e:?}"))?))
     }
 
-    /// Like [`Browser::page`], but reloads the page that waits for the store, as that page tells a browser to. A machine that is short
-    /// of CPU time shows it without any fault.
+    /// Like [`Browser::page`], but reloads the page that waits for the store, as that page tells a
+    /// browser to. A machine that is short of CPU time shows it without any fault.
     async fn loaded_page(&self, path: &str) -> Result<(u16, String), String> {
         let deadline = Instant::now() + WAITING_TIMEOUT;
         loop {
@@ -106,8 +107,9 @@ impl Browser {
             .split("role=\"status\"")
             .nth(1)
             .and_then(|rest| rest.split("</p>").next());
-        let confirmed =
-            |text: &str| text.contains(&format!("<bdi>{name}</bdi>")) && text.contains("is registered");
+        let confirmed = |text: &str| {
+            text.contains(&format!("<bdi>{name}</bdi>")) && text.contains("is registered")
+        };
         if status == 200 && notice.is_some_and(confirmed) {
             return Ok(Outcome::Registered);
         }
@@ -139,8 +141,8 @@ impl Browser {
     }
 }
 
-/// Does the same as the page's script: receives names that are registered after the page was loaded, and resumes after
-/// a lost connection with the last event.
+/// Does the same as the page's script: receives names that are registered after the page was
+/// loaded, and resumes after a lost connection with the last event.
 pub(crate) struct Listener {
     browser: Browser,
     http: reqwest::Client,
@@ -171,7 +173,9 @@ impl Browser {
             .nth(1)
             .and_then(|rest| rest.split('"').next());
         match value {
-            Some(revision) if html.contains("<script src=\"/assets/live.js") => Ok(revision.to_owned()),
+            Some(revision) if html.contains("<script src=\"/assets/live.js") => {
+                Ok(revision.to_owned())
+            }
             _ => Err(format!(
                 "{status}: the page does not listen for new names:\n{html}"
             )),
@@ -209,7 +213,9 @@ impl Listener {
                 None => Ok(None),
             };
             match (chunk, &mut self.open) {
-                (Ok(Some(bytes)), Some((_, text))) => text.push_str(std::str::from_utf8(&bytes).unwrap()),
+                (Ok(Some(bytes)), Some((_, text))) => {
+                    text.push_str(std::str::from_utf8(&bytes).unwrap())
+                }
                 _ => {
                     self.open = None;
                     tokio::time::sleep(RECONNECT_PAUSE).await;
@@ -219,7 +225,8 @@ impl Listener {
         }
     }
 
-    /// Parses the next event from the received data. Returns its names, or an empty list if events were missed.
+    /// Parses the next event from the received data. Returns its names, or an empty list if events
+    /// were missed.
     fn heard(&mut self) -> Option<Vec<String>> {
         let (_, text) = self.open.as_mut()?;
         while let Some((event, rest)) = text.split_once("\n\n") {
@@ -240,7 +247,8 @@ impl Listener {
                 self.after = values("id").concat();
                 let rows = values("data").join("\n");
                 let names = rows.split("<td class=\"name\">").skip(1);
-                let names = names.filter_map(|cell| cell.split("<bdi>").nth(1)?.split("</bdi>").next());
+                let names =
+                    names.filter_map(|cell| cell.split("<bdi>").nth(1)?.split("</bdi>").next());
                 return Some(names.map(str::to_owned).collect());
             }
         }
@@ -254,7 +262,9 @@ fn post_form(html: &str) -> Form {
         .split("<form")
         .skip(1)
         .map(|rest| rest.split("</form>").next().unwrap_or(rest))
-        .find(|form| attribute(form, "method").is_some_and(|method| method.eq_ignore_ascii_case("post")))
+        .find(|form| {
+            attribute(form, "method").is_some_and(|method| method.eq_ignore_ascii_case("post"))
+        })
         .unwrap_or_else(|| panic!("the page has no form to post:\n{html}"));
     let input = form
         .split("<input")

@@ -1,4 +1,5 @@
-//! A cluster of real processes: its faults, and what tests wait for. [`Launcher`](super::Launcher) makes one.
+//! A cluster of real processes: its faults, and what tests wait for. [`Launcher`](super::Launcher)
+//! makes one.
 
 use std::path::{Path, PathBuf};
 
@@ -39,7 +40,8 @@ pub(crate) struct Cluster {
     /// The path at which a node reports that it is ready.
     pub(super) probe: &'static str,
     pub(super) dir: PathBuf,
-    // The last field, because fields are dropped in order, and the processes must end before their data are deleted.
+    // The last field, because fields are dropped in order, and the processes must end before their
+    // data are deleted.
     pub(super) _temporary: Option<tempfile::TempDir>,
 }
 
@@ -119,7 +121,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until a node reports itself as leader, and returns its index. Others may still be starting.
+    /// Waits until a node reports itself as leader, and returns its index. Others may still be
+    /// starting.
     pub(crate) async fn leader(&self) -> usize {
         let client = self.client();
         eventually("a leader", || async {
@@ -172,7 +175,10 @@ impl Cluster {
                     hash: answer.hash,
                 });
             }
-            if hashes.iter().any(|hash| hash.revision != hashes[0].revision) {
+            if hashes
+                .iter()
+                .any(|hash| hash.revision != hashes[0].revision)
+            {
                 return Err(format!("{hashes:?}"));
             }
             Ok(hashes)

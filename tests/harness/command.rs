@@ -1,4 +1,5 @@
-//! Runs a command to completion and captures its output. Use [`Process`](super::Process) for servers.
+//! Runs a command to completion and captures its output. Use [`Process`](super::Process) for
+//! servers.
 //!
 //! ```ignore
 //! let value = client_command(&cluster.endpoints(), "get greeting").run().assert_success();
@@ -17,7 +18,8 @@ pub(crate) fn quorate() -> Command {
     Command::new(QUORATE)
 }
 
-/// `quorate LINE --endpoints ENDPOINTS`, with a timeout that allows for a busy machine. `line` is split at spaces.
+/// `quorate LINE --endpoints ENDPOINTS`, with a timeout that allows for a busy machine. `line` is
+/// split at spaces.
 pub(crate) fn client_command(endpoints: &str, line: &str) -> Command {
     let mut command = quorate();
     command.args(line.split(' '));
@@ -35,10 +37,12 @@ pub(crate) trait Execute {
     /// Blocks until the command has exited. Panics if it cannot be started.
     fn run(&mut self) -> Finished;
 
-    /// Like [`Execute::run`], with `input` in a pipe. The command need not read all of it, so it may be endless.
+    /// Like [`Execute::run`], with `input` in a pipe. The command need not read all of it, so it
+    /// may be endless.
     fn run_with_input(&mut self, input: impl Read + Send) -> Finished;
 
-    /// Like [`Execute::run`], but lets other futures make progress. The command cannot be used again afterwards.
+    /// Like [`Execute::run`], but lets other futures make progress. The command cannot be used
+    /// again afterwards.
     async fn run_async(&mut self) -> Finished;
 
     /// Whether the command can be started and exits with code 0.
@@ -109,7 +113,10 @@ impl Finished {
     #[track_caller]
     pub(crate) fn assert_failure(&self, code: i32, cause: &str) {
         let is_expected = self.status.code() == Some(code) && self.stderr_text().contains(cause);
-        assert!(is_expected, "expected exit code {code} and {cause:?}: {self:?}");
+        assert!(
+            is_expected,
+            "expected exit code {code} and {cause:?}: {self:?}"
+        );
     }
 
     /// The standard output if the command succeeded, and otherwise the standard error.
@@ -134,7 +141,11 @@ impl Finished {
 impl fmt::Debug for Finished {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(formatter, "{} ended with {}", self.command, self.status)?;
-        writeln!(formatter, "stdout: {}", String::from_utf8_lossy(&self.stdout))?;
+        writeln!(
+            formatter,
+            "stdout: {}",
+            String::from_utf8_lossy(&self.stdout)
+        )?;
         write!(formatter, "stderr: {}", self.stderr_text())
     }
 }

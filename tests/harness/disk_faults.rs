@@ -1,7 +1,7 @@
 //! Makes a chosen file operation of a node fail, with the library `disk_faults.c`.
 //!
-//! The library sees only calls of libc. Those of rustix bypass it: `statfs`, `fadvise`, `fallocate`, the log's `pread`
-//! of entries, and those that set owners and permissions.
+//! The library sees only calls of libc. Those of rustix bypass it: `statfs`, `fadvise`,
+//! `fallocate`, the log's `pread` of entries, and those that set owners and permissions.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -57,8 +57,8 @@ impl Fault {
     }
 }
 
-/// A fault at the `nth` operation of one kind on one kind of file. Unlike a number among all operations, that hardly depends on
-/// how threads take turns.
+/// A fault at the `nth` operation of one kind on one kind of file. Unlike a number among all
+/// operations, that hardly depends on how threads take turns.
 #[derive(Debug, Clone)]
 pub(crate) struct Point {
     pub(crate) fault: Fault,
@@ -138,8 +138,14 @@ impl FaultyDisk {
     /// How often each operation was done on each kind of file.
     pub(crate) fn operations(&self) -> BTreeMap<(String, String), usize> {
         let mut counts = BTreeMap::new();
-        for (operation, file) in self.read("trace").lines().filter_map(|line| line.split_once(' ')) {
-            *counts.entry((operation.to_owned(), file.to_owned())).or_default() += 1;
+        for (operation, file) in self
+            .read("trace")
+            .lines()
+            .filter_map(|line| line.split_once(' '))
+        {
+            *counts
+                .entry((operation.to_owned(), file.to_owned()))
+                .or_default() += 1;
         }
         counts
     }

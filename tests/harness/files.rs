@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::Mode;
 use rustix::process::umask;
 
-/// Sets the umask to 0, so that new files are accessible to everyone unless the process restricts them.
+/// Sets the umask to 0, so that new files are accessible to everyone unless the process restricts
+/// them.
 pub(crate) fn make_files_open() {
     umask(Mode::empty());
 }
@@ -25,7 +26,8 @@ pub(crate) fn open(path: &Path) {
 
 /// All files and directories, from `path` down, that are accessible to users other than the owner.
 ///
-/// Stop the nodes that use `path` first, because a running node can delete a file after it has been listed.
+/// Stop the nodes that use `path` first, because a running node can delete a file after it has been
+/// listed.
 pub(crate) fn open_to_others(path: &Path) -> Vec<PathBuf> {
     let metadata = fs::symlink_metadata(path).unwrap();
     let mut open = Vec::new();

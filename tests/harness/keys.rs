@@ -24,10 +24,13 @@ pub(crate) async fn put(
     Ok(response.header.unwrap().revision)
 }
 
-/// Retries [`put`] until it is acknowledged, for a cluster that may be starting or electing a leader.
+/// Retries [`put`] until it is acknowledged, for a cluster that may be starting or electing a
+/// leader.
 pub(crate) async fn put_eventually(client: &Client, key: &str, value: &str) -> i64 {
     eventually(&format!("a write of {key}"), || async {
-        put(client, key, value).await.map_err(|error| error.to_string())
+        put(client, key, value)
+            .await
+            .map_err(|error| error.to_string())
     })
     .await
 }

@@ -7,8 +7,8 @@ use kv_process::child::NodeFlags;
 use super::cluster::{Cluster, Member};
 use super::{Process, free_ports};
 
-/// Describes a cluster of processes. By default, the nodes `n1`, `n2`, … found it from a static list, on free ports and in
-/// a temporary directory.
+/// Describes a cluster of processes. By default, the nodes `n1`, `n2`, … found it from a static
+/// list, on free ports and in a temporary directory.
 ///
 /// ```ignore
 /// let mut cluster = Launcher::new(3).flags(["--snapshot-count=200"]).start().await;
@@ -49,14 +49,18 @@ impl Launcher {
         self
     }
 
-    /// Keeps the data of each node in `DIR/NAME`, which may exist, and its output in `DIR/NAME.log`.
+    /// Keeps the data of each node in `DIR/NAME`, which may exist, and its output in
+    /// `DIR/NAME.log`.
     pub(crate) fn in_dir(mut self, dir: &Path) -> Launcher {
         self.dir = Some(dir.to_owned());
         self
     }
 
     /// Uses these peer URLs, one for each node, because existing data contain them.
-    pub(crate) fn peer_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Launcher {
+    pub(crate) fn peer_urls(
+        mut self,
+        urls: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Launcher {
         self.peer_urls = Some(urls.into_iter().map(Into::into).collect());
         self
     }
@@ -67,7 +71,8 @@ impl Launcher {
         self
     }
 
-    /// Lets the nodes find each other with `--join`. The first `founders` that start found the cluster.
+    /// Lets the nodes find each other with `--join`. The first `founders` that start found the
+    /// cluster.
     pub(crate) fn joining(mut self, founders: usize) -> Launcher {
         self.bootstrap_expect = Some(founders);
         self
@@ -86,7 +91,10 @@ impl Launcher {
     }
 
     /// Adds environment variables for all nodes.
-    pub(crate) fn environment(mut self, variables: impl IntoIterator<Item = (String, String)>) -> Launcher {
+    pub(crate) fn environment(
+        mut self,
+        variables: impl IntoIterator<Item = (String, String)>,
+    ) -> Launcher {
         self.environment.extend(variables);
         self
     }
@@ -104,7 +112,10 @@ impl Launcher {
         let mut temporary = None;
         let dir = match &self.dir {
             Some(dir) => dir.clone(),
-            None => temporary.insert(tempfile::tempdir().unwrap()).path().to_owned(),
+            None => temporary
+                .insert(tempfile::tempdir().unwrap())
+                .path()
+                .to_owned(),
         };
         let members = self.members(&dir);
         let node = |member| self.node(member, &members, &dir);
@@ -166,7 +177,9 @@ fn flags_of_static_list(member: &Member, all: &[Member]) -> Vec<String> {
 }
 
 fn flags_to_join(member: &Member, all: &[Member], founders: usize) -> Vec<String> {
-    let peers = all.iter().map(|peer| peer.peer_url.trim_start_matches("http://"));
+    let peers = all
+        .iter()
+        .map(|peer| peer.peer_url.trim_start_matches("http://"));
     vec![
         format!("--name={}", member.name),
         format!("--data-dir={}", member.data_dir.display()),
@@ -177,7 +190,8 @@ fn flags_to_join(member: &Member, all: &[Member], founders: usize) -> Vec<String
     ]
 }
 
-/// Starts a node with its files in `dir`, for tests that need no cluster, and waits until it is ready.
+/// Starts a node with its files in `dir`, for tests that need no cluster, and waits until it is
+/// ready.
 pub(crate) async fn single_node(dir: &Path) -> (Process, kv_client::Client) {
     let mut cluster = Launcher::new(1).in_dir(dir).start().await;
     (cluster.nodes.remove(0), cluster.client())

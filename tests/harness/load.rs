@@ -64,8 +64,13 @@ impl Load {
             keys_only: true,
             ..Default::default()
         });
-        let stored: std::collections::HashSet<_> =
-            stored.await.unwrap().kvs.into_iter().map(|kv| kv.key).collect();
+        let stored: std::collections::HashSet<_> = stored
+            .await
+            .unwrap()
+            .kvs
+            .into_iter()
+            .map(|kv| kv.key)
+            .collect();
         let mut lost = all
             .acknowledged
             .iter()

@@ -1,7 +1,9 @@
 //! The shared kit of the system tests.
 //!
-//! - [`Launcher`] starts every cluster, unless the command line of a node is itself the subject of the test.
-//! - [`Process`] runs any other server, and [`Execute`] runs a command such as [`quorate()`] to completion.
+//! - [`Launcher`] starts every cluster, unless the command line of a node is itself the subject of
+//!   the test.
+//! - [`Process`] runs any other server, and [`Execute`] runs a command such as [`quorate()`] to
+//!   completion.
 //! - [`put`] writes a key.
 //! - [`eventually`] waits for a condition, for at most [`DEADLINE`].
 //!

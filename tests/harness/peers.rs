@@ -8,11 +8,12 @@ use quorate_needs::Need;
 
 const PACKAGES: &str = include_str!("peers.txt");
 
-/// The folder `bin` of a virtual environment with these packages, which is made once for each build directory. If that is
-/// impossible, the test counts as skipped.
+/// The folder `bin` of a virtual environment with these packages, which is made once for each build
+/// directory. If that is impossible, the test counts as skipped.
 pub(crate) fn peers() -> Option<PathBuf> {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("peers");
-    // Tests run in several processes, and an environment cannot be moved into place because it contains its own path.
+    // Tests run in several processes, and an environment cannot be moved into place because it
+    // contains its own path.
     let lock = File::create(dir.with_extension("lock")).unwrap();
     lock.lock().unwrap();
     let installed = dir.join("installed.txt");
@@ -33,10 +34,13 @@ pub(crate) fn peers() -> Option<PathBuf> {
 fn install(dir: &Path) -> bool {
     let succeeds = |command: &mut Command| command.status().is_ok_and(|status| status.success());
     let packages = PACKAGES.lines().filter(|line| !line.starts_with('#'));
-    succeeds(Command::new("python3").args(["-m", "venv", "--clear"]).arg(dir))
-        && succeeds(
-            Command::new(dir.join("bin/pip"))
-                .args(["install", "--quiet"])
-                .args(packages),
-        )
+    succeeds(
+        Command::new("python3")
+            .args(["-m", "venv", "--clear"])
+            .arg(dir),
+    ) && succeeds(
+        Command::new(dir.join("bin/pip"))
+            .args(["install", "--quiet"])
+            .args(packages),
+    )
 }

@@ -12,7 +12,8 @@ use super::{QUORATE, eventually};
 /// Number of bytes at the end of a log that are printed if a test fails.
 const TAIL_BYTES: usize = 4096;
 
-/// A process, usually of the `quorate` binary. It is killed at the end of the test, even if the test fails.
+/// A process, usually of the `quorate` binary. It is killed at the end of the test, even if the
+/// test fails.
 pub(crate) struct Process {
     /// The name of the process in messages.
     pub(crate) name: String,
@@ -33,11 +34,21 @@ impl Process {
     /// Starts a shell script with `dir` as its working directory.
     pub(crate) fn shell(name: &str, dir: &Path, script: &str) -> Process {
         let script = format!("cd {} && {script}", dir.display());
-        Process::start_program(Path::new("/bin/sh"), name, dir, vec!["-c".to_owned(), script])
+        Process::start_program(
+            Path::new("/bin/sh"),
+            name,
+            dir,
+            vec!["-c".to_owned(), script],
+        )
     }
 
     /// Starts another program in the same way.
-    pub(crate) fn start_program(program: &Path, name: &str, dir: &Path, args: Vec<String>) -> Process {
+    pub(crate) fn start_program(
+        program: &Path,
+        name: &str,
+        dir: &Path,
+        args: Vec<String>,
+    ) -> Process {
         let mut process = Process::prepared_program(program, name, dir, args);
         process.start_again();
         process
@@ -55,7 +66,9 @@ impl Process {
 
     /// Adds arguments for all later starts.
     pub(crate) fn add_flags(&mut self, flags: impl IntoIterator<Item = impl Into<String>>) {
-        self.program().arguments.extend(flags.into_iter().map(Into::into));
+        self.program()
+            .arguments
+            .extend(flags.into_iter().map(Into::into));
     }
 
     fn prepared_program(program: &Path, name: &str, dir: &Path, args: Vec<String>) -> Process {
@@ -97,14 +110,20 @@ impl Process {
     pub(crate) fn memory_mb(&self) -> usize {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
         let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-        let kilobytes = resident.and_then(|line| line.split_whitespace().next()).unwrap();
+        let kilobytes = resident
+            .and_then(|line| line.split_whitespace().next())
+            .unwrap();
         kilobytes.parse::<usize>().unwrap() / 1024
     }
 
     /// Whether the process is running. Panics if it ended although the test did not stop it.
     pub(crate) fn check(&mut self) -> bool {
         if let Some(status) = self.process.exit_status().unwrap() {
-            panic!("{} ended unexpectedly: {status}\n{}", self.name, self.log_tail());
+            panic!(
+                "{} ended unexpectedly: {status}\n{}",
+                self.name,
+                self.log_tail()
+            );
         }
         self.is_started()
     }
@@ -120,7 +139,8 @@ impl Process {
         self.process.running.is_some()
     }
 
-    /// Waits until a URL of this process responds with success. Panics if the process ends meanwhile.
+    /// Waits until a URL of this process responds with success. Panics if the process ends
+    /// meanwhile.
     pub(crate) async fn until_ok(&mut self, url: &str) {
         let http = reqwest::Client::builder()
             .no_proxy()
@@ -129,7 +149,11 @@ impl Process {
         eventually(&format!("{} at {url}", self.name), || {
             self.check();
             async {
-                let answer = http.get(url).send().await.map_err(|error| format!("{error:?}"))?;
+                let answer = http
+                    .get(url)
+                    .send()
+                    .await
+                    .map_err(|error| format!("{error:?}"))?;
                 if answer.status().is_success() {
                     return Ok(());
                 }
@@ -162,7 +186,8 @@ impl Process {
         self.running().signal(signal).unwrap();
     }
 
-    /// Sends SIGTERM and waits until the process has ended. Panics if that takes longer than `within`.
+    /// Sends SIGTERM and waits until the process has ended. Panics if that takes longer than
+    /// `within`.
     pub(crate) async fn terminate(&mut self, within: Duration) -> ExitStatus {
         let ended = self.process.terminate(within).await;
         ended.unwrap_or_else(|error| self.fail(&error))
@@ -190,11 +215,13 @@ impl Process {
     }
 }
 
-/// The number of worker threads and threads for blocking work in a process. tokio gives both the same name.
+/// The number of worker threads and threads for blocking work in a process. tokio gives both the
+/// same name.
 pub(crate) fn runtime_threads(pid: u32) -> usize {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap();
     // A thread can end meanwhile.
-    let names = threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("comm")).ok());
+    let names =
+        threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("comm")).ok());
     names.filter(|name| name.starts_with("tokio-")).count()
 }
 

@@ -43,7 +43,9 @@ fn url(port: u16) -> String {
 
 fn command(subcommand: &str, flags: &[(&str, String)]) -> Vec<String> {
     let flags = flags.iter().map(|(flag, value)| format!("{flag}={value}"));
-    std::iter::once(subcommand.to_owned()).chain(flags).collect()
+    std::iter::once(subcommand.to_owned())
+        .chain(flags)
+        .collect()
 }
 
 fn balancer(ports: Ports, cluster: &Cluster, flags: &[&str]) -> Process {
@@ -80,7 +82,8 @@ fn web(ports: Ports, index: u16, dir: &Path) -> Process {
 impl System {
     /// Starts all processes and waits until they are ready.
     pub(crate) async fn start(nodes: usize) -> System {
-        // With the default of 500 ms, the balancer would take a server on a busy machine for frozen, and close its connections.
+        // With the default of 500 ms, the balancer would take a server on a busy machine for
+        // frozen, and close its connections.
         System::start_with_balancer_flags(nodes, &["--check-timeout", "10s"]).await
     }
 
@@ -88,10 +91,14 @@ impl System {
     pub(crate) async fn start_with_balancer_flags(nodes: usize, flags: &[&str]) -> System {
         let mut cluster = Launcher::new(nodes).prepare();
         cluster.start_all();
-        let ports = Ports { first: free_ports(5) };
+        let ports = Ports {
+            first: free_ports(5),
+        };
         let mut system = System {
             balancer: balancer(ports, &cluster, flags),
-            web: (0..2).map(|index| web(ports, index, cluster.dir())).collect(),
+            web: (0..2)
+                .map(|index| web(ports, index, cluster.dir()))
+                .collect(),
             ports,
             client: cluster.client(),
             cluster,
@@ -149,7 +156,10 @@ impl System {
     }
 
     async fn backends(&self, kind: &str) -> Result<(usize, u64), String> {
-        let stats = Browser::new(url(self.ports.stats())).page("/stats.json").await?.1;
+        let stats = Browser::new(url(self.ports.stats()))
+            .page("/stats.json")
+            .await?
+            .1;
         let stats: serde_json::Value = serde_json::from_str(&stats).map_err(|e| e.to_string())?;
         let pools = stats["pools"].as_array().ok_or("no pools in the stats")?;
         let pool = pools
@@ -160,7 +170,10 @@ impl System {
             .as_array()
             .ok_or("no backends in the stats")?
             .len();
-        Ok((known, pool["usable"].as_u64().ok_or("no count in the stats")?))
+        Ok((
+            known,
+            pool["usable"].as_u64().ok_or("no count in the stats")?,
+        ))
     }
 
     /// Shuts down all processes, the nodes last, and starts them again with their data.

@@ -4,14 +4,18 @@ use std::path::Path;
 use std::{env, fs, io};
 
 fn main() -> io::Result<()> {
-    // The function must replace that of the C library even if it is looked up by name. Apple's linker lacks the option.
+    // The function must replace that of the C library even if it is looked up by name. Apple's
+    // linker lacks the option.
     if env::var("CARGO_CFG_TARGET_OS").is_ok_and(|system| system == "linux") {
         println!("cargo::rustc-link-arg-bins=-Wl,--export-dynamic-symbol=getrandom");
     }
 
     println!("cargo::rerun-if-changed=regressions");
     let out_dir = env::var_os("OUT_DIR").expect("cargo sets OUT_DIR");
-    fs::write(Path::new(&out_dir).join("regressions.rs"), regression_tests()?)
+    fs::write(
+        Path::new(&out_dir).join("regressions.rs"),
+        regression_tests()?,
+    )
 }
 
 fn regression_tests() -> io::Result<String> {
@@ -20,7 +24,9 @@ fn regression_tests() -> io::Result<String> {
         let file = entry?.file_name().to_string_lossy().into_owned();
         if let Some(stem) = file.strip_suffix(".json") {
             let name = stem.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
-            tests.push(format!("#[test] fn plan_{name}() {{ replay({file:?}); }}\n"));
+            tests.push(format!(
+                "#[test] fn plan_{name}() {{ replay({file:?}); }}\n"
+            ));
         }
     }
     assert!(!tests.is_empty(), "there are no plans in `regressions`");

@@ -1,4 +1,5 @@
-//! With `--audit-reads`, every response that contains a value has an audit log line that covers its key.
+//! With `--audit-reads`, every response that contains a value has an audit log line that covers its
+//! key.
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
@@ -16,7 +17,8 @@ const SECRET: &str = "private-value";
 fn requests_for_the_value() -> Vec<(String, Value)> {
     let key = STANDARD.encode(KEY);
     let all = json!({"key": "AA==", "range_end": "AA=="});
-    let reads = |key: &str, count| vec![json!({"request_range": {"key": STANDARD.encode(key)}}); count];
+    let reads =
+        |key: &str, count| vec![json!({"request_range": {"key": STANDARD.encode(key)}}); count];
     let late = json!({"success": [{"request_txn": {"success": reads("a", 100)}}, {"request_txn": {"success": ([reads("b", 50), reads(KEY, 1)].concat())}}]});
     let others: Vec<Value> = (0..50)
         .map(|n| json!({"key": format!("a/{n}"), "value": "1"}))
@@ -57,14 +59,21 @@ fn requests_for_the_value() -> Vec<(String, Value)> {
     requests.map(|(line, body)| (line.to_owned(), body)).into()
 }
 
-/// Each route that the node documents, with a body that names the key in all usual ways. So a new route is tried without being listed.
+/// Each route that the node documents, with a body that names the key in all usual ways. So a new
+/// route is tried without being listed.
 fn requests_to_all_routes(document: &Value) -> Vec<(String, Value)> {
     let body = json!({"key": STANDARD.encode(KEY), "prev_kv": true, "keys": true});
     // Skip the routes whose effects would break the rest of the test.
     let is_harmless = |path: &str| {
-        !["/member/", "/auth/", "/defragment", "/downgrade", "/compaction"]
-            .iter()
-            .any(|part| path.contains(part))
+        ![
+            "/member/",
+            "/auth/",
+            "/defragment",
+            "/downgrade",
+            "/compaction",
+        ]
+        .iter()
+        .any(|part| path.contains(part))
     };
     let paths = document["paths"]
         .as_object()
@@ -87,7 +96,8 @@ fn requests_to_all_routes(document: &Value) -> Vec<(String, Value)> {
         .collect()
 }
 
-/// Whether the response contains the value. A stream is read until the value arrives or the timeout expires.
+/// Whether the response contains the value. A stream is read until the value arrives or the timeout
+/// expires.
 async fn returns_the_value(url: &str, (line, body): &(String, Value), timeout: Duration) -> bool {
     let (method, target) = line.split_once(' ').unwrap();
     let request = reqwest::Client::new()
@@ -115,7 +125,8 @@ fn covers_the_key(line: &Value) -> bool {
             .unwrap_or_default()
             .0
     };
-    let names_it = KeyRange::new(&bytes(&line["key"]), &bytes(&line["range_end"])).contains(KEY.as_bytes());
+    let names_it =
+        KeyRange::new(&bytes(&line["key"]), &bytes(&line["range_end"])).contains(KEY.as_bytes());
     names_it
         || line["action"] == "Snapshot"
         || line["operations"]
@@ -132,7 +143,11 @@ async fn every_value_that_leaves_a_node_is_covered_by_a_line() {
         "--audit-reads".to_owned(),
         "--max-txn-ops=256".to_owned(),
     ];
-    let node = Launcher::new(1).in_dir(dir.path()).flags(flags).start().await;
+    let node = Launcher::new(1)
+        .in_dir(dir.path())
+        .flags(flags)
+        .start()
+        .await;
     let url = node.endpoints();
     let http = reqwest::Client::new();
     let document = http
@@ -159,7 +174,10 @@ async fn every_value_that_leaves_a_node_is_covered_by_a_line() {
             .unwrap()
             .error_for_status()
             .unwrap();
-        http.delete(format!("{url}/v1/kv/{begin}")).send().await.unwrap();
+        http.delete(format!("{url}/v1/kv/{begin}"))
+            .send()
+            .await
+            .unwrap();
         let is_returned = returns_the_value(
             &url,
             &request,
@@ -175,7 +193,10 @@ async fn every_value_that_leaves_a_node_is_covered_by_a_line() {
             "{} does not return the value",
             request.0
         );
-        http.delete(format!("{url}/v1/kv/{end}")).send().await.unwrap();
+        http.delete(format!("{url}/v1/kv/{end}"))
+            .send()
+            .await
+            .unwrap();
         let lines = eventually("the last line", || async {
             let text = fs::read_to_string(&file).map_err(|error| error.to_string())?;
             let lines: Vec<Value> = text
@@ -186,7 +207,10 @@ async fn every_value_that_leaves_a_node_is_covered_by_a_line() {
             is_complete.then_some(lines).ok_or("not yet".to_owned())
         })
         .await;
-        let own: Vec<&Value> = lines.iter().skip_while(|line| line["key"] != begin).collect();
+        let own: Vec<&Value> = lines
+            .iter()
+            .skip_while(|line| line["key"] != begin)
+            .collect();
         assert!(
             !is_returned || own.iter().any(|line| covers_the_key(line)),
             "{}: {own:?}",

@@ -1,4 +1,5 @@
-//! Short runs of `quorate chaos` on real processes. The same command with more rounds gives a longer test.
+//! Short runs of `quorate chaos` on real processes. The same command with more rounds gives a
+//! longer test.
 
 mod frontend;
 mod outages;
@@ -42,7 +43,9 @@ fn chaos(dir: &Path, args: &[&str]) -> Run {
     let status = output.status;
     let said = output.text();
     println!("{said}");
-    let read = |name: &str| std::fs::read_to_string(out.join(name)).unwrap_or_else(|e| panic!("{name}: {e}"));
+    let read = |name: &str| {
+        std::fs::read_to_string(out.join(name)).unwrap_or_else(|e| panic!("{name}: {e}"))
+    };
     let lines = |name: &str| -> Vec<Value> {
         let parse = |line: &str| serde_json::from_str(line).unwrap();
         read(name).lines().map(parse).collect()
@@ -82,8 +85,9 @@ fn is_of_restored(record: &Value) -> bool {
 
 /// When the last watch ended or, if not `watches`, the last other operation.
 fn end_of(history: &[Value], watches: bool) -> Option<u64> {
-    let is_wanted =
-        |record: &&Value| record["request"].get("watch").is_some() == watches && !is_of_restored(record);
+    let is_wanted = |record: &&Value| {
+        record["request"].get("watch").is_some() == watches && !is_of_restored(record)
+    };
     history
         .iter()
         .filter(is_wanted)
@@ -180,7 +184,10 @@ fn a_destroyed_cluster_is_restored_to_a_prefix_of_its_history() {
     ];
     let mut history = passes(dir.path(), &args, 3).history;
 
-    let restored = history.iter_mut().find(|record| is_of_restored(record)).unwrap();
+    let restored = history
+        .iter_mut()
+        .find(|record| is_of_restored(record))
+        .unwrap();
     restored["outcome"]["ok"]["reply"]["read"]
         .as_array_mut()
         .unwrap()

@@ -9,7 +9,8 @@ use tempfile::TempDir;
 
 use crate::harness::{Execute, QUORATE};
 
-/// Runs Git with the line endings of Git for Windows, and without the user's settings. Returns its output.
+/// Runs Git with the line endings of Git for Windows, and without the user's settings. Returns its
+/// output.
 fn git(dir: &Path, line: &str) -> String {
     Command::new("git")
         .args(["-c", "core.autocrlf=true"])
@@ -73,7 +74,12 @@ fn default_data_directories_are_ignored() {
     let Some(dir) = repository(&[".gitignore"]) else {
         return;
     };
-    for data in ["default.quorate", "n1.quorate", "quorate-data", "quorate-chaos"] {
+    for data in [
+        "default.quorate",
+        "n1.quorate",
+        "quorate-data",
+        "quorate-chaos",
+    ] {
         fs::create_dir(dir.path().join(data)).unwrap();
         fs::write(dir.path().join(data).join("LOCK"), "").unwrap();
     }

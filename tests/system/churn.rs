@@ -53,8 +53,15 @@ struct Fleet {
 
 impl Fleet {
     async fn found() -> Fleet {
-        let flags = ["--leave-on-terminate", "--reap-after=8s", "--snapshot-count=200"];
-        let mut cluster = Launcher::new(MACHINES).joining(FOUNDERS).flags(flags).prepare();
+        let flags = [
+            "--leave-on-terminate",
+            "--reap-after=8s",
+            "--snapshot-count=200",
+        ];
+        let mut cluster = Launcher::new(MACHINES)
+            .joining(FOUNDERS)
+            .flags(flags)
+            .prepare();
         for founder in &mut cluster.nodes[..FOUNDERS] {
             founder.start_again();
         }
@@ -66,7 +73,8 @@ impl Fleet {
         fleet
     }
 
-    /// Waits until the members are exactly the running nodes, all are healthy, and as many as possible are voters.
+    /// Waits until the members are exactly the running nodes, all are healthy, and as many as
+    /// possible are voters.
     async fn at_rest(&mut self) {
         let wait = Wait::new("the cluster settles", REST_WITHIN);
         while let Err(why) = self.is_at_rest().await {
@@ -86,7 +94,11 @@ impl Fleet {
                 .ok_or("no header")?;
             expected.insert((member.name.clone(), format!("{:x}", header.member_id)));
         }
-        let report = self.client.autopilot().await.map_err(|error| error.to_string())?;
+        let report = self
+            .client
+            .autopilot()
+            .await
+            .map_err(|error| error.to_string())?;
         let named = |member: &AutopilotMember| (member.name.clone(), member.id.clone());
         let members: BTreeSet<(String, String)> = report.members.iter().map(named).collect();
         let learners = report
@@ -95,7 +107,8 @@ impl Fleet {
             .filter(|member| member.role == "learner")
             .count();
         let voters = report.members.len() - learners;
-        // A learner remains one only if the number of voters would become even, or there are already five.
+        // A learner remains one only if the number of voters would become even, or there are
+        // already five.
         let all_vote = learners == 0 || voters == 5 || (learners == 1 && voters % 2 == 1);
         if report.healthy && members == expected && all_vote {
             Ok(())
@@ -176,7 +189,8 @@ impl Load {
                     let key = format!("churn/{:08}", written.load(Ordering::Relaxed));
                     let request = put_request(key, vec![7_u8; 200]);
                     let began = Instant::now();
-                    // A write with an unknown outcome can be repeated, because it writes the same value.
+                    // A write with an unknown outcome can be repeated, because it writes the same
+                    // value.
                     let writing = async { while client.put(request.clone()).await.is_err() {} };
                     let done = tokio::time::timeout(WRITTEN_WITHIN, writing).await;
                     done.expect("a write in time");

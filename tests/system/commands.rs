@@ -44,8 +44,16 @@ fn wrong_flags_end_with_2_and_leave_nothing_behind() {
             &[],
             "is too short for --heartbeat-interval 100",
         ),
-        (&["--listen-client-urls=nonsense"], &[], "--listen-client-urls"),
-        (&["--initial-cluster=other=http://localhost:2380"], &[], "other"),
+        (
+            &["--listen-client-urls=nonsense"],
+            &[],
+            "--listen-client-urls",
+        ),
+        (
+            &["--initial-cluster=other=http://localhost:2380"],
+            &[],
+            "other",
+        ),
         (&["--force-new-cluster"], &[], "quorate recover"),
         (
             &[],
@@ -95,8 +103,16 @@ async fn a_backup_is_started_by_the_command_that_restoring_it_prints() {
     let system = System::start(1).await;
     let kv = system.kv_address();
     let dir = tempfile::tempdir().unwrap();
-    quorate_in(dir.path(), &["put", "greeting", "hello", "--endpoints", &kv]).unwrap();
-    quorate_in(dir.path(), &["snapshot", "save", "backup.db", "--endpoints", &kv]).unwrap();
+    quorate_in(
+        dir.path(),
+        &["put", "greeting", "hello", "--endpoints", &kv],
+    )
+    .unwrap();
+    quorate_in(
+        dir.path(),
+        &["snapshot", "save", "backup.db", "--endpoints", &kv],
+    )
+    .unwrap();
     let data = "a directory";
     let printed = quorate_in(
         dir.path(),
@@ -141,7 +157,10 @@ async fn defragmenting_through_the_balancer_reaches_every_member() {
     let sorted = |printed: String| {
         let mut lines: Vec<&str> = printed.lines().collect();
         lines.sort_unstable();
-        lines.iter().map(|line| format!("{line}\n")).collect::<String>()
+        lines
+            .iter()
+            .map(|line| format!("{line}\n"))
+            .collect::<String>()
     };
     let all = quorate_in(dir.path(), &["defrag", "--endpoints", &system.kv_address()]).unwrap();
     assert_eq!(sorted(all), finished(&members));

@@ -1,5 +1,5 @@
-//! The console of `quorate demo`, in a real browser. With `QUORATE_SCREENSHOTS=DIR`, the tests also save pictures of it:
-//! `scripts/screenshots` does that for the documentation.
+//! The console of `quorate demo`, in a real browser. With `QUORATE_SCREENSHOTS=DIR`, the tests also
+//! save pictures of it: `scripts/screenshots` does that for the documentation.
 
 mod live;
 mod restricted;
@@ -13,8 +13,8 @@ use std::path::PathBuf;
 use kv_client::{Client, Config, Credentials};
 use kv_proto::etcdserverpb::{
     AlarmRequest, AlarmType, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
-    CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, alarm_request::AlarmAction,
-    request_op::Request as Op,
+    CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest,
+    alarm_request::AlarmAction, request_op::Request as Op,
 };
 use quorate_browser::Browser;
 use rustix::process::Signal;
@@ -26,7 +26,8 @@ use crate::harness::{DEADLINE, Launcher, eventually, free_ports, put, put_reques
 
 /// Size of the pictures.
 const PICTURE: (u32, u32) = (1280, 1060);
-/// Keys in the test of a large folder, unless `QUORATE_CONSOLE_KEYS` says otherwise. With 1,000,000, the test takes minutes.
+/// Keys in the test of a large folder, unless `QUORATE_CONSOLE_KEYS` says otherwise. With
+/// 1,000,000, the test takes minutes.
 const KEYS: usize = 5_000;
 /// Operations per transaction.
 const KEYS_AT_A_TIME: usize = 128;
@@ -34,7 +35,8 @@ const KEYS_AT_A_TIME: usize = 128;
 const WRITERS: usize = 8;
 /// How often the page is drawn to measure how long that takes.
 const FRAMES: u32 = 100;
-/// A demo has fewer nodes, so this adds some to each report. It also keeps the function that the page calls every second to draw itself.
+/// A demo has fewer nodes, so this adds some to each report. It also keeps the function that the
+/// page calls every second to draw itself.
 const SEVEN_NODES: &str = "
     const [parse, repeat] = [JSON.parse, setInterval];
     JSON.parse = (text) => {
@@ -66,8 +68,8 @@ const DRAW: &str = "return new Promise((done) => setTimeout(() => {
         done(shown() !== before);
     }))";
 
-/// The queues of locks are always empty, as if each lock had been released just before its queue is loaded. Counts how often that
-/// happens.
+/// The queues of locks are always empty, as if each lock had been released just before its queue is
+/// loaded. Counts how often that happens.
 const RELEASED: &str = "
     const ask = window.fetch;
     window.released = 0;
@@ -90,7 +92,8 @@ const COUNT_USAGE: &str = "
 const NAMES: &str =
     "return [...document.querySelectorAll('tbody td:first-child')].map((cell) => cell.textContent)";
 /// The label or the text of the element with the focus.
-const FOCUSED: &str = "return document.activeElement.ariaLabel ?? document.activeElement.textContent";
+const FOCUSED: &str =
+    "return document.activeElement.ariaLabel ?? document.activeElement.textContent";
 /// Keys, as the browser's protocol writes them.
 const UP: &str = "\u{e013}";
 const ESCAPE: &str = "\u{e00c}";
@@ -141,7 +144,8 @@ impl Console {
         Client::new(config).unwrap()
     }
 
-    /// Waits until the page shows a leader, and returns its name. On a busy machine, there can be an election at any time.
+    /// Waits until the page shows a leader, and returns its name. On a busy machine, there can be
+    /// an election at any time.
     async fn leader(&self) -> String {
         self.next_leader("").await
     }
@@ -169,7 +173,8 @@ impl Console {
         self.browser.run(&script.replace("OLD", old)).await;
     }
 
-    /// How many milliseconds after its election the page showed the leader for which [`Console::time_next_leader`] has waited.
+    /// How many milliseconds after its election the page showed the leader for which
+    /// [`Console::time_next_leader`] has waited.
     async fn shown_after_ms(&self) -> f64 {
         let script = "const times = [...document.querySelectorAll('.timeline .election time')].map((time) => Date.parse(time.dateTime));
             const elected = times.findLast((time) => time >= window.timedFrom);
@@ -194,7 +199,9 @@ impl Console {
 
     async fn search(&self, text: &str) {
         let typed = json!({ "text": text });
-        self.browser.act("//input[@type='search']", "value", typed).await;
+        self.browser
+            .act("//input[@type='search']", "value", typed)
+            .await;
     }
 
     async fn log_in(&self, name: &str, password: &str) {
@@ -250,7 +257,9 @@ async fn an_election_and_a_partition_can_be_watched() {
         .await;
     browser.run("scrollTo(0, document.body.scrollHeight)").await;
     browser.press("Back to the tour ↑").await;
-    browser.sees(&format!("{first} has not responded for")).await;
+    browser
+        .sees(&format!("{first} has not responded for"))
+        .await;
     browser.sees("Press Start on its card").await;
     browser
         .sees("1 fault injected: no lost writes or incorrect reads so far")
@@ -320,7 +329,8 @@ async fn an_election_and_a_partition_can_be_watched() {
     browser.sees("n3 is not known to be up to date").await;
     browser.press("Cluster").await;
     // The balancer's page has the reason, too.
-    let stats = crate::harness::Browser::new(format!("http://127.0.0.1:{}", console.demo.base_port + 2));
+    let stats =
+        crate::harness::Browser::new(format!("http://127.0.0.1:{}", console.demo.base_port + 2));
     eventually("the failed check", || async {
         let (_, page) = stats.page("/").await?;
         page.contains("[-]leader failed").then_some(()).ok_or(page)
@@ -337,7 +347,8 @@ async fn an_election_and_a_partition_can_be_watched() {
     console.end().await;
 }
 
-/// A node that hangs closes no connection. If it serves the page, the page must find another one without help.
+/// A node that hangs closes no connection. If it serves the page, the page must find another one
+/// without help.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_page_leaves_a_node_that_hangs() {
     if !quorate_browser::exists() {
@@ -362,7 +373,8 @@ async fn the_page_leaves_a_node_that_hangs() {
     console.end().await;
 }
 
-/// Somebody takes the whole tour in a small window. The buttons that a step needs are beside its text.
+/// Somebody takes the whole tour in a small window. The buttons that a step needs are beside its
+/// text.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tour_needs_no_scrolling_and_stays_finished() {
     if !quorate_browser::exists() {
@@ -414,7 +426,9 @@ async fn the_tour_needs_no_scrolling_and_stays_finished() {
     browser.sees("Tour complete").await;
 
     // A node in the picture leads to its card, also from the keyboard.
-    browser.run("document.querySelector('.picture a').focus()").await;
+    browser
+        .run("document.querySelector('.picture a').focus()")
+        .await;
     browser.type_keys(quorate_browser::ENTER).await;
     let is_card = "return document.activeElement.matches('.member')";
     assert_eq!(browser.run(is_card).await, json!(true));
@@ -426,8 +440,9 @@ async fn the_tour_needs_no_scrolling_and_stays_finished() {
     console.end().await;
 }
 
-/// The page draws the latest figures, and its charts must not invent what was not measured. The page may stay open all day, so
-/// the test also prints the processor time of drawing it once, which is about 0.5 ms on an idle machine.
+/// The page draws the latest figures, and its charts must not invent what was not measured. The
+/// page may stay open all day, so the test also prints the processor time of drawing it once, which
+/// is about 0.5 ms on an idle machine.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn seven_nodes_are_drawn_and_charts_have_gaps() {
     if !quorate_browser::exists() {
@@ -447,7 +462,9 @@ async fn seven_nodes_are_drawn_and_charts_have_gaps() {
     })
     .await;
     let before_ms = browser.script_ms().await;
-    let is_drawn = browser.run(&DRAW.replace("FRAMES", &FRAMES.to_string())).await;
+    let is_drawn = browser
+        .run(&DRAW.replace("FRAMES", &FRAMES.to_string()))
+        .await;
     let frame_ms = (browser.script_ms().await - before_ms) / f64::from(FRAMES);
     println!("drawing seven nodes takes {frame_ms:.2} ms");
     assert_eq!(is_drawn, json!(true), "the page shows old figures");
@@ -455,7 +472,8 @@ async fn seven_nodes_are_drawn_and_charts_have_gaps() {
     let outline =
         "const history = [[0, 1], [2000, 2], [18000, 1], [20000, 0]].map(([at, writes]) => ({ at, writes }));
         return import('./charts.js').then(({ outline }) => outline(history, 'writes', { top: 2, minutes: 2, now: 20000 }))";
-    let expected = "M250.0 70L250.0 35.0L255.0 0.0L255.0 70ZM295.0 70L295.0 35.0L300.0 70.0L300.0 70Z";
+    let expected =
+        "M250.0 70L250.0 35.0L255.0 0.0L255.0 70ZM295.0 70L295.0 35.0L300.0 70.0L300.0 70Z";
     assert_eq!(browser.run(outline).await, json!(expected));
     console.end().await;
 }
@@ -463,7 +481,10 @@ async fn seven_nodes_are_drawn_and_charts_have_gaps() {
 /// Writes `count` keys below `many/`, each in a folder of its own.
 async fn write_folders(client: &Client, count: usize) {
     let operation = |number: usize| RequestOp {
-        request: Some(Op::RequestPut(put_request(format!("many/{number:07}/x"), "1"))),
+        request: Some(Op::RequestPut(put_request(
+            format!("many/{number:07}/x"),
+            "1",
+        ))),
     };
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
@@ -493,7 +514,9 @@ async fn keys_can_be_browsed_and_changed() {
     let client = console.client();
     for number in 0..50 {
         let markup = format!("<img src=x onerror=document.title='{number}'>\"'&lt;");
-        put(&client, format!("markup/{markup}"), markup).await.unwrap();
+        put(&client, format!("markup/{markup}"), markup)
+            .await
+            .unwrap();
     }
     let count = std::env::var("QUORATE_CONSOLE_KEYS").map_or(KEYS, |count| count.parse().unwrap());
     write_folders(&client, count).await;
@@ -504,7 +527,11 @@ async fn keys_can_be_browsed_and_changed() {
     let images = browser
         .run("return [document.querySelectorAll('main img').length, document.title]")
         .await;
-    assert_eq!(images, json!([0, "Keys · Quorate"]), "markup was interpreted");
+    assert_eq!(
+        images,
+        json!([0, "Keys · Quorate"]),
+        "markup was interpreted"
+    );
 
     browser.press("all keys").await;
     browser.press("many/").await;
@@ -616,7 +643,9 @@ async fn keys_can_be_browsed_and_changed() {
         )
         .await;
     browser
-        .finds("//summary/following::button[starts-with(normalize-space(), '2 deleted at revision')]")
+        .finds(
+            "//summary/following::button[starts-with(normalize-space(), '2 deleted at revision')]",
+        )
         .await;
     let deleted = "//section//button[starts-with(normalize-space(), 'color deleted')]";
     browser.act(deleted, "click", json!({})).await;
@@ -647,7 +676,10 @@ async fn keys_can_be_browsed_and_changed() {
     browser.press("color").await;
     browser.sees("new: blue").await;
     browser.sees("have been compacted").await;
-    assert_eq!(browser.run(history).await, json!([["created", "new: blue\n"]]));
+    assert_eq!(
+        browser.run(history).await,
+        json!([["created", "new: blue\n"]])
+    );
     console.end().await;
 }
 
@@ -690,7 +722,8 @@ async fn a_deleted_folder_and_an_old_value_can_be_restored() {
     console.end().await;
 }
 
-/// Enables authentication. The administrators get the role root, and all users the password `secret`.
+/// Enables authentication. The administrators get the role root, and all users the password
+/// `secret`.
 async fn enable_users(client: &Client, administrators: &[&str], others: &[&str]) {
     for name in administrators.iter().chain(others) {
         let add = AuthUserAddRequest {
@@ -729,7 +762,13 @@ async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
         range_end: "many0".into(),
         ..DeleteRangeRequest::default()
     };
-    let revision = ada.delete_range(all).await.unwrap().header.unwrap().revision;
+    let revision = ada
+        .delete_range(all)
+        .await
+        .unwrap()
+        .header
+        .unwrap()
+        .revision;
 
     // Another page, so that the console is loaded again.
     browser.go("about:blank").await;
@@ -745,7 +784,9 @@ async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
         "0000000/x",
         "and 9,997 more",
     ] {
-        browser.finds(&format!("{newest}[contains(., '{text}')]")).await;
+        browser
+            .finds(&format!("{newest}[contains(., '{text}')]"))
+            .await;
     }
     let age = "return Date.now() - Date.parse(document.querySelector('.revisions time').dateTime)";
     let age_ms = browser.run(age).await.as_f64().unwrap();
@@ -769,13 +810,15 @@ async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
 
     // The history of a key names them, too.
     browser.press("0000000/x").await;
-    let authors =
-        "return [...document.querySelectorAll('.revisions .author')].map((name) => name.textContent)";
-    console.shows(authors, json!(["root", name, "anonymous"])).await;
+    let authors = "return [...document.querySelectorAll('.revisions .author')].map((name) => name.textContent)";
+    console
+        .shows(authors, json!(["root", name, "anonymous"]))
+        .await;
     console.end().await;
 }
 
-/// Administrators see who loads the store. For others the page does not ask, because each refusal is a line in the audit log.
+/// Administrators see who loads the store. For others the page does not ask, because each refusal
+/// is a line in the audit log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_administrators_see_who_loads_the_store() {
     if !quorate_browser::exists() {
@@ -839,7 +882,9 @@ async fn tables_have_a_search_and_menus() {
     browser.type_keys(quorate_browser::ENTER).await;
     console.shows(FOCUSED, json!("Add a permission")).await;
     browser.type_keys(ESCAPE).await;
-    console.shows(FOCUSED, json!("Actions for role team-119")).await;
+    console
+        .shows(FOCUSED, json!("Actions for role team-119"))
+        .await;
     browser.type_keys(quorate_browser::ENTER).await;
     browser.type_keys(UP).await;
     console.shows(FOCUSED, json!("Delete the role")).await;
@@ -899,7 +944,9 @@ async fn buttons_and_problems_come_with_commands() {
         browser
             .finds(&format!("//nav/a[@aria-current][@data-path='{page}']"))
             .await;
-        browser.act("//button[@aria-haspopup]", "click", json!({})).await;
+        browser
+            .act("//button[@aria-haspopup]", "click", json!({}))
+            .await;
         browser.press(entry).await;
         browser.sees(command).await;
         assert_eq!(browser.run(outside).await, json!([]), "{page}");
@@ -924,14 +971,16 @@ async fn buttons_and_problems_come_with_commands() {
         }
     })
     .await;
-    let is_denied = "return [...document.querySelectorAll('.empty')].some((card) => card.checkVisibility())";
+    let is_denied =
+        "return [...document.querySelectorAll('.empty')].some((card) => card.checkVisibility())";
     assert_eq!(
         browser.run(is_denied).await,
         json!(false),
         "a lease is said to hold a lock, but nobody to hold one"
     );
 
-    // Whether a member votes and whether it leads are two things, and there is no column for plans without a plan.
+    // Whether a member votes and whether it leads are two things, and there is no column for plans
+    // without a plan.
     browser.go(&console.url("members")).await;
     let rows = "return [...document.querySelectorAll('tbody tr')].map(({ children }) => \
         [children[1].textContent, children[2].textContent, children[7]?.hidden]).sort()";
@@ -956,10 +1005,12 @@ async fn buttons_and_problems_come_with_commands() {
     client.alarm(alarm).await.unwrap();
     browser.go(&console.url("")).await;
     browser.sees("differs from that of the other members").await;
-    let commands =
-        "return [...document.querySelectorAll('.problems code')].map((code) => code.textContent).join()";
+    let commands = "return [...document.querySelectorAll('.problems code')].map((code) => code.textContent).join()";
     let commands = browser.run(commands).await;
-    assert!(commands.as_str().unwrap().contains(" alarm disarm"), "{commands}");
+    assert!(
+        commands.as_str().unwrap().contains(" alarm disarm"),
+        "{commands}"
+    );
     browser.press("Disarm all alarms").await;
     browser.press("Allow changes").await;
     browser.press("Disarm").await;
@@ -986,7 +1037,10 @@ async fn a_login_is_needed_where_there_are_users() {
     // Another page, so that the console is loaded again.
     browser.go("about:blank").await;
     browser.go(&console.url("")).await;
-    for (password, expected) in [("wrong", "authentication failed"), ("secret", "can lose 1 node")] {
+    for (password, expected) in [
+        ("wrong", "authentication failed"),
+        ("secret", "can lose 1 node"),
+    ] {
         console.log_in("root", password).await;
         browser.sees(expected).await;
     }
@@ -1013,7 +1067,10 @@ async fn a_password_user_sees_how_to_recover_without_a_leader() {
     browser.go(&format!("{url}/console/")).await;
     log_in(&browser, "root", "secret").await;
     browser.sees("quorate recover --help").await;
-    let text = browser.run("return document.body.innerText").await.to_string();
+    let text = browser
+        .run("return document.body.innerText")
+        .await
+        .to_string();
     assert!(!text.contains("round trips from the leader"), "{text}");
 
     browser.press("Backups").await;

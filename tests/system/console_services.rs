@@ -3,8 +3,8 @@
 use kv_client::Client;
 use kv_proto::authpb::{Permission, permission::Type};
 use kv_proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, DeleteRangeRequest, PutRequest,
-    RequestOp, request_op::Request as Op,
+    AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, DeleteRangeRequest,
+    PutRequest, RequestOp, request_op::Request as Op,
 };
 use quorate_browser::Browser;
 use serde_json::{Value, json};
@@ -35,7 +35,10 @@ impl Page {
         let (node, client) = single_node(dir.path()).await;
         let address = eventually("the node's URL", || async {
             let mut members = client.member_list(true).await.unwrap().members;
-            members[0].client_ur_ls.pop().ok_or("not published".to_owned())
+            members[0]
+                .client_ur_ls
+                .pop()
+                .ok_or("not published".to_owned())
         })
         .await;
         let url = format!("{address}/console/#/services");
@@ -70,7 +73,9 @@ impl Page {
 
     async fn search(&self, text: &str) {
         let typed = json!({ "text": text });
-        self.browser.act("//input[@type='search']", "value", typed).await;
+        self.browser
+            .act("//input[@type='search']", "value", typed)
+            .await;
     }
 }
 
@@ -85,14 +90,16 @@ async fn follows_instances(page: &Page) {
     let lease = page.client.lease_grant(3600, 0).await.unwrap().id;
     let named = r#"{"address": "http://a:1", "name": "web-10", "host": "a", "path": ["/", "/admin/"], "health": "/up"}"#;
     page.put("web/a", named, lease).await;
-    let saved_by_windows = "\u{feff}{\"address\": \"b:2\", \"host\": \"web-2\", \"path\": \"/\"}\r\n";
+    let saved_by_windows =
+        "\u{feff}{\"address\": \"b:2\", \"host\": \"web-2\", \"path\": \"/\"}\r\n";
     let utf16 = saved_by_windows.encode_utf16().flat_map(u16::to_le_bytes);
     page.put("web/b", utf16.collect::<Vec<_>>(), 0).await;
     page.put("web", r#"{"path": "/admin"}"#, 0).await;
     let grpc = r#"{"address": "https://[::1]:3", "protocol": "gRPC"}"#;
     page.put("search/a", grpc, lease).await;
     let by_hand = "web-2 | b:2 | http | default | none, never expires | unknown";
-    let search = "https://[::1]:3 | https://[::1]:3 | grpc | default | N min of 60 min left | unknown";
+    let search =
+        "https://[::1]:3 | https://[::1]:3 | grpc | default | N min of 60 min left | unknown";
     let web = [
         by_hand,
         "web-10 | http://a:1 | http | /up | N min of 60 min left | unknown",
@@ -110,7 +117,8 @@ async fn follows_instances(page: &Page) {
 
     page.browser.sees("web-10").await;
     page.client.lease_revoke(lease).await.unwrap();
-    page.shows(SERVICES, json!([["web", paths, [by_hand]]])).await;
+    page.shows(SERVICES, json!([["web", paths, [by_hand]]]))
+        .await;
     page.put("web/b", r#"{"address": "c:3"}"#, 0).await;
     page.browser.sees("c:3").await;
     let last = DeleteRangeRequest {
@@ -124,7 +132,11 @@ async fn follows_instances(page: &Page) {
 
 async fn explains_mistakes(page: &Page) {
     let mistakes = [
-        ("a b/1", r#"{"address": "a:1"}"#, "The key must have the form"),
+        (
+            "a b/1",
+            r#"{"address": "a:1"}"#,
+            "The key must have the form",
+        ),
         ("bad", r#"{"address": "a:1"}"#, "This key reserves paths"),
         ("bad/1", "http://a:1", "must be a JSON object"),
         ("bad/2", "null", "must be a JSON object"),
@@ -145,7 +157,11 @@ async fn explains_mistakes(page: &Page) {
             r#"{"address": "a:1", "path": "admin"}"#,
             "begin with a slash",
         ),
-        ("bad/8", r#"{"address": "a:1", "path": ["/a/*"]}"#, "no wildcards"),
+        (
+            "bad/8",
+            r#"{"address": "a:1", "path": ["/a/*"]}"#,
+            "no wildcards",
+        ),
         (MARKUP, "{}", "The key must have the form"),
     ];
     for (name, value, _) in mistakes {
@@ -164,7 +180,8 @@ async fn explains_mistakes(page: &Page) {
     page.browser.sees("The field protocol has no effect").await;
     page.browser.sees("The field health has no effect").await;
     page.browser.sees("The field paths has no effect").await;
-    page.put("odd/3", r#"{"address": "a:1", "timeout": 5}"#, 0).await;
+    page.put("odd/3", r#"{"address": "a:1", "timeout": 5}"#, 0)
+        .await;
     page.browser
         .sees("The timeout must be a string with a unit")
         .await;
@@ -181,7 +198,8 @@ async fn announcements_are_shown_as_they_come_and_go() {
         return;
     }
     let page = Page::open().await;
-    let begin = "//*[@class='card'][not(@hidden)]//code[contains(., ' announce NAME --address URL')]";
+    let begin =
+        "//*[@class='card'][not(@hidden)]//code[contains(., ' announce NAME --address URL')]";
     page.browser.finds(begin).await;
     follows_instances(&page).await;
     explains_mistakes(&page).await;
@@ -196,7 +214,10 @@ async fn restrict(client: &Client) {
         key: "services/web/".into(),
         range_end: "services/web0".into(),
     };
-    client.role_grant_permission("ann", permission).await.unwrap();
+    client
+        .role_grant_permission("ann", permission)
+        .await
+        .unwrap();
     for name in ["root", "ann"] {
         let user = AuthUserAddRequest {
             name: name.into(),
@@ -212,7 +233,8 @@ async fn restrict(client: &Client) {
     client.auth_enable().await.unwrap();
 }
 
-/// The search leads to a service behind thousands of other keys, and to the only one that a user may read.
+/// The search leads to a service behind thousands of other keys, and to the only one that a user
+/// may read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_service_is_found_beyond_the_limit_and_with_few_permissions() {
     if !quorate_browser::exists() {

@@ -1,9 +1,11 @@
 //! The whole system and the examples in containers, with each Dockerfile and docker-compose.yml.
 //!
-//! The images contain the binaries under test, so that nothing is compiled twice. With QUORATE_CONTAINER_BUILD=source,
-//! they are compiled in the builder stage instead, as with `docker compose up --build`.
+//! The images contain the binaries under test, so that nothing is compiled twice. With
+//! QUORATE_CONTAINER_BUILD=source, they are compiled in the builder stage instead, as with
+//! `docker compose up --build`.
 //!
-//! README's commands run with each version of Compose. The other steps are divided among the versions, to save time.
+//! README's commands run with each version of Compose. The other steps are divided among the
+//! versions, to save time.
 
 mod chaos;
 mod files;
@@ -23,10 +25,13 @@ use kv_client::{Client, Config};
 use quorate_needs::Need;
 use serde_json::{Value, json};
 
-use crate::harness::{Browser, Execute, Load, Outcome, QUORATE, StateHash, eventually, free_ports, programs};
+use crate::harness::{
+    Browser, Execute, Load, Outcome, QUORATE, StateHash, eventually, free_ports, programs,
+};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
-/// Pause between two inspections of the containers. Without it, Docker's processes take a whole core from the nodes.
+/// Pause between two inspections of the containers. Without it, Docker's processes take a whole
+/// core from the nodes.
 const INSPECT_PAUSE: Duration = Duration::from_millis(500);
 /// `--reap-after`. The default is ten minutes.
 const REAP_AFTER: &str = "5s";
@@ -95,7 +100,8 @@ impl Compose {
         Some(words.iter().map(ToString::to_string).collect())
     }
 
-    /// The command for this version of Compose, or else for another one. QUORATE_COMPOSE overrides both.
+    /// The command for this version of Compose, or else for another one. QUORATE_COMPOSE overrides
+    /// both.
     fn preferred(self) -> Option<Vec<String>> {
         if let Ok(named) = std::env::var("QUORATE_COMPOSE") {
             return Some(named.split_whitespace().map(str::to_owned).collect());
@@ -108,7 +114,8 @@ impl Compose {
     }
 }
 
-/// A Compose project with a unique name, image and ports. Dropping it removes everything, including volumes and image.
+/// A Compose project with a unique name, image and ports. Dropping it removes everything, including
+/// volumes and image.
 struct Project {
     folder: &'static str,
     name: String,
@@ -121,25 +128,39 @@ struct Project {
 }
 
 impl Project {
-    /// Builds an image with these binaries, and starts the containers of a folder. None if the test must be skipped.
-    fn up(compose: Compose, folder: &'static str, dockerfile: &str, binaries: &[&str]) -> Option<Project> {
+    /// Builds an image with these binaries, and starts the containers of a folder. None if the test
+    /// must be skipped.
+    fn up(
+        compose: Compose,
+        folder: &'static str,
+        dockerfile: &str,
+        binaries: &[&str],
+    ) -> Option<Project> {
         let project = Project::built(compose, folder, dockerfile, binaries)?;
         project.compose(&["up", "-d", "--no-build"]);
         Some(project)
     }
 
     /// Like [`Project::up`], but starts no containers.
-    fn built(compose: Compose, folder: &'static str, dockerfile: &str, binaries: &[&str]) -> Option<Project> {
+    fn built(
+        compose: Compose,
+        folder: &'static str,
+        dockerfile: &str,
+        binaries: &[&str],
+    ) -> Option<Project> {
         let need = Need {
             what: "Docker with Compose",
             cure: "install the Debian packages docker.io and docker-compose, and start the daemon",
         };
-        let compose = compose.preferred().filter(|_| docker_succeeds(&["version"]));
+        let compose = compose
+            .preferred()
+            .filter(|_| docker_succeeds(&["version"]));
         if !need.is_met(compose.is_some()) {
             return None;
         }
         let compose = compose?;
-        // The directory itself, because a file in it would belong to the first user who runs the tests.
+        // The directory itself, because a file in it would belong to the first user who runs the
+        // tests.
         let turn = File::open(std::env::temp_dir()).unwrap();
         turn.lock().unwrap();
         let name = format!("quorate-test-{}", std::process::id());
@@ -170,9 +191,10 @@ impl Project {
             .env("LIBRARY_PORT", self.http_port.to_string())
             .env("QUORATE_KV_PORT", (self.http_port + 1).to_string());
         for system in ["QUORATE", "SHOP", "LIBRARY"] {
-            command
-                .env(format!("{system}_IMAGE"), &self.image)
-                .env(format!("{system}_STATS_PORT"), (self.http_port + 2).to_string());
+            command.env(format!("{system}_IMAGE"), &self.image).env(
+                format!("{system}_STATS_PORT"),
+                (self.http_port + 2).to_string(),
+            );
         }
         command
     }
@@ -183,7 +205,8 @@ impl Project {
 
     /// IDs of a service's containers, running or not.
     ///
-    /// Tests ask for them all the time. Docker answers at once, while Compose may need a second of CPU time.
+    /// Tests ask for them all the time. Docker answers at once, while Compose may need a second of
+    /// CPU time.
     fn containers(&self, service: &str) -> Vec<String> {
         let label = |name: &str, value: &str| format!("label=com.docker.compose.{name}={value}");
         let project = label("project", &self.name);
@@ -195,25 +218,31 @@ impl Project {
 
     /// Waits until a service has `count` containers, all of them healthy.
     async fn healthy(&self, service: &str, count: usize) {
-        eventually(&format!("{count} healthy containers of {service}"), || async {
-            let states: Vec<String> = self
-                .containers(service)
-                .iter()
-                .map(|id| docker(&["inspect", "--format", "{{.State.Health.Status}}", id]))
-                .collect();
-            if states.len() == count && states.iter().all(|state| state == "healthy") {
-                return Ok(());
-            }
-            tokio::time::sleep(INSPECT_PAUSE).await;
-            Err(format!("{states:?}"))
-        })
+        eventually(
+            &format!("{count} healthy containers of {service}"),
+            || async {
+                let states: Vec<String> = self
+                    .containers(service)
+                    .iter()
+                    .map(|id| docker(&["inspect", "--format", "{{.State.Health.Status}}", id]))
+                    .collect();
+                if states.len() == count && states.iter().all(|state| state == "healthy") {
+                    return Ok(());
+                }
+                tokio::time::sleep(INSPECT_PAUSE).await;
+                Err(format!("{states:?}"))
+            },
+        )
         .await;
     }
 
     /// Container ID and client endpoint of every node. The host can reach the containers directly.
     fn nodes(&self) -> Vec<(String, String)> {
         let endpoint = |id: String| (id.clone(), format!("http://{}:2379", address(&id)));
-        self.containers("kv-node").into_iter().map(endpoint).collect()
+        self.containers("kv-node")
+            .into_iter()
+            .map(endpoint)
+            .collect()
     }
 
     fn scale(&self, service: &str, count: usize) {
@@ -234,7 +263,15 @@ impl Project {
         docker(&["rm", "--force", id]);
         let volume = format!("{}_data:/data", self.name);
         let script = "for dir in /data/node-*; do flock -n $dir/LOCK rm -r $dir || true; done";
-        let shell = ["--entrypoint", "sh", "-v", &volume, &self.image, "-c", script];
+        let shell = [
+            "--entrypoint",
+            "sh",
+            "-v",
+            &volume,
+            &self.image,
+            "-c",
+            script,
+        ];
         docker(&[&["run", "--rm"], &shell[..]].concat());
     }
 
@@ -245,7 +282,10 @@ impl Project {
 
     /// Like [`Project::voters_are`], also for containers that have been removed.
     async fn voters_are_named(&self, nodes: &[(String, String)], expected: &[String]) {
-        let client = Client::new(Config::new(nodes.iter().map(|(_, endpoint)| endpoint.clone()))).unwrap();
+        let client = Client::new(Config::new(
+            nodes.iter().map(|(_, endpoint)| endpoint.clone()),
+        ))
+        .unwrap();
         eventually("the members are the containers", || async {
             let list = client
                 .member_list(true)
@@ -257,7 +297,10 @@ impl Project {
             if names == expected && list.members.len() == expected.len() {
                 Ok(())
             } else {
-                Err(format!("{names:?} of {}, not {expected:?}", list.members.len()))
+                Err(format!(
+                    "{names:?} of {}, not {expected:?}",
+                    list.members.len()
+                ))
             }
         })
         .await;
@@ -267,8 +310,11 @@ impl Project {
     async fn balancer_has(&self, count: usize) {
         let stats = format!("http://127.0.0.1:{}/stats.json", self.http_port + 2);
         eventually(&format!("{count} nodes at the balancer"), || async {
-            let answer = reqwest::get(&stats).await.map_err(|error| error.to_string())?;
-            let stats: serde_json::Value = answer.json().await.map_err(|error| error.to_string())?;
+            let answer = reqwest::get(&stats)
+                .await
+                .map_err(|error| error.to_string())?;
+            let stats: serde_json::Value =
+                answer.json().await.map_err(|error| error.to_string())?;
             let pools = stats["pools"].as_array().ok_or("no pools")?;
             let nodes = pools.iter().find(|pool| pool["kind"] == "node");
             match &nodes.ok_or("no pool of nodes")?["usable"] {
@@ -297,7 +343,10 @@ impl Project {
 
     async fn leader(&self) -> String {
         let nodes = self.nodes();
-        let client = Client::new(Config::new(nodes.iter().map(|(_, endpoint)| endpoint.clone()))).unwrap();
+        let client = Client::new(Config::new(
+            nodes.iter().map(|(_, endpoint)| endpoint.clone()),
+        ))
+        .unwrap();
         eventually("a leader", || async {
             for (id, endpoint) in &nodes {
                 if let Ok(status) = client.status(endpoint).await
@@ -316,7 +365,10 @@ impl Project {
     /// The hashes of all nodes, once they have reached the same revision.
     async fn hashes(&self) -> Vec<StateHash> {
         let nodes = self.nodes();
-        let client = Client::new(Config::new(nodes.iter().map(|(_, endpoint)| endpoint.clone()))).unwrap();
+        let client = Client::new(Config::new(
+            nodes.iter().map(|(_, endpoint)| endpoint.clone()),
+        ))
+        .unwrap();
         eventually("all nodes at one revision", || async {
             let mut hashes = Vec::new();
             for (id, endpoint) in &nodes {
@@ -329,7 +381,10 @@ impl Project {
                     hash: answer.hash,
                 });
             }
-            if hashes.iter().all(|hash| hash.revision == hashes[0].revision) {
+            if hashes
+                .iter()
+                .all(|hash| hash.revision == hashes[0].revision)
+            {
                 Ok(hashes)
             } else {
                 Err(format!("{hashes:?}"))
@@ -342,7 +397,9 @@ impl Project {
 impl Drop for Project {
     fn drop(&mut self) {
         if std::thread::panicking()
-            && let Ok(logs) = self.command(&["logs", "--no-color", "--tail", "60"]).output()
+            && let Ok(logs) = self
+                .command(&["logs", "--no-color", "--tail", "60"])
+                .output()
         {
             eprintln!("{}", String::from_utf8_lossy(&logs.stdout));
         }
@@ -397,12 +454,16 @@ fn build(image: &str, dockerfile: &str, binaries: &[&str]) {
     }
     let version = docker(&["run", "--rm", image, "kv-client", "--version"]);
     let without_commit = version.split(" (").next().unwrap();
-    assert_eq!(without_commit, concat!("kv-client ", env!("CARGO_PKG_VERSION")));
+    assert_eq!(
+        without_commit,
+        concat!("kv-client ", env!("CARGO_PKG_VERSION"))
+    );
     has_ca_certificates(image);
     has_time_zones(image);
 }
 
-/// Without the time zone database, a local time would be read as UTC, and `revert` would choose the wrong hour.
+/// Without the time zone database, a local time would be read as UTC, and `revert` would choose the
+/// wrong hour.
 fn has_time_zones(image: &str) {
     let date = ["run", "--rm", "--env=TZ=Asia/Tokyo", "--entrypoint=date"];
     let offset = docker(&[&date[..], &[image, "+%z"]].concat());
@@ -421,7 +482,8 @@ fn build_around(image: &str, dockerfile: &str, binaries: &[&str]) {
     for binary in binaries {
         let built = programs::beside(Path::new(QUORATE), binary);
         std::fs::copy(built, place(binary)).unwrap();
-        // Most of the binary is debug information. If strip is not installed, the image is only larger.
+        // Most of the binary is debug information. If strip is not installed, the image is only
+        // larger.
         let _ = Command::new("strip")
             .arg("--strip-debug")
             .arg(place(binary))
@@ -461,7 +523,8 @@ fn has_the_links_of_the_package(image: &str) {
     }
 }
 
-/// The program finds the CAs of the system: it only fails afterwards, because no server runs in the container.
+/// The program finds the CAs of the system: it only fails afterwards, because no server runs in the
+/// container.
 fn has_ca_certificates(image: &str) {
     let output = Command::new("docker")
         .args([
@@ -500,7 +563,11 @@ async fn the_image_replaces_that_of_etcd(image: &str) {
             is_healthy.then_some(()).ok_or("not healthy".to_owned())
         })
         .await;
-        let patient = [&etcdctl[..], &["--dial-timeout=30s", "--command-timeout=60s"]].concat();
+        let patient = [
+            &etcdctl[..],
+            &["--dial-timeout=30s", "--command-timeout=60s"],
+        ]
+        .concat();
         let members = docker(&[&patient[..], &["member", "list"]].concat());
         assert!(members.contains(", started, e1, "), "{start:?}: {members}");
         assert_eq!(docker(&[&patient[..], &["get", "missing"]].concat()), "");
@@ -544,7 +611,10 @@ async fn register_in_the_end(browser: &Browser, name: &str) {
         }
     })
     .await;
-    println!("registered {name} after {:.1} s", started.elapsed().as_secs_f64());
+    println!(
+        "registered {name} after {:.1} s",
+        started.elapsed().as_secs_f64()
+    );
 }
 
 fn scaling_web_apps_keeps_the_nodes(project: &Project) {
@@ -557,7 +627,8 @@ fn scaling_web_apps_keeps_the_nodes(project: &Project) {
 /// A compressed backup is unpacked into a temporary file.
 fn commands_have_a_temporary_directory(project: &Project) {
     let node = &project.containers("kv-node")[0];
-    let save = "kv-client snapshot save /tmp/backup.db --command-timeout=60s && gzip /tmp/backup.db";
+    let save =
+        "kv-client snapshot save /tmp/backup.db --command-timeout=60s && gzip /tmp/backup.db";
     docker(&["exec", node, "sh", "-c", save]);
 
     let status = ["kv-client", "snapshot", "status", "/tmp/backup.db.gz"];
@@ -578,7 +649,8 @@ async fn statistics_link_to_the_published_console(project: &Project) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn containers_keep_names_through_kill_scale_and_restart() {
-    let Some(mut project) = Project::built(Compose::Version2, "", "Dockerfile", &["quorate"]) else {
+    let Some(mut project) = Project::built(Compose::Version2, "", "Dockerfile", &["quorate"])
+    else {
         return;
     };
     the_image_replaces_that_of_etcd(&project.image).await;
@@ -612,7 +684,10 @@ async fn containers_keep_names_through_kill_scale_and_restart() {
         "--command-timeout=60s",
     ]);
     assert!(stored.contains("Ada"), "{stored}");
-    assert!(stored.contains(&format!("{}-webapp-", project.name)), "{stored}");
+    assert!(
+        stored.contains(&format!("{}-webapp-", project.name)),
+        "{stored}"
+    );
 
     let leader = project.leader().await;
     docker(&["kill", &leader]);
@@ -624,7 +699,8 @@ async fn containers_keep_names_through_kill_scale_and_restart() {
     project.voters_are(&project.nodes()).await;
     register_in_the_end(&browser, "Barbara").await;
 
-    // The two removed nodes have left by then, so that one of the other three can be lost immediately.
+    // The two removed nodes have left by then, so that one of the other three can be lost
+    // immediately.
     project.scale("kv-node", 3);
     project.balancer_has(3).await;
     project.lose(&project.leader().await);
@@ -656,7 +732,13 @@ async fn containers_keep_names_through_kill_scale_and_restart() {
 const EXAMPLES: &[&str] = &["quorate", "shop", "library"];
 
 /// Sends a request to the web port, until it has a response with this status.
-async fn answer(project: &Project, status: u16, path: &str, token: &str, body: Option<&Value>) -> Value {
+async fn answer(
+    project: &Project,
+    status: u16,
+    path: &str,
+    token: &str,
+    body: Option<&Value>,
+) -> Value {
     let url = format!("http://127.0.0.1:{}{path}", project.http_port);
     let http = reqwest::Client::new();
     eventually(&format!("{path} has status {status}"), || async {
@@ -679,7 +761,12 @@ async fn answer(project: &Project, status: u16, path: &str, token: &str, body: O
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_shop_sells_in_containers() {
-    let Some(shop) = Project::up(Compose::Current, "examples/shop", "examples/Dockerfile", EXAMPLES) else {
+    let Some(shop) = Project::up(
+        Compose::Current,
+        "examples/shop",
+        "examples/Dockerfile",
+        EXAMPLES,
+    ) else {
         return;
     };
     answer(&shop, 200, "/", "", None).await;
@@ -774,7 +861,11 @@ fn the_base_image_has_the_c_library_that_a_program_needs() {
     let docker = dir.path().join("docker");
     std::fs::write(&docker, "#!/bin/sh\n").unwrap();
     std::fs::set_permissions(&docker, Permissions::from_mode(0o755)).unwrap();
-    let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap());
+    let path = format!(
+        "{}:{}",
+        dir.path().display(),
+        std::env::var("PATH").unwrap()
+    );
     let program = dir.path().join("program");
     for (minor, suite) in [
         (35, "bookworm"),
@@ -783,7 +874,11 @@ fn the_base_image_has_the_c_library_that_a_program_needs() {
         (41, "trixie"),
         (42, "sid"),
     ] {
-        std::fs::write(&program, format!("\0GLIBC_2.2.5\0GLIBC_2.{minor}\0GLIBC_2.9\0")).unwrap();
+        std::fs::write(
+            &program,
+            format!("\0GLIBC_2.2.5\0GLIBC_2.{minor}\0GLIBC_2.9\0"),
+        )
+        .unwrap();
         let base = base_images()
             .arg("for")
             .arg(&program)
@@ -795,7 +890,8 @@ fn the_base_image_has_the_c_library_that_a_program_needs() {
     }
 }
 
-/// A crate that is missing in the build context would otherwise only be noticed by a build from source.
+/// A crate that is missing in the build context would otherwise only be noticed by a build from
+/// source.
 #[test]
 fn the_builder_stage_gets_every_crate() {
     let read = |file| std::fs::read_to_string(Path::new(ROOT).join(file)).unwrap();

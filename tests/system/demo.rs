@@ -1,4 +1,5 @@
-//! `quorate demo`: it becomes ready, reports and restarts processes that die, and leaves no processes behind.
+//! `quorate demo`: it becomes ready, reports and restarts processes that die, and leaves no
+//! processes behind.
 
 mod checker;
 mod guests;
@@ -12,13 +13,14 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
 use crate::harness::{
-    Browser, DEADLINE, Execute, Load, Outcome, QUORATE, eventually, free_ports, make_files_open, open_to_all,
-    open_to_others, quorate, quorate_dir,
+    Browser, DEADLINE, Execute, Load, Outcome, QUORATE, eventually, free_ports, make_files_open,
+    open_to_all, open_to_others, quorate, quorate_dir,
 };
 
 /// Number of ports from the base port on that a demo with up to five nodes uses.
 pub(crate) const PORTS: u16 = 52;
-/// Clients that write while nodes are restarted, and the minimum number of writes for a meaningful result.
+/// Clients that write while nodes are restarted, and the minimum number of writes for a meaningful
+/// result.
 const CLIENTS: usize = 4;
 const WRITES_MIN: usize = 200;
 
@@ -186,7 +188,13 @@ async fn kept_data_is_there_at_the_second_start_even_after_the_demo_was_killed()
     all_gone(dir.path(), base_port).await;
 
     let refused = quorate()
-        .args(["demo", "--nodes", "5", "--base-port", &base_port.to_string()])
+        .args([
+            "demo",
+            "--nodes",
+            "5",
+            "--base-port",
+            &base_port.to_string(),
+        ])
         .current_dir(dir.path())
         .run_async()
         .await;
@@ -313,7 +321,9 @@ async fn a_running_demo_can_be_broken() {
     let chaos = |arguments: &str| {
         let mut command = quorate();
         command.arg("chaos").args(arguments.split(' '));
-        command.args(["--demo", "--seed", "7"]).current_dir(dir.path());
+        command
+            .args(["--demo", "--seed", "7"])
+            .current_dir(dir.path());
         command
     };
     for faults in ["kill-leader --rounds 2", "pause --rounds 1"] {
@@ -323,7 +333,8 @@ async fn a_running_demo_can_be_broken() {
             output.status.success() && said.contains("\nPASSED: "),
             "{output:?}"
         );
-        // The demo chooses when a node restarts, so the run can only tell when it saw the node again.
+        // The demo chooses when a node restarts, so the run can only tell when it saw the node
+        // again.
         let kills = if faults.starts_with("kill") { 2 } else { 0 };
         assert_eq!(said.matches(" s after the kill\n").count(), kills, "{said}");
         assert!(!said.contains("restarted after"), "{said}");
@@ -365,13 +376,19 @@ async fn taken_ports_are_reported_before_anything_starts() {
     let lines = said.split_inclusive('\n').filter(is_about_ports);
     assert_eq!(lines.collect::<String>(), expected);
     assert!(!output.status.success());
-    assert!(!dir.path().join("quorate-data").exists(), "no data were written");
+    assert!(
+        !dir.path().join("quorate-data").exists(),
+        "no data were written"
+    );
 }
 
 /// The logs of the nodes of an ephemeral demo, which only exist while it is running.
 fn node_logs(dir: &Path) -> String {
-    let demos = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let logs = demos.flat_map(|demo| ["n1", "n2", "n3"].map(|node| demo.join(format!("logs/{node}.log"))));
+    let demos = std::fs::read_dir(dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let logs =
+        demos.flat_map(|demo| ["n1", "n2", "n3"].map(|node| demo.join(format!("logs/{node}.log"))));
     let texts = logs.filter_map(|log| {
         Some(format!(
             "{}:\n{}",
@@ -388,11 +405,13 @@ async fn a_rolling_restart_fails_no_write_through_the_balancer() {
     let mut demo = Demo::start(dir.path(), free_ports(PORTS), &["--ephemeral"]);
     demo.ready().await;
     let load = Load::start(&format!("127.0.0.1:{}", demo.base_port), CLIENTS);
-    let restarted =
-        std::process::Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/rolling-restart"))
-            .args(["--demo", "--base-port", &demo.base_port.to_string()])
-            .run_async()
-            .await;
+    let restarted = std::process::Command::new(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/scripts/rolling-restart"
+    ))
+    .args(["--demo", "--base-port", &demo.base_port.to_string()])
+    .run_async()
+    .await;
     let written = load.stop().await;
     assert!(restarted.status.success(), "{restarted:?}");
     let said = String::from_utf8_lossy(&restarted.stdout);

@@ -1,5 +1,5 @@
-//! What `quorate status`, the log, the metrics and the console say about faults of real processes. The simulation and
-//! `quorate chaos --diagnosis` cover those of the network.
+//! What `quorate status`, the log, the metrics and the console say about faults of real processes.
+//! The simulation and `quorate chaos --diagnosis` cover those of the network.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,13 +8,16 @@ use quorate_browser::Browser;
 use serde_json::{Value, json};
 
 use crate::harness::{
-    Cluster, Execute, Launcher, Load, Process, QUORATE, System, eventually, free_ports, quorate, single_node,
+    Cluster, Execute, Launcher, Load, Process, QUORATE, System, eventually, free_ports, quorate,
+    single_node,
 };
 
 /// Both outputs of `quorate WORDS`, whatever its exit code.
 async fn output_of(dir: &Path, endpoint: &str, words: &str) -> String {
     let mut command = quorate();
-    command.args(["--endpoints", endpoint]).args(words.split(' '));
+    command
+        .args(["--endpoints", endpoint])
+        .args(words.split(' '));
     command.current_dir(dir).run_async().await.text()
 }
 
@@ -46,7 +49,10 @@ async fn says(parts: &[&str], text: impl AsyncFn() -> String) -> String {
 
 async fn status_says(cluster: &Cluster, at: usize, parts: &[&str]) -> String {
     let url = &cluster.members[at].client_url;
-    says(parts, async || output_of(cluster.dir(), url, "status").await).await
+    says(parts, async || {
+        output_of(cluster.dir(), url, "status").await
+    })
+    .await
 }
 
 fn http() -> reqwest::Client {
@@ -62,7 +68,12 @@ async fn get(url: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_majority_without_its_disks_is_no_election() {
     let mut cluster = Launcher::new(3).joining(3).start().await;
-    status_says(&cluster, 0, &["Reads and writes work. 3 voters: can lose 1 node"]).await;
+    status_says(
+        &cluster,
+        0,
+        &["Reads and writes work. 3 voters: can lose 1 node"],
+    )
+    .await;
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
     for at in [1, 2] {
@@ -109,7 +120,10 @@ async fn findings_come_and_go_in_status_log_and_metrics_and_a_report_has_no_data
         metrics,
     )
     .await;
-    says(&["finding: ", "member-down"], async || cluster.nodes[0].log()).await;
+    says(&["finding: ", "member-down"], async || {
+        cluster.nodes[0].log()
+    })
+    .await;
     let save = async || output_of(cluster.dir(), &url, "status --report report.json").await;
     says(
         &["saved diagnostics from 2 members in report.json; none from n3"],
@@ -153,7 +167,8 @@ async fn findings_come_and_go_in_status_log_and_metrics_and_a_report_has_no_data
     check_exits_with(0, &url).await;
 }
 
-/// A node with TLS on both ports, whose certificate for clients expires within a day. Returns its ports for clients, peers and metrics.
+/// A node with TLS on both ports, whose certificate for clients expires within a day. Returns its
+/// ports for clients, peers and metrics.
 async fn node_with_tls(dir: &Path) -> (Process, [u16; 3]) {
     let script = r#""$0" certs . && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj /CN=node \
         -addext subjectAltName=IP:127.0.0.1 -CA client-ca.pem -CAkey client-ca-key.pem -addext basicConstraints=CA:false -keyout day-key.pem -out day.pem"#;
@@ -173,7 +188,8 @@ async fn node_with_tls(dir: &Path) -> (Process, [u16; 3]) {
         .split(' ')
         .map(|flag| flag.replace("DIR", dir.to_str().unwrap()));
     let mut node = Process::start("n1", dir, flags);
-    node.until_ok(&format!("http://127.0.0.1:{metrics}/readyz")).await;
+    node.until_ok(&format!("http://127.0.0.1:{metrics}/readyz"))
+        .await;
     (node, [client, peer, metrics])
 }
 
@@ -191,7 +207,10 @@ async fn an_expiry_is_announced_and_the_peer_port_is_called_that() {
     let expiry = r#"quorate_certificate_expiry_timestamp_seconds{flag="--cert-file"} 1"#;
     let metrics = format!("http://127.0.0.1:{metrics}/metrics");
     says(&[expiry], async || get(&metrics).await).await;
-    says(&["this is the peer port; use"], async || at(peer, "get a").await).await;
+    says(&["this is the peer port; use"], async || {
+        at(peer, "get a").await
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -226,7 +245,10 @@ async fn a_node_that_joins_at_the_client_port_says_so() {
     let node = Process::start("n2", cluster.dir(), flags);
     let cause = ["this is a port for clients"];
     says(&cause, async || node.log()).await;
-    says(&cause, async || output_of(cluster.dir(), &url, "status").await).await;
+    says(&cause, async || {
+        output_of(cluster.dir(), &url, "status").await
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -235,11 +257,15 @@ async fn a_permission_error_names_the_right_and_the_command_that_grants_it() {
     let (_node, client) = single_node(dir.path()).await;
     let url = eventually("the node's URL", || async {
         let mut members = client.member_list(true).await.unwrap().members;
-        members[0].client_ur_ls.pop().ok_or("not published".to_owned())
+        members[0]
+            .client_ur_ls
+            .pop()
+            .ok_or("not published".to_owned())
     })
     .await;
-    let run =
-        async |words: &str| output_of(dir.path(), &url, &format!("--command-timeout 60s {words}")).await;
+    let run = async |words: &str| {
+        output_of(dir.path(), &url, &format!("--command-timeout 60s {words}")).await
+    };
     for words in [
         "user add root:secret",
         "user grant-role root root",
@@ -340,8 +366,12 @@ async fn the_console_of_a_balancer_shows_the_health_of_services() {
     })
     .await;
     let browser = Browser::open(1280, true).await;
-    browser.go(&format!("http://{endpoint}/console/#/services")).await;
-    let script =
-        "return [...document.querySelectorAll('[data-tag]')].map((cell) => cell.textContent).sort().join()";
-    says(&["down,up,up"], async || browser.run(script).await.to_string()).await;
+    browser
+        .go(&format!("http://{endpoint}/console/#/services"))
+        .await;
+    let script = "return [...document.querySelectorAll('[data-tag]')].map((cell) => cell.textContent).sort().join()";
+    says(&["down,up,up"], async || {
+        browser.run(script).await.to_string()
+    })
+    .await;
 }

@@ -19,7 +19,10 @@ fn product(name: &str, quantity: u32) -> Product {
 }
 
 fn names(documents: &[Document<Product>]) -> Vec<&str> {
-    documents.iter().map(|document| document.name.as_str()).collect()
+    documents
+        .iter()
+        .map(|document| document.name.as_str())
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -46,7 +49,10 @@ async fn documents_change_only_as_they_were_read() {
         assert!(matches!(late, Err(DocumentError::Changed(name)) if name == "hat"));
     }
     let twice_sold = products.update(sold(&once_sold)).await.unwrap();
-    assert_eq!(products.get("hat").await.unwrap().unwrap().value.quantity, 1);
+    assert_eq!(
+        products.get("hat").await.unwrap().unwrap().value.quantity,
+        1
+    );
 
     // A transaction changes both documents or none.
     let tie = product("Tie", 5);

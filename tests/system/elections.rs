@@ -1,5 +1,6 @@
-//! When a leader is considered dead, on real processes with the default timeouts. One that dies is replaced without
-//! waiting for the election timeout; one that is only silent has that time to respond.
+//! When a leader is considered dead, on real processes with the default timeouts. One that dies is
+//! replaced without waiting for the election timeout; one that is only silent has that time to
+//! respond.
 
 use std::time::Duration;
 
@@ -20,16 +21,21 @@ fn declared_dead(cluster: &Cluster, term: u64) -> usize {
     logs.map(|log| log.lines().filter(is_of_term).count()).sum()
 }
 
-/// Applies `fault` to the leader, and waits until another one accepts writes. Returns the index of the old leader, and
-/// whether a node has considered it dead.
+/// Applies `fault` to the leader, and waits until another one accepts writes. Returns the index of
+/// the old leader, and whether a node has considered it dead.
 async fn replace(cluster: &mut Cluster, fault: impl FnOnce(&mut Process)) -> (usize, bool) {
     let leader = cluster.agreed_leader().await;
     let client = cluster.client_of((0..3).filter(|i| *i != leader));
-    let status = client.status(&cluster.members[leader].client_url).await.unwrap();
+    let status = client
+        .status(&cluster.members[leader].client_url)
+        .await
+        .unwrap();
     let before = declared_dead(cluster, status.raft_term);
     fault(&mut cluster.nodes[leader]);
     eventually_within("a write", LED_WITHIN, async || {
-        put(&client, "k", "").await.map_err(|error| error.to_string())
+        put(&client, "k", "")
+            .await
+            .map_err(|error| error.to_string())
     })
     .await;
     (leader, declared_dead(cluster, status.raft_term) > before)

@@ -1,5 +1,5 @@
-//! When programs end: commands whose output is closed, and nodes that are stopped or cannot continue. Servers keep running if they
-//! cannot write their log.
+//! When programs end: commands whose output is closed, and nodes that are stopped or cannot
+//! continue. Servers keep running if they cannot write their log.
 
 use std::fs::File;
 use std::process::Stdio;
@@ -11,7 +11,8 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
 use crate::harness::{
-    DEADLINE, Execute, Load, Process, QUORATE, System, client_command, eventually, free_ports, quorate,
+    DEADLINE, Execute, Load, Process, QUORATE, System, client_command, eventually, free_ports,
+    quorate,
 };
 
 /// `quorate ARGS`, with its output in a pipe.
@@ -23,7 +24,9 @@ fn piped(args: &[&str]) -> Command {
 
 async fn ends_well(what: &str, mut child: Child) {
     let ended = tokio::time::timeout(DEADLINE, child.wait()).await;
-    let status = ended.unwrap_or_else(|_| panic!("{what} keeps running")).unwrap();
+    let status = ended
+        .unwrap_or_else(|_| panic!("{what} keeps running"))
+        .unwrap();
     assert!(status.success(), "{what}: {status}");
 }
 
@@ -41,7 +44,8 @@ async fn commands_end_when_their_output_is_closed() {
         .assert_success();
     let lease = granted.split(' ').nth(1).unwrap();
 
-    // As with `| head -1`. The locks are released as well, so the second command gets the lock long before the TTL ends.
+    // As with `| head -1`. The locks are released as well, so the second command gets the lock long
+    // before the TTL ends.
     for args in [
         &format!("lease keep-alive {lease}"),
         "lock door --ttl 3600",
@@ -52,7 +56,10 @@ async fn commands_end_when_their_output_is_closed() {
         let mut child = run(args).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let first = tokio::time::timeout(DEADLINE, lines.next_line()).await;
-        assert!(first.expect(args).unwrap().is_some(), "{args} prints nothing");
+        assert!(
+            first.expect(args).unwrap().is_some(),
+            "{args} prints nothing"
+        );
         drop(lines);
         ends_well(args, child).await;
     }
@@ -108,7 +115,10 @@ async fn servers_keep_running_when_their_log_cannot_be_written() {
                 "balancer --seed {client} --listen-client {kv} --listen-http {http} --listen-stats {stats}"
             ),
         ),
-        (&page, format!("web --endpoints http://{kv} --listen {page}")),
+        (
+            &page,
+            format!("web --endpoints http://{kv} --listen {page}"),
+        ),
     ];
     let mut running = Vec::new();
     for (address, command) in servers {
@@ -117,7 +127,11 @@ async fn servers_keep_running_when_their_log_cannot_be_written() {
         let server = piped(&args).stderr(full_disk).spawn().unwrap();
         let url = format!("http://{address}/readyz");
         eventually(&command, || async {
-            quorate().args(["health", &url]).run_async().await.into_result()
+            quorate()
+                .args(["health", &url])
+                .run_async()
+                .await
+                .into_result()
         })
         .await;
         running.push((command, server));
@@ -162,7 +176,8 @@ async fn a_node_whose_store_takes_no_more_ends_with_an_error() {
         maximum: Some(0),
     };
     prlimit(pid, Resource::Nofile, none).unwrap();
-    // The large values fill a file of the store, but no segment of the log. The next value needs another file.
+    // The large values fill a file of the store, but no segment of the log. The next value needs
+    // another file.
     let writes = async {
         for bytes in [1 << 20; 5].into_iter().chain(std::iter::repeat(8)) {
             let mut value = vec![0; bytes];
@@ -202,7 +217,11 @@ async fn nodes_that_stop_under_load_log_no_error() {
     let load = Load::start(&system.kv_address(), 2);
     let stop = async |node: &mut Process| {
         let logged_before = node.log().len();
-        assert!(node.terminate(DEADLINE).await.success(), "{}", node.log_tail());
+        assert!(
+            node.terminate(DEADLINE).await.success(),
+            "{}",
+            node.log_tail()
+        );
         let logged = &node.log()[logged_before..];
         assert!(
             logged.contains("stopped") && !logged.contains("ERROR"),

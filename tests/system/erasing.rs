@@ -1,4 +1,5 @@
-//! Deleted secrets are gone after `defrag`, and do not reach a new member. The store's own tests also search what is compressed.
+//! Deleted secrets are gone after `defrag`, and do not reach a new member. The store's own tests
+//! also search what is compressed.
 
 use std::{fs, hash::BuildHasher, path::Path};
 
@@ -54,7 +55,8 @@ async fn deleted_secrets_are_in_no_store_after_defrag() {
     })
     .await;
     on_first(&cluster, "del s/ --prefix").await;
-    // The next writes use the dictionary, and displace the secrets from the log entries that a new member can receive.
+    // The next writes use the dictionary, and displace the secrets from the log entries that a new
+    // member can receive.
     let mut revision = 0;
     for number in 0..200 {
         revision = put(&client, format!("settings/{number}"), issuer.as_str())

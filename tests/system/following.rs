@@ -34,7 +34,10 @@ async fn follow(mut watch: Watch) -> Vec<(i64, String)> {
         match item.expect("the watch is silent").unwrap().unwrap() {
             WatchItem::Events { events, .. } => seen.extend(events.into_iter().map(|event| {
                 let kv = event.kv.unwrap();
-                (kv.mod_revision, String::from_utf8(kv.value.to_vec()).unwrap())
+                (
+                    kv.mod_revision,
+                    String::from_utf8(kv.value.to_vec()).unwrap(),
+                )
             })),
             other => println!("{other:?}"),
         }
@@ -79,7 +82,10 @@ async fn a_watch_and_a_lock_survive_the_loss_of_leaders() {
     let seen = following.await.unwrap();
     let history = follow(watch_from(&client, begin).await).await;
     assert_eq!(seen, history, "every event must arrive once and in order");
-    let mut values: Vec<usize> = seen.iter().map(|(_, value)| value.parse().unwrap()).collect();
+    let mut values: Vec<usize> = seen
+        .iter()
+        .map(|(_, value)| value.parse().unwrap())
+        .collect();
     assert!(values.is_sorted());
     values.dedup();
     assert_eq!(

@@ -1,4 +1,5 @@
-//! The form for names, in a real browser. With `QUORATE_SCREENSHOTS=DIR`, a test also saves pictures of it for `scripts/screenshots`.
+//! The form for names, in a real browser. With `QUORATE_SCREENSHOTS=DIR`, a test also saves
+//! pictures of it for `scripts/screenshots`.
 
 mod faults;
 
@@ -26,7 +27,10 @@ async fn open() -> (System, Browser) {
         let (_, text) = stats.page("/stats.json").await?;
         let report: serde_json::Value = serde_json::from_str(&text).unwrap();
         let pools = report["pools"].as_array().unwrap();
-        let usable: u64 = pools.iter().filter_map(|pool| pool["usable"].as_u64()).sum();
+        let usable: u64 = pools
+            .iter()
+            .filter_map(|pool| pool["usable"].as_u64())
+            .sum();
         (usable == 5).then_some(()).ok_or(text)
     })
     .await;
@@ -37,7 +41,8 @@ async fn open() -> (System, Browser) {
 /// Waits for the confirmation of a name, and returns the host and the storage node in it.
 async fn confirmation(browser: &Browser, name: &str) -> [String; 2] {
     browser.sees(&format!("{name} is registered")).await;
-    let named = "return [...document.querySelectorAll('[role=status] > bdi')].map((it) => it.textContent)";
+    let named =
+        "return [...document.querySelectorAll('[role=status] > bdi')].map((it) => it.textContent)";
     serde_json::from_value(browser.run(named).await).unwrap()
 }
 
@@ -93,7 +98,9 @@ async fn without_a_quorum_the_page_explains_keeps_the_name_and_recovers() {
     // The leader survives, so it may append the name to its log, and commit it after the outage.
     let leader = system.cluster.leader().await;
     let follower = (leader + 1) % 3;
-    browser.act(FIELD, "value", json!({"text": "Ada Lovelace"})).await;
+    browser
+        .act(FIELD, "value", json!({"text": "Ada Lovelace"}))
+        .await;
     system.cluster.nodes[(leader + 2) % 3].kill();
     system.cluster.nodes[follower].kill();
     browser.press("Register").await;
@@ -115,7 +122,10 @@ async fn without_a_quorum_the_page_explains_keeps_the_name_and_recovers() {
     let other = system.browser();
     assert_eq!(other.register("Alan Turing").await, Outcome::Registered);
     browser.finds("//td[.='Alan Turing']").await;
-    assert_eq!(other.names().await.unwrap(), ["Alan Turing", "Ada Lovelace"]);
+    assert_eq!(
+        other.names().await.unwrap(),
+        ["Alan Turing", "Ada Lovelace"]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -145,10 +155,14 @@ async fn open_pages_follow_a_deletion_and_its_reversal_and_keep_the_focus() {
             .prev_kvs
             .remove(0);
         browser.finds("//tbody[count(tr)=1][tr/td='Adam']").await;
-        put(system.client(), deleted.key, deleted.value).await.unwrap();
+        put(system.client(), deleted.key, deleted.value)
+            .await
+            .unwrap();
         browser.finds("//tbody[count(tr)=2][tr/td='Ada']").await;
         assert_eq!(
-            browser.run("return document.activeElement.textContent").await,
+            browser
+                .run("return document.activeElement.textContent")
+                .await,
             "Adam"
         );
     }

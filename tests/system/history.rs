@@ -1,4 +1,5 @@
-//! Key history with authors, times in place of revisions, the audit log and usage reports, through the command line.
+//! Key history with authors, times in place of revisions, the audit log and usage reports, through
+//! the command line.
 
 use std::{fs, path::Path, process::Command};
 
@@ -29,7 +30,8 @@ impl Person<'_> {
     }
 
     fn history(&self, line: &str) -> Vec<Value> {
-        let history: Value = serde_json::from_str(&self.run(&format!("history {line} -w json"))).unwrap();
+        let history: Value =
+            serde_json::from_str(&self.run(&format!("history {line} -w json"))).unwrap();
         history["revisions"].as_array().unwrap().clone()
     }
 
@@ -97,7 +99,10 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
         bob.run(&format!("get app/007 --at {time} --print-value-only")),
         "2\n"
     );
-    assert!(bob.fail("get app/007 --at 2999-01-01").contains("in the future"));
+    assert!(
+        bob.fail("get app/007 --at 2999-01-01")
+            .contains("in the future")
+    );
     bob.run(&format!("undo {} --yes", seen[0]["revision"]));
     assert_eq!(bob.history("app/ --prefix")[0]["created"], 1_000);
     bob.run("put app/007 3");
@@ -189,7 +194,10 @@ async fn the_audit_log_has_changes_and_refusals_but_no_secrets() {
     let lines = audited(&file, "last").await;
     let words = |line: &Value| {
         let fields = ["user", "action", "key", "detail", "outcome", "error"];
-        let words: Vec<&str> = fields.iter().filter_map(|field| line[field].as_str()).collect();
+        let words: Vec<&str> = fields
+            .iter()
+            .filter_map(|field| line[field].as_str())
+            .collect();
         words.join(" ")
     };
     let mut shown: Vec<String> = lines.iter().map(words).collect();
@@ -232,7 +240,11 @@ async fn reads_are_audited_on_request_and_busy_clients_are_named() {
         format!("--audit-log={}", file.display()),
         "--audit-reads".to_owned(),
     ];
-    let node = Launcher::new(1).in_dir(dir.path()).flags(flags).start().await;
+    let node = Launcher::new(1)
+        .in_dir(dir.path())
+        .flags(flags)
+        .start()
+        .await;
     let url = node.endpoints();
     Person(&url, "").run("put app/large/1 secret");
     let client = kv_client::Client::new(kv_client::Config::new([url.clone()])).unwrap();
@@ -264,7 +276,9 @@ async fn reads_are_audited_on_request_and_busy_clients_are_named() {
     eventually("a line for the read", || async {
         let lines = audited(&file, "app/large/1").await;
         let is_read = |line: &Value| {
-            line["action"] == "get" && line["address"] == "192.0.2.7" && line["through"] == "127.0.0.1"
+            line["action"] == "get"
+                && line["address"] == "192.0.2.7"
+                && line["through"] == "127.0.0.1"
         };
         lines
             .iter()

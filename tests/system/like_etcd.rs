@@ -73,7 +73,10 @@ fn all_flags_of_etcd_are_known() {
             .collect()
     };
     let known: BTreeSet<String> = node.get_arguments().flat_map(names).collect();
-    let unknown: Vec<_> = flags.iter().filter(|flag| !known.contains(**flag)).collect();
+    let unknown: Vec<_> = flags
+        .iter()
+        .filter(|flag| !known.contains(**flag))
+        .collect();
     assert!(unknown.is_empty(), "{unknown:?}");
 
     for arg in node.get_arguments().filter(|arg| !arg.is_hide_set()) {
@@ -86,18 +89,26 @@ fn all_flags_of_etcd_are_known() {
         };
         let line = ["--config-file=f".into(), format!("--{name}=1").into()];
         let kept = rewrite(&node, line, |_| None, |_| Ok("name: n1".to_owned())).unwrap();
-        assert_eq!(kept.len(), 2, "{kept:?} lacks --{name}, which etcd does not have");
+        assert_eq!(
+            kept.len(),
+            2,
+            "{kept:?} lacks --{name}, which etcd does not have"
+        );
     }
 }
 
-/// Debian's unit runs /usr/bin/etcd with the variables in /etc/default/etcd, and waits for its notification.
+/// Debian's unit runs /usr/bin/etcd with the variables in /etc/default/etcd, and waits for its
+/// notification.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_unit_with_variables_and_a_notification() {
     let dir = tempfile::tempdir().unwrap();
     let etcd = dir.path().join("etcd");
     symlink(QUORATE, &etcd).unwrap();
     let version = Command::new(&etcd).arg("--version").run();
-    assert!(version.stdout.starts_with(b"etcd Version: 3.7."), "{version:?}");
+    assert!(
+        version.stdout.starts_with(b"etcd Version: 3.7."),
+        "{version:?}"
+    );
 
     let manager = UnixDatagram::bind(dir.path().join("notify")).unwrap();
     manager.set_read_timeout(Some(DEADLINE)).unwrap();
@@ -159,7 +170,8 @@ async fn the_static_pod_of_kubeadm() {
         .run()
         .assert_success();
     let port = free_ports(3);
-    let [client, peer, metrics] = [port, port + 1, port + 2].map(|port| format!("127.0.0.1:{port}"));
+    let [client, peer, metrics] =
+        [port, port + 1, port + 2].map(|port| format!("127.0.0.1:{port}"));
     let script = format!(
         "exec {QUORATE} node --advertise-client-urls=https://{client} --cert-file=pki/server.pem --client-cert-auth=true \
          --data-dir=data --feature-gates=InitialCorruptCheck=true --initial-advertise-peer-urls=https://{peer} \
@@ -232,7 +244,11 @@ async fn the_variables_of_bitnamis_chart() {
          {client} {second} --user root:secret put greeting hello"
     );
     let mut login = Process::shell("login", dir.path(), &script);
-    assert!(login.wait_for_exit(DEADLINE).await.success(), "{}", login.log());
+    assert!(
+        login.wait_for_exit(DEADLINE).await.success(),
+        "{}",
+        login.log()
+    );
     for member in &mut members {
         assert!(member.terminate(DEADLINE).await.success());
     }

@@ -14,7 +14,9 @@ use kv_proto::etcdserverpb::{
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
-use crate::harness::{Attacker, Process, QUORATE, System, eventually, framed, free_ports, put_request};
+use crate::harness::{
+    Attacker, Process, QUORATE, System, eventually, framed, free_ports, put_request,
+};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -56,8 +58,9 @@ fn range(key: &str) -> Bytes {
     })
 }
 
-/// One node behind a balancer that waits long for health checks. On a busy machine, a node that is not optimized needs more than the default
-/// for thousands of calls. The balancer would then take it for frozen, and close the connection that all clients share.
+/// One node behind a balancer that waits long for health checks. On a busy machine, a node that is
+/// not optimized needs more than the default for thousands of calls. The balancer would then take
+/// it for frozen, and close the connection that all clients share.
 async fn system() -> System {
     System::start_with_balancer_flags(1, &["--check-timeout", "60s"]).await
 }
@@ -83,7 +86,9 @@ async fn is_served(client: &Client, what: &str) {
             key: key.into(),
             ..Default::default()
         });
-        let found = found.await.unwrap_or_else(|error| panic!("{what}: {error}"));
+        let found = found
+            .await
+            .unwrap_or_else(|error| panic!("{what}: {error}"));
         assert_eq!(found.kvs.len(), 1);
     }
 }
@@ -148,14 +153,20 @@ async fn a_client_of_the_balancer_stops_no_other() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn too_many_watches_of_one_client_do_not_affect_others() {
     let system = system().await;
-    let node = system.cluster.urls()[0].trim_start_matches("http://").to_owned();
+    let node = system.cluster.urls()[0]
+        .trim_start_matches("http://")
+        .to_owned();
     let cases = [(system.kv_address(), 1_024, 3_000), (node, 4_096, 9_000)];
     for (address, had, asked) in cases {
         let mut greedy = Attacker::connect(&address).await;
         let mut watches = Vec::new();
         for number in 0..asked {
             if number == had {
-                assert_eq!(read(&mut greedy).await, "", "{address} must accept {had} watches");
+                assert_eq!(
+                    read(&mut greedy).await,
+                    "",
+                    "{address} must accept {had} watches"
+                );
             }
             watches.push(greedy.call(WATCH, watch("nothing", 0), &[]).await);
         }
@@ -189,7 +200,9 @@ async fn what_clients_leave_unfinished_costs_a_node_little() {
             .await
             .unwrap();
     }
-    let address = system.cluster.urls()[0].trim_start_matches("http://").to_owned();
+    let address = system.cluster.urls()[0]
+        .trim_start_matches("http://")
+        .to_owned();
     let before = system.cluster.nodes[0].memory_mb();
 
     let mut careless = Attacker::connect(&address).await;
@@ -214,7 +227,10 @@ async fn what_clients_leave_unfinished_costs_a_node_little() {
     }
     let with_watches = system.cluster.nodes[0].memory_mb();
     println!("1,000 unread watches: from {before} to {with_watches} MB");
-    assert!(with_watches < before + 600, "from {before} to {with_watches} MB");
+    assert!(
+        with_watches < before + 600,
+        "from {before} to {with_watches} MB"
+    );
     drop((careless, unread));
 
     let mut careless = Attacker::connect(&address).await;
@@ -227,12 +243,18 @@ async fn what_clients_leave_unfinished_costs_a_node_little() {
         );
     }
     is_served(client, "with 200 incomplete puts").await;
-    println!("200 incomplete puts: {} MB", system.cluster.nodes[0].memory_mb());
+    println!(
+        "200 incomplete puts: {} MB",
+        system.cluster.nodes[0].memory_mb()
+    );
     for put in puts {
         let (status, _) = put.answer().await;
         assert_eq!(status, "4 the%20request%20did%20not%20arrive%20in%20time");
     }
-    println!("after their timeout: {} MB", system.cluster.nodes[0].memory_mb());
+    println!(
+        "after their timeout: {} MB",
+        system.cluster.nodes[0].memory_mb()
+    );
 }
 
 /// A node with a limit of 1,024 open files gets 1,200 silent connections on each port.
@@ -280,7 +302,11 @@ async fn silent_connections_leave_files_for_log_and_store() {
     let fresh = long_timeout_client(url(clients));
     is_served(&fresh, "with 2,400 silent connections").await;
     assert!(node.check());
-    println!("{:?} for 100 large puts\n{}", began.elapsed(), node.log_tail());
+    println!(
+        "{:?} for 100 large puts\n{}",
+        began.elapsed(),
+        node.log_tail()
+    );
     for mut stream in silent {
         let mut said = [0; 100];
         let ended = tokio::time::timeout(Duration::from_secs(30), stream.read(&mut said));

@@ -7,8 +7,8 @@ use kv_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 
 use crate::harness::{Browser, DEADLINE, Listener, Outcome, System, eventually};
 
-/// Registers a name, with retries, and waits until every listener has received it. The next event must contain only
-/// this name.
+/// Registers a name, with retries, and waits until every listener has received it. The next event
+/// must contain only this name.
 async fn register_and_hear(browser: &Browser, listeners: &mut [Listener], name: &str) {
     let registering = async { while let Outcome::TryAgain(_) = browser.register(name).await {} };
     tokio::time::timeout(DEADLINE, registering)
@@ -17,9 +17,15 @@ async fn register_and_hear(browser: &Browser, listeners: &mut [Listener], name: 
     let registered = Instant::now();
     for listener in listeners {
         let heard = tokio::time::timeout(DEADLINE, listener.next()).await;
-        assert_eq!(heard.unwrap_or_else(|_| panic!("{name} was not shown")), [name]);
+        assert_eq!(
+            heard.unwrap_or_else(|_| panic!("{name} was not shown")),
+            [name]
+        );
     }
-    println!("{name} shown {:?} after its registration", registered.elapsed());
+    println!(
+        "{name} shown {:?} after its registration",
+        registered.elapsed()
+    );
 }
 
 /// Waits until the balancer knows exactly `count` web apps, and all of them are usable.
@@ -49,7 +55,8 @@ async fn open_pages_show_every_name_once_whatever_dies() {
     system.cluster.nodes[leader].kill();
     register_and_hear(&browser, &mut pages, "Grace").await;
 
-    // The pages of a dead web app reconnect to the other one. The balancer removes the dead one when its lease expires.
+    // The pages of a dead web app reconnect to the other one. The balancer removes the dead one
+    // when its lease expires.
     system.web[0].kill();
     register_and_hear(&browser, &mut pages, "Barbara").await;
     web_apps(&system, 1).await;
@@ -80,7 +87,10 @@ async fn web_apps_come_back_after_everything_was_deleted() {
         ..Default::default()
     };
     eventually("both announced again", || async {
-        let found = client.range(announced.clone()).await.map_err(|e| e.to_string())?;
+        let found = client
+            .range(announced.clone())
+            .await
+            .map_err(|e| e.to_string())?;
         match found.count {
             2 => Ok(()),
             other => Err(format!("{other} are announced")),
@@ -88,6 +98,7 @@ async fn web_apps_come_back_after_everything_was_deleted() {
     })
     .await;
     web_apps(&system, 2).await;
-    let registering = async { while let Outcome::TryAgain(_) = system.browser().register("Ada").await {} };
+    let registering =
+        async { while let Outcome::TryAgain(_) = system.browser().register("Ada").await {} };
     tokio::time::timeout(DEADLINE, registering).await.unwrap();
 }

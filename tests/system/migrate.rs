@@ -29,8 +29,8 @@ fn client(target: &Target, user: &str) -> Client {
     .unwrap()
 }
 
-/// Writes to etcd until it rejects that, and then to the new cluster. Returns the revision of each acknowledged write by
-/// its number, and how many of them went to etcd.
+/// Writes to etcd until it rejects that, and then to the new cluster. Returns the revision of each
+/// acknowledged write by its number, and how many of them went to etcd.
 async fn write(etcd: Client, new: Client, is_over: &AtomicBool) -> (Vec<i64>, usize) {
     let mut revisions = Vec::new();
     loop {
@@ -75,15 +75,25 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
     let etcd = fill(etcd).await;
     let old_client = client(&etcd, "root:secret");
     let new_client = client(&new, "root:secret");
-    let filled = old_client.range(all(0)).await.unwrap().header.unwrap().revision;
+    let filled = old_client
+        .range(all(0))
+        .await
+        .unwrap()
+        .header
+        .unwrap()
+        .revision;
     let is_over = &AtomicBool::new(false);
     let moving = async {
         let dir = tempfile::tempdir().unwrap();
         // The first attempt is interrupted while it follows etcd.
         let mut first = Process::start("migrate", dir.path(), migrate(&etcd, &new));
         eventually("following", || async {
-            let standby = new_client.standby().await.map_err(|error| error.to_string())?;
-            let is_following = standby.source.is_some() && standby.revision > standby.backup_revision;
+            let standby = new_client
+                .standby()
+                .await
+                .map_err(|error| error.to_string())?;
+            let is_following =
+                standby.source.is_some() && standby.revision > standby.backup_revision;
             is_following.then_some(()).ok_or(format!("{standby:?}"))
         })
         .await;
@@ -91,7 +101,13 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
         let refused = client(&new, "root:secret").range(all(0)).await.unwrap_err();
         assert!(refused.to_string().contains("is a standby"), "{refused}");
 
-        let with = async |flag: &str| quorate().args(migrate(&etcd, &new)).arg(flag).run_async().await;
+        let with = async |flag: &str| {
+            quorate()
+                .args(migrate(&etcd, &new))
+                .arg(flag)
+                .run_async()
+                .await
+        };
         with("--abandon").await.assert_success();
         // The second one follows etcd until a third one has moved the clients.
         let mut second = Process::start("second", dir.path(), migrate(&etcd, &new));
@@ -119,8 +135,10 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
         let ended = second.wait_for_exit(DEADLINE).await;
         assert!(ended.success(), "{}", second.log());
     };
-    let ((revisions, moved), ()) =
-        tokio::join!(write(old_client.clone(), new_client.clone(), is_over), moving);
+    let ((revisions, moved), ()) = tokio::join!(
+        write(old_client.clone(), new_client.clone(), is_over),
+        moving
+    );
 
     // Every acknowledged write is there, at its revision, and none is missing in between.
     let first = revisions[0];
@@ -145,7 +163,8 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
     assert!(ann.range(get("large")).await.is_err());
 }
 
-/// If etcd has compacted exactly what was deleted since the interruption, some releases leave out the deletion.
+/// If etcd has compacted exactly what was deleted since the interruption, some releases leave out
+/// the deletion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_that_was_deleted_during_an_interruption_does_not_come_back() {
     if !oracle::is_here() {

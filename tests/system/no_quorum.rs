@@ -40,7 +40,11 @@ async fn exits_with_5(words: &str, endpoint: &str) {
     command.args(words.split(' '));
     let output = command.run_async().await;
     let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(5), "{words} at {endpoint}: {said}");
+    assert_eq!(
+        output.status.code(),
+        Some(5),
+        "{words} at {endpoint}: {said}"
+    );
     assert!(said.contains("nothing was executed"), "{words}: {said}");
     assert!(
         said.contains("leader") || said.contains("no storage node"),
@@ -73,7 +77,8 @@ async fn refuses_until_the_quorum_is_back(after_leader: usize) {
     .await;
     for endpoint in [url, &system.kv_address()] {
         let library = async {
-            // The node holds this one for half of the timeout, so a second attempt would get no response.
+            // The node holds this one for half of the timeout, so a second attempt would get no
+            // response.
             let client = client(endpoint, Config::REQUEST_TIMEOUT);
             let undone = client.rewrite(&Rewrite::undo(2, false), None).await;
             assert!(matches!(undone, Err(Error::NoQuorum { .. })), "{undone:?}");

@@ -58,7 +58,9 @@ impl Prometheus {
     /// Starts it with the configuration from the README, for this system.
     fn start(system: &System) -> Prometheus {
         let readme = file("README.md");
-        let example = readme.split("```").find_map(|part| part.strip_prefix("yaml\n"));
+        let example = readme
+            .split("```")
+            .find_map(|part| part.strip_prefix("yaml\n"));
         let mut config = "global: {scrape_interval: 1s, evaluation_interval: 1s}\n".to_owned();
         config += example.expect("a configuration in the README");
         let nodes = instances(system);
@@ -75,23 +77,37 @@ impl Prometheus {
         std::fs::write(dir.path().join("rules.yml"), quick_rules()).unwrap();
         let address = format!("127.0.0.1:{}", free_ports(1));
         let flags = vec![
-            format!("--config.file={}", dir.path().join("prometheus.yml").display()),
+            format!(
+                "--config.file={}",
+                dir.path().join("prometheus.yml").display()
+            ),
             format!("--storage.tsdb.path={}", dir.path().join("data").display()),
             format!("--web.listen-address={address}"),
         ];
         Prometheus {
             api: format!("http://{address}/api/v1"),
             http: reqwest::Client::builder().no_proxy().build().unwrap(),
-            _process: Process::start_program(Path::new("prometheus"), "prometheus", dir.path(), flags),
+            _process: Process::start_program(
+                Path::new("prometheus"),
+                "prometheus",
+                dir.path(),
+                flags,
+            ),
             _dir: dir,
         }
     }
 
     /// The `data` of a response.
     async fn get(&self, path: &str, parameter: (&str, &str)) -> Result<Value, String> {
-        let request = self.http.get(format!("{}/{path}", self.api)).query(&[parameter]);
+        let request = self
+            .http
+            .get(format!("{}/{path}", self.api))
+            .query(&[parameter]);
         let response = request.send().await.map_err(|error| format!("{error:?}"))?;
-        let mut response: Value = response.json().await.map_err(|error| format!("{error:?}"))?;
+        let mut response: Value = response
+            .json()
+            .await
+            .map_err(|error| format!("{error:?}"))?;
         match response["status"].as_str() {
             Some("success") => Ok(response["data"].take()),
             _ => Err(format!("{parameter:?}: {response}")),
@@ -103,7 +119,11 @@ impl Prometheus {
         eventually(expression, || async {
             let data = self.get("query", ("query", expression)).await?;
             let mut series = data["result"].as_array().into_iter().flatten();
-            if series.any(|series| series["value"][1].as_str().is_some_and(|value| value != "NaN")) {
+            if series.any(|series| {
+                series["value"][1]
+                    .as_str()
+                    .is_some_and(|value| value != "NaN")
+            }) {
                 Ok(())
             } else {
                 Err(data.to_string())
@@ -126,7 +146,12 @@ impl Prometheus {
                 return Err(format!("not evaluated: {rule}"));
             }
             for alert in rule["alerts"].as_array().into_iter().flatten() {
-                let label = |name: &str| alert["labels"][name].as_str().unwrap_or_default().to_owned();
+                let label = |name: &str| {
+                    alert["labels"][name]
+                        .as_str()
+                        .unwrap_or_default()
+                        .to_owned()
+                };
                 alerts.insert(format!("{} {}", label("alertname"), label("instance")));
             }
         }
@@ -137,8 +162,8 @@ impl Prometheus {
         Ok((last.unwrap_or_default().to_owned(), alerts))
     }
 
-    /// Waits until these alerts are pending or firing, and stay. If none are expected, there must be no others either: a
-    /// failure can also cause some that depend on the load of the machine.
+    /// Waits until these alerts are pending or firing, and stay. If none are expected, there must
+    /// be no others either: a failure can also cause some that depend on the load of the machine.
     async fn alerts_settle(&self, expected: &[String]) {
         let expected: BTreeSet<String> = expected.iter().cloned().collect();
         let evaluations = RefCell::new(BTreeSet::new());
@@ -207,7 +232,10 @@ async fn dashboard(prometheus: &Prometheus) -> Vec<String> {
             Some(all) => all.to_owned(),
             None => {
                 let values = prometheus
-                    .get(&format!("label/{}/values", &parts[2]), ("match[]", &parts[1]))
+                    .get(
+                        &format!("label/{}/values", &parts[2]),
+                        ("match[]", &parts[1]),
+                    )
                     .await;
                 let values: Vec<String> = serde_json::from_value(values.unwrap()).unwrap();
                 values.join("|")
@@ -216,7 +244,9 @@ async fn dashboard(prometheus: &Prometheus) -> Vec<String> {
         variables.push((name.to_owned(), value));
     }
     let panels = dashboard["panels"].as_array().unwrap().iter();
-    let targets = panels.filter_map(|panel| panel["targets"].as_array()).flatten();
+    let targets = panels
+        .filter_map(|panel| panel["targets"].as_array())
+        .flatten();
     targets
         .map(|target| with_values(target["expr"].as_str().unwrap(), &variables))
         .collect()
@@ -268,7 +298,8 @@ async fn each_failure_raises_its_alerts_and_every_panel_has_data() {
         .await;
 }
 
-/// Disks that stay stuck for minutes, as recorded series. The leader n1 has stalled followers, and n2 applies nothing.
+/// Disks that stay stuck for minutes, as recorded series. The leader n1 has stalled followers, and
+/// n2 applies nothing.
 const STALLS: &str = r#"
 rule_files: [rules.yml]
 tests:
@@ -318,7 +349,8 @@ fn dropped_audit_lines_raise_an_alert_for_a_while() {
     test_rules(DROPS);
 }
 
-/// n1 cannot upload changes, n2 cannot upload its full backup, n3 leaves a gap, and n4 leads a standby that is cut off. n5 is well.
+/// n1 cannot upload changes, n2 cannot upload its full backup, n3 leaves a gap, and n4 leads a
+/// standby that is cut off. n5 is well.
 const COPIES: &str = r#"
 rule_files: [rules.yml]
 tests:

@@ -1,11 +1,14 @@
-//! WebSockets, HTTP/2 and gRPC through the balancer, with real servers. The checks are in `protocols/clients.py`.
+//! WebSockets, HTTP/2 and gRPC through the balancer, with real servers. The checks are in
+//! `protocols/clients.py`.
 
 use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
 
-use crate::harness::{Browser, Launcher, Process, eventually_within, free_ports, peers, put_request};
+use crate::harness::{
+    Browser, Launcher, Process, eventually_within, free_ports, peers, put_request,
+};
 
 /// Longer than the harness's deadline, because it also limits the whole run of `clients.py`.
 const WITHIN: Duration = Duration::from_secs(180);
@@ -58,7 +61,8 @@ async fn services_are_reached_in_their_protocols() {
         ("rpc/2", &two, "/test.Rpc", "grpc", "1s"),
     ] {
         let address = format!("http://{address}");
-        let value = json!({"address": address, "path": path, "protocol": protocol, "timeout": timeout});
+        let value =
+            json!({"address": address, "path": path, "protocol": protocol, "timeout": timeout});
         let request = put_request(format!("services/{instance}"), value.to_string());
         let announce = || async {
             client

@@ -13,8 +13,8 @@ async fn names_of(browser: &Browser) -> Vec<String> {
     eventually("the list of names", || browser.names()).await
 }
 
-/// Registers a name like a user who tries again until it works. An attempt with an unknown outcome may have stored the
-/// name, so a later attempt can find it already registered.
+/// Registers a name like a user who tries again until it works. An attempt with an unknown outcome
+/// may have stored the name, so a later attempt can find it already registered.
 async fn register_in_the_end(browser: &Browser, name: &str) {
     let mut unsure = false;
     let started = Instant::now();
@@ -66,7 +66,10 @@ async fn names_survive_the_leader_and_a_restart_of_everything() {
     assert_eq!(names_of(&browser).await.len(), 3);
 
     let hashes: Vec<StateHash> = system.cluster.hashes().await;
-    assert!(hashes[0].revision > 3, "each name needs a revision: {hashes:?}");
+    assert!(
+        hashes[0].revision > 3,
+        "each name needs a revision: {hashes:?}"
+    );
     assert!(
         hashes.iter().all(|hash| *hash == hashes[0]),
         "the nodes differ: {hashes:?}"
@@ -99,8 +102,8 @@ async fn of_two_who_register_one_name_at_once_one_wins() {
     }
 }
 
-/// Sends the form, and returns the final status. On a busy machine, an election can last long enough for the page that waits for the
-/// store. Its form is then sent, as its script would do.
+/// Sends the form, and returns the final status. On a busy machine, an election can last long
+/// enough for the page that waits for the store. Its form is then sent, as its script would do.
 async fn visit(http: &reqwest::Client, site: &str, name: &str) -> u16 {
     /// How long the app must try to settle an outcome before it may leave that to the page.
     const SETTLING: Duration = Duration::from_secs(8);
@@ -111,7 +114,10 @@ async fn visit(http: &reqwest::Client, site: &str, name: &str) -> u16 {
         let answer = form.send().await.unwrap();
         match answer.status().as_u16() {
             503 => {}
-            504 => assert!(started.elapsed() >= SETTLING, "{name}: the app gave up early"),
+            504 => assert!(
+                started.elapsed() >= SETTLING,
+                "{name}: the app gave up early"
+            ),
             status => return status,
         }
         let page = answer.text().await.unwrap();
@@ -165,7 +171,8 @@ async fn while_leaders_die_each_name_has_one_winner_and_nobody_is_left_in_doubt(
     let visitors = (0..PAIRS).map(|_| async {
         while !is_over.get() {
             let name = format!("visitor {}", names.replace(names.get() + 1));
-            let mut statuses = join_all([visit(&http, &site, &name), visit(&http, &site, &name)]).await;
+            let mut statuses =
+                join_all([visit(&http, &site, &name), visit(&http, &site, &name)]).await;
             statuses.sort_unstable();
             assert_eq!(statuses, [303, 409], "{name}");
         }
@@ -185,5 +192,9 @@ async fn while_leaders_die_each_name_has_one_winner_and_nobody_is_left_in_doubt(
         .web
         .iter()
         .map(|web| web.log().matches("lost the response").count());
-    println!("{} names, {} lost responses", names.get(), lost.sum::<usize>());
+    println!(
+        "{} names, {} lost responses",
+        names.get(),
+        lost.sum::<usize>()
+    );
 }

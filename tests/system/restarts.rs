@@ -1,4 +1,5 @@
-//! Settings stored in a data directory take precedence over the flags of later starts, and over their defaults.
+//! Settings stored in a data directory take precedence over the flags of later starts, and over
+//! their defaults.
 
 mod scaling;
 
@@ -65,13 +66,16 @@ impl Hosts {
     /// Waits until a node lists these members, each as its name, peer URLs and client URLs.
     async fn until_listed(&self, i: u16, expected: &[Value]) {
         eventually("the members are listed", || async {
-            let list: Value = serde_json::from_str(&self.ask(i, "member list -w json").await).unwrap();
+            let list: Value =
+                serde_json::from_str(&self.ask(i, "member list -w json").await).unwrap();
             let members = list["members"].as_array().unwrap().iter();
             let mut listed: Vec<Value> = members
                 .map(|member| json!([member["name"], member["peerURLs"], member["clientURLs"]]))
                 .collect();
             listed.sort_by_key(Value::to_string);
-            (listed == expected).then_some(()).ok_or(format!("{listed:?}"))
+            (listed == expected)
+                .then_some(())
+                .ok_or(format!("{listed:?}"))
         })
         .await;
     }
@@ -90,13 +94,20 @@ async fn a_member_keeps_what_its_flags_no_longer_say() {
         "--data-dir data --name first --zone east --initial-advertise-peer-urls {peer} --advertise-client-urls {client}"
     );
     let mut node = hosts.start(0, &flags);
-    hosts.until_listed(0, &[json!(["first", [peer], [client]])]).await;
+    hosts
+        .until_listed(0, &[json!(["first", [peer], [client]])])
+        .await;
     assert!(node.terminate(DEADLINE).await.success());
 
     // One flag at a time, which shows that the node has announced itself.
     let client = hosts.client(0);
-    let mut node = hosts.start(0, &format!("--data-dir data --advertise-client-urls {client}"));
-    hosts.until_listed(0, &[json!(["first", [peer], [client]])]).await;
+    let mut node = hosts.start(
+        0,
+        &format!("--data-dir data --advertise-client-urls {client}"),
+    );
+    hosts
+        .until_listed(0, &[json!(["first", [peer], [client]])])
+        .await;
     assert!(node.terminate(DEADLINE).await.success());
 
     let _node = hosts.start(0, "--data-dir data --name second");
@@ -107,7 +118,8 @@ async fn a_member_keeps_what_its_flags_no_longer_say() {
     assert!(report.contains("\"east\""), "{report}");
 }
 
-/// The default name, and with it the default data directory, depends on `--initial-cluster` and on the host name.
+/// The default name, and with it the default data directory, depends on `--initial-cluster` and on
+/// the host name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_a_name_finds_its_data() {
     let hosts = Hosts::new(1);
@@ -115,7 +127,10 @@ async fn a_member_without_a_name_finds_its_data() {
     hosts.ask(0, "put greeting hello").await;
     assert!(node.terminate(DEADLINE).await.success());
     let _node = hosts.start(0, "");
-    assert_eq!(hosts.ask(0, "get greeting --print-value-only").await, "hello\n");
+    assert_eq!(
+        hosts.ask(0, "get greeting --print-value-only").await,
+        "hello\n"
+    );
     let member = json!(["default", [hosts.peer(0)], [hosts.client(0)]]);
     hosts.until_listed(0, &[member]).await;
 }
@@ -130,7 +145,9 @@ impl Hosts {
     }
 
     fn list(&self, count: u16) -> String {
-        let pairs: Vec<String> = (0..count).map(|i| format!("m{i}={}", self.peer(i))).collect();
+        let pairs: Vec<String> = (0..count)
+            .map(|i| format!("m{i}={}", self.peer(i)))
+            .collect();
         pairs.join(",")
     }
 
@@ -158,8 +175,13 @@ async fn restored_members_form_one_cluster_whatever_their_flags_say() {
     for i in 0..3 {
         hosts.restore(i, 3);
     }
-    let mixed_up = hosts.run("node --name m1 --data-dir m0.quorate").unwrap_err();
-    assert!(mixed_up.contains("restored for member \"m0\""), "{mixed_up}");
+    let mixed_up = hosts
+        .run("node --name m1 --data-dir m0.quorate")
+        .unwrap_err();
+    assert!(
+        mixed_up.contains("restored for member \"m0\""),
+        "{mixed_up}"
+    );
 
     // A member of the old cluster still runs at the third address.
     let gone = by_name(&hosts.peer(1));
@@ -177,11 +199,15 @@ async fn restored_members_form_one_cluster_whatever_their_flags_say() {
     let _existing = hosts.start(2, &existing);
     for i in 0..3 {
         hosts.until_listed(i, &hosts.members(3)).await;
-        assert_eq!(hosts.ask(i, "get greeting --print-value-only").await, "hello\n");
+        assert_eq!(
+            hosts.ask(i, "get greeting --print-value-only").await,
+            "hello\n"
+        );
         assert_eq!(hosts.ask(i, "get from --print-value-only").await, "m0\n");
     }
 
-    // The flags are as stale at the next start. The new client URL shows that the node has announced itself.
+    // The flags are as stale at the next start. The new client URL shows that the node has
+    // announced itself.
     assert!(with_stale_flags.terminate(DEADLINE).await.success());
     let client = by_name(&hosts.client(1));
     let _again = hosts.start(1, &format!("{stale} --advertise-client-urls {client}"));
@@ -194,7 +220,14 @@ async fn restored_members_form_one_cluster_whatever_their_flags_say() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_restored_member_grows() {
     let hosts = Hosts::new(2);
-    assert!(hosts.old_cluster(0).await.terminate(DEADLINE).await.success());
+    assert!(
+        hosts
+            .old_cluster(0)
+            .await
+            .terminate(DEADLINE)
+            .await
+            .success()
+    );
     hosts.restore(0, 1);
     let flags = |i| {
         format!(
@@ -209,7 +242,10 @@ async fn a_single_restored_member_grows() {
         .await;
     let _second = hosts.start(1, &flags(1));
     hosts.until_listed(1, &hosts.members(2)).await;
-    assert_eq!(hosts.ask(1, "get greeting --print-value-only").await, "hello\n");
+    assert_eq!(
+        hosts.ask(1, "get greeting --print-value-only").await,
+        "hello\n"
+    );
 }
 
 impl Hosts {
@@ -242,23 +278,31 @@ async fn killed_replicas_on_a_shared_volume_keep_their_members() {
             i + 1
         );
         let mut replica = hosts.start(i, &flags);
-        replica.until_ok(&format!("{}/livez", hosts.client(i))).await;
+        replica
+            .until_ok(&format!("{}/livez", hosts.client(i)))
+            .await;
         replicas.push(replica);
     }
     eventually("five voters", || async {
         let report = hosts.status(0);
-        (report["voters"] == 5).then_some(()).ok_or(report.to_string())
+        (report["voters"] == 5)
+            .then_some(())
+            .ok_or(report.to_string())
     })
     .await;
 
-    // The status also counts voters whose promotion is in progress. Any further change waits until that is complete.
+    // The status also counts voters whose promotion is in progress. Any further change waits until
+    // that is complete.
     let report = hosts.status(0);
     let mut members = report["members"].as_array().unwrap().iter();
     let id = members.find(|member| member["name"] == "replica1").unwrap()["id"]
         .as_str()
         .unwrap();
     hosts
-        .ask(0, &format!("member update {id} --peer-urls {}", hosts.peer(0)))
+        .ask(
+            0,
+            &format!("member update {id} --peer-urls {}", hosts.peer(0)),
+        )
         .await;
 
     for replica in &mut replicas {

@@ -1,9 +1,12 @@
-//! A cluster with authentication: what the balancer can do without a user, the minimum permissions of the balancer and
-//! the web app, and the nodes' log messages about users. Also tests `--host-whitelist`.
+//! A cluster with authentication: what the balancer can do without a user, the minimum permissions
+//! of the balancer and the web app, and the nodes' log messages about users. Also tests
+//! `--host-whitelist`.
 
 use std::path::Path;
 
-use crate::harness::{Browser, Execute, Launcher, Outcome, Process, eventually, free_ports, quorate};
+use crate::harness::{
+    Browser, Execute, Launcher, Outcome, Process, eventually, free_ports, quorate,
+};
 
 /// The ports of two balancers and a web app, from this one on.
 struct Ports(u16);
@@ -15,7 +18,14 @@ impl Ports {
 }
 
 /// A balancer that initially knows only one node.
-fn balancer(name: &str, seed: &str, ports: &Ports, first: u16, dir: &Path, user: &[&str]) -> Process {
+fn balancer(
+    name: &str,
+    seed: &str,
+    ports: &Ports,
+    first: u16,
+    dir: &Path,
+    user: &[&str],
+) -> Process {
     let client = ports.at(first);
     let http = ports.at(first + 1);
     let stats = ports.at(first + 2);
@@ -41,8 +51,13 @@ async fn usable(stats: &str) -> Result<(u64, u64), String> {
         .page("/stats.json")
         .await?
         .1;
-    let stats: serde_json::Value = serde_json::from_str(&page).map_err(|error| error.to_string())?;
-    let of = |pool: usize| stats["pools"][pool]["usable"].as_u64().ok_or("no such pool");
+    let stats: serde_json::Value =
+        serde_json::from_str(&page).map_err(|error| error.to_string())?;
+    let of = |pool: usize| {
+        stats["pools"][pool]["usable"]
+            .as_u64()
+            .ok_or("no such pool")
+    };
     Ok((of(0)?, of(1)?))
 }
 
@@ -72,7 +87,9 @@ fn as_root(node: &str, words: &str) -> Result<String, String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_authentication_on_each_program_has_its_user() {
     // Members connect to each other by IP addresses, which are not in this list.
-    let mut cluster = Launcher::new(3).flags(["--host-whitelist=db.example"]).prepare();
+    let mut cluster = Launcher::new(3)
+        .flags(["--host-whitelist=db.example"])
+        .prepare();
     cluster.start_all();
     let node = cluster.members[0].address();
     let ports = Ports(free_ports(7));
@@ -105,8 +122,8 @@ async fn with_authentication_on_each_program_has_its_user() {
         .until_logged("specify --user, which needs no role")
         .await;
 
-    // A user without permissions is enough to discover the other members. Discovering web apps requires read
-    // permission.
+    // A user without permissions is enough to discover the other members. Discovering web apps
+    // requires read permission.
     let password = cluster.dir().join("password");
     std::fs::write(&password, "of-balancer\n").unwrap();
     let file = password.display().to_string();

@@ -19,7 +19,8 @@ use crate::harness::{Browser, Cluster, Launcher, Process, eventually, free_ports
 /// The limit of each path.
 const IN_FLIGHT_MAX: usize = 8;
 
-/// Starts a service that responds to each request with its name, until the test ends. Returns its URL.
+/// Starts a service that responds to each request with its name, until the test ends. Returns its
+/// URL.
 pub(super) async fn serve(name: &'static str) -> String {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -31,9 +32,13 @@ pub(super) async fn serve(name: &'static str) -> String {
         stop: CancellationToken::new(),
         drain_timeout: Duration::ZERO,
     };
-    tokio::spawn(port.serve(listener, move |_| {
-        move |_: Request<_>| async move { Response::new(Full::new(Bytes::from_static(name.as_bytes()))) }
-    }));
+    tokio::spawn(
+        port.serve(listener, move |_| {
+            move |_: Request<_>| async move {
+                Response::new(Full::new(Bytes::from_static(name.as_bytes())))
+            }
+        }),
+    );
     url
 }
 
@@ -100,21 +105,26 @@ async fn services_get_the_requests_for_their_paths() {
     let at = |url: &str, path: &str| format!(r#"{{"address":"{url}","path":"{path}"}}"#);
     shop.announce("services/inner/1", format!(r#"{{"address":"{intruder}"}}"#))
         .await;
-    shop.answers("/", 404, "no service has announced this path").await;
-    shop.announce("services/storefront/1", at(&storefront, "/")).await;
+    shop.answers("/", 404, "no service has announced this path")
+        .await;
+    shop.announce("services/storefront/1", at(&storefront, "/"))
+        .await;
     shop.answers("/cart", 200, "storefront").await;
     shop.announce("services/admin", r#"{"path":["/admin"]}"#.to_owned())
         .await;
-    shop.announce("services/admin/1", at(&admin, "/admin")).await;
+    shop.announce("services/admin/1", at(&admin, "/admin"))
+        .await;
     shop.answers("/admin/items?page=2", 200, "admin").await;
     shop.answers("/administrator", 200, "storefront").await;
 
-    // No other service can claim a reserved path or one below it, even if the owner has no instances.
+    // No other service can claim a reserved path or one below it, even if the owner has no
+    // instances.
     shop.announce("services/intruder/1", at(&intruder, "/admin"))
         .await;
     shop.announce("services/intruder/2", at(&intruder, "/admin/login"))
         .await;
-    shop.announce("services/intruder/3", at(&intruder, "/open")).await;
+    shop.announce("services/intruder/3", at(&intruder, "/open"))
+        .await;
     shop.answers("/open", 200, "intruder").await;
     shop.answers("/admin", 200, "admin").await;
     shop.answers("/admin/login", 200, "admin").await;
@@ -125,18 +135,21 @@ async fn services_get_the_requests_for_their_paths() {
     shop.client.delete_range(gone).await.unwrap();
     shop.answers("/admin", 503, "").await;
 
-    // The balancer never sends a request to itself. It never uses plain HTTP for an `https` address.
-    shop.announce("services/loop/1", at(&shop.address, "/loop")).await;
+    // The balancer never sends a request to itself. It never uses plain HTTP for an `https`
+    // address.
+    shop.announce("services/loop/1", at(&shop.address, "/loop"))
+        .await;
     shop.answers("/loop", 503, "").await;
     let secure = storefront.replace("http:", "https:");
-    shop.announce("services/secure/1", at(&secure, "/secure")).await;
+    shop.announce("services/secure/1", at(&secure, "/secure"))
+        .await;
     shop.answers("/secure", 503, "").await;
     shop.announce("services/secure/1", at(&storefront, "/secure"))
         .await;
     shop.answers("/secure", 200, "storefront").await;
 
-    // A service can announce a shorter timeout than the balancer's, which is longer than the browser waits. This one accepts
-    // connections and never responds.
+    // A service can announce a shorter timeout than the balancer's, which is longer than the
+    // browser waits. This one accepts connections and never responds.
     let hanging = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = hanging.local_addr().unwrap();
     let slow = format!(r#"{{"address":"http://{address}","path":"/slow","timeout":"100ms"}}"#);
@@ -153,7 +166,8 @@ async fn one_client_cannot_use_up_the_limit_of_a_path() {
     let dir = tempfile::tempdir().unwrap();
     let shop = Shop::start(dir.path());
     // The event stream never ends, so each request stays in flight.
-    let events = || async { Body::from_stream(futures::stream::pending::<std::io::Result<Bytes>>()) };
+    let events =
+        || async { Body::from_stream(futures::stream::pending::<std::io::Result<Bytes>>()) };
     let service = axum::Router::new().route("/events", axum::routing::get(events));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -182,7 +196,10 @@ async fn one_client_cannot_use_up_the_limit_of_a_path() {
         .map(|response| response.status().as_u16())
         .collect();
     assert_eq!(statuses, [200, 200, 200, 200, 503, 503, 503, 503]);
-    assert_eq!(shop.public.page("/").await.unwrap(), (200, "home".to_owned()));
+    assert_eq!(
+        shop.public.page("/").await.unwrap(),
+        (200, "home".to_owned())
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -197,7 +214,8 @@ async fn mistakes_in_announcements_are_explained() {
         ("d", r#""path": "/admin", "host": "d""#),
     ] {
         let value = format!("\u{feff}{{\"address\": \"{url}\", {fields}}}\r\n");
-        shop.announce(&format!("services/admin/{instance}"), value).await;
+        shop.announce(&format!("services/admin/{instance}"), value)
+            .await;
     }
     shop.answers("/admin", 200, "admin").await;
     let log = shop.balancer.log();

@@ -1,4 +1,5 @@
-//! `quorate salvage` on the directories of real nodes, and clusters that are restored from its backups.
+//! `quorate salvage` on the directories of real nodes, and clusters that are restored from its
+//! backups.
 
 mod incomplete;
 mod permissions;
@@ -62,7 +63,10 @@ impl Rig {
 
     fn output(&self, words: &str) -> Finished {
         let mut command = quorate();
-        command.args(words.split(' ')).current_dir(&self.dir).env_clear();
+        command
+            .args(words.split(' '))
+            .current_dir(&self.dir)
+            .env_clear();
         command.env("ETCDCTL_ENDPOINTS", &self.client);
         command.envs(["DIAL", "COMMAND"].map(|kind| (format!("ETCDCTL_{kind}_TIMEOUT"), "60s")));
         command.run()
@@ -83,7 +87,8 @@ impl Rig {
         );
     }
 
-    /// Writes `out.db`, checks the exit code and that nothing else has changed, and returns the report.
+    /// Writes `out.db`, checks the exit code and that nothing else has changed, and returns the
+    /// report.
     #[track_caller]
     fn salvage(&self, words: &str, code: i32) -> Value {
         let before = files(self.dir.path());
@@ -101,7 +106,8 @@ impl Rig {
         self.start(data, "").await
     }
 
-    /// A node in `data` whose first keys and users are not in its log, because they come from a backup.
+    /// A node in `data` whose first keys and users are not in its log, because they come from a
+    /// backup.
     async fn with_short_log(&self, commands: &[&str]) -> Process {
         let mut first = self.start("first", "").await;
         for command in commands {
@@ -161,8 +167,8 @@ async fn a_store_that_was_set_aside_comes_back_with_leases_users_and_authors() {
     let observe = || {
         let history: Value =
             serde_json::from_str(&rig.run(&format!("history k --prefix -w json {LOGIN}"))).unwrap();
-        let texts =
-            ["get k --prefix", "lease list", "user list"].map(|words| rig.run(&format!("{words} {LOGIN}")));
+        let texts = ["get k --prefix", "lease list", "user list"]
+            .map(|words| rig.run(&format!("{words} {LOGIN}")));
         (history["revisions"].clone(), texts)
     };
     let before = observe();
@@ -177,7 +183,11 @@ async fn a_store_that_was_set_aside_comes_back_with_leases_users_and_authors() {
         rig.salvage("data", 0);
     }
     for mark in rig.find("COMPLETE") {
-        fs::rename(&mark, mark.with_file_name("snap.00000000FFFFFFFF.generating")).unwrap();
+        fs::rename(
+            &mark,
+            mark.with_file_name("snap.00000000FFFFFFFF.generating"),
+        )
+        .unwrap();
         fs::write(
             mark.with_file_name("snap.00000000FFFFFFFE"),
             "a snapshot that is damaged",
@@ -210,7 +220,9 @@ async fn a_log_with_all_entries_suffices_wherever_it_is() {
 async fn the_log_of_another_member_is_refused() {
     let rig = Rig::new();
     for dir in ["other", "data"] {
-        let mut node = rig.start(dir, &format!("--initial-cluster-token {dir}")).await;
+        let mut node = rig
+            .start(dir, &format!("--initial-cluster-token {dir}"))
+            .await;
         rig.run(&format!("put {dir} 1"));
         node.terminate(DEADLINE).await;
     }
@@ -269,7 +281,10 @@ async fn recover_changes_nothing_and_names_salvage_for_lost_values() {
     rig.remove(".values");
     rig.refuses("recover data", "quorate salvage data --to");
     let report = rig.salvage("data", 3);
-    assert_eq!(report["unknown_revisions"], json!([{"first": 2, "last": 2}]));
+    assert_eq!(
+        report["unknown_revisions"],
+        json!([{"first": 2, "last": 2}])
+    );
     assert_eq!(report["doubtful"], json!([]));
     let _node = rig.restore("restored").await;
     assert_eq!(rig.run("get a --from-key"), "a\n1\n");

@@ -15,7 +15,8 @@ const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/service
 
 impl Shop {
     async fn put(&self, key: &str, value: Value) {
-        self.announce(&format!("services/{key}"), value.to_string()).await;
+        self.announce(&format!("services/{key}"), value.to_string())
+            .await;
     }
 
     async fn pools(&self) -> Result<Vec<Value>, String> {
@@ -24,7 +25,8 @@ impl Shop {
         Ok(serde_json::from_value(stats["pools"].take()).unwrap())
     }
 
-    /// Waits until the only instance of a service has this state, and its last check begins with this text.
+    /// Waits until the only instance of a service has this state, and its last check begins with
+    /// this text.
     async fn checks(&self, service: &str, state: &str, text: &str) {
         eventually(service, || async {
             let pools = self.pools().await?;
@@ -71,23 +73,48 @@ async fn real_servers_are_checked_as_they_are_announced() {
         ),
         python(
             "hypercorn",
-            &["-m", "hypercorn", "--workers", "0", "--bind", &hypercorn, &site],
+            &[
+                "-m",
+                "hypercorn",
+                "--workers",
+                "0",
+                "--bind",
+                &hypercorn,
+                &site,
+            ],
         ),
         python(
             "grpc",
-            &[&format!("{SCRIPTS}/grpc_servers.py"), &serving, &stopping, &plain],
+            &[
+                &format!("{SCRIPTS}/grpc_servers.py"),
+                &serving,
+                &stopping,
+                &plain,
+            ],
         ),
     ];
     // Each line changes the same announcement.
     for (address, protocol, health, state, text) in [
         (&uvicorn, "http", "", "up", "responds: /readyz 400"),
-        (&uvicorn, "http", "/healthz", "down", "/healthz 400 Bad Request"),
+        (
+            &uvicorn,
+            "http",
+            "/healthz",
+            "down",
+            "/healthz 400 Bad Request",
+        ),
         (&uvicorn, "http", "/up", "up", "/up 200"),
         (&uvicorn, "http2", "/up", "down", "no HTTP/2 response"),
         (&hypercorn, "http2", "/up", "up", "/up 200"),
         (&serving, "grpc", "", "up", "gRPC SERVING"),
         (&stopping, "grpc", "", "down", "gRPC NOT_SERVING"),
-        (&plain, "grpc", "", "up", "responds, but has no health service"),
+        (
+            &plain,
+            "grpc",
+            "",
+            "up",
+            "responds, but has no health service",
+        ),
         (
             &nobody,
             "grpc",
@@ -96,7 +123,8 @@ async fn real_servers_are_checked_as_they_are_announced() {
             "no gRPC response: Connection refused",
         ),
     ] {
-        let value = json!({"address": address, "path": "/", "protocol": protocol, "health": health});
+        let value =
+            json!({"address": address, "path": "/", "protocol": protocol, "health": health});
         shop.put("site/1", value).await;
         shop.checks("site", state, text).await;
     }
@@ -108,7 +136,8 @@ async fn the_paths_of_a_service_share_the_checks_of_an_instance() {
     let shop = Shop::start(dir.path());
     let received = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&received);
-    let service = axum::Router::new().fallback(async move || counter.fetch_add(1, SeqCst).to_string());
+    let service =
+        axum::Router::new().fallback(async move || counter.fetch_add(1, SeqCst).to_string());
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(axum::serve(listener, service).into_future());
@@ -117,15 +146,19 @@ async fn the_paths_of_a_service_share_the_checks_of_an_instance() {
         .await;
     eventually("three checks on every path", || async {
         let pools = shop.pools().await?;
-        let is_checked =
-            |pool: &&Value| pool["service"] == "many" && pool["backends"][0]["checks"].as_u64() >= Some(3);
+        let is_checked = |pool: &&Value| {
+            pool["service"] == "many" && pool["backends"][0]["checks"].as_u64() >= Some(3)
+        };
         let checked = pools.iter().filter(is_checked).count();
         (checked == paths.len())
             .then_some(())
             .ok_or(format!("{checked} paths"))
     })
     .await;
-    assert!(received.load(SeqCst) < 3 * paths.len() as u64, "{received:?}");
+    assert!(
+        received.load(SeqCst) < 3 * paths.len() as u64,
+        "{received:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -133,8 +166,11 @@ async fn every_rejection_is_listed_and_logged_once() {
     let dir = tempfile::tempdir().unwrap();
     let shop = Shop::start(dir.path());
     let url = serve("shop").await;
-    shop.put("shop/1", json!({"address": url, "path": "/", "name": "shop-1"}))
-        .await;
+    shop.put(
+        "shop/1",
+        json!({"address": url, "path": "/", "name": "shop-1"}),
+    )
+    .await;
     shop.answers("/", 200, "shop").await;
     // A label of more than 63 bytes is refused without a question to a name server.
     let unknown = "a".repeat(64);
@@ -164,11 +200,16 @@ async fn every_rejection_is_listed_and_logged_once() {
             json!({"address": url, "timeout": "soon"}),
             "is not a valid timeout",
         ),
-        ("typo", json!({"address": url, "helth": "/up"}), "did you mean"),
+        (
+            "typo",
+            json!({"address": url, "helth": "/up"}),
+            "did you mean",
+        ),
     ];
     for instance in 1..=2 {
         for (service, value, _) in &mistakes {
-            shop.put(&format!("{service}/{instance}"), value.clone()).await;
+            shop.put(&format!("{service}/{instance}"), value.clone())
+                .await;
         }
     }
     let listed = async |count: u64| {
@@ -181,14 +222,18 @@ async fn every_rejection_is_listed_and_logged_once() {
         .await
     };
     // Once this has arrived, so has everything before it.
-    shop.put("last/1", json!({"address": url, "path": "/last"})).await;
+    shop.put("last/1", json!({"address": url, "path": "/last"}))
+        .await;
     shop.checks("last", "up", "").await;
     let rejected = listed(9).await;
     let log = shop.balancer.log();
     for (service, _, reason) in &mistakes {
         let mut causes = rejected["causes"].as_array().unwrap().iter();
         let cause = causes.find(|cause| cause["service"] == *service).unwrap();
-        assert!(cause["reason"].as_str().unwrap().contains(reason), "{cause}");
+        assert!(
+            cause["reason"].as_str().unwrap().contains(reason),
+            "{cause}"
+        );
         assert_eq!(log.matches(reason).count(), 1, "{reason}: {log}");
     }
     let (_, metrics) = shop.stats.page("/metrics").await.unwrap();
@@ -198,7 +243,8 @@ async fn every_rejection_is_listed_and_logged_once() {
     ] {
         assert!(metrics.contains(part), "{part}: {metrics}");
     }
-    shop.put("secure/1", json!({"address": url, "path": "/c"})).await;
+    shop.put("secure/1", json!({"address": url, "path": "/c"}))
+        .await;
     listed(8).await;
 }
 
@@ -211,7 +257,8 @@ async fn the_page_has_a_live_row_for_each_service() {
     let shop = Shop::start(dir.path());
     let first = serve("1").await;
     let second = serve("2").await;
-    let instance = |url: &str, name: &str| json!({"address": url, "path": ["/", "/cart"], "name": name});
+    let instance =
+        |url: &str, name: &str| json!({"address": url, "path": ["/", "/cart"], "name": name});
     shop.put("shop/a", instance(&first, "storefront-1")).await;
     shop.answers("/", 200, "1").await;
     let browser = Browser::open(1280, true).await;
@@ -224,7 +271,8 @@ async fn the_page_has_a_live_row_for_each_service() {
 
     shop.put("shop/a", instance(&first, "renamed")).await;
     shop.put("shop/b", instance(&second, "<i>second</i>")).await;
-    shop.put("late/a", json!({"address": first, "path": "<i>"})).await;
+    shop.put("late/a", json!({"address": first, "path": "<i>"}))
+        .await;
     shop.put("internal/a", json!({"address": first})).await;
     browser.sees("Announced without a path: internal").await;
     let row = "//table[@class='services']/tbody[count(tr) = 1]/tr";
@@ -235,15 +283,21 @@ async fn the_page_has_a_live_row_for_each_service() {
         .await;
     browser.sees(r#""<i>" is not a valid path"#).await;
     assert_eq!(
-        browser.run("return document.activeElement.textContent").await,
+        browser
+            .run("return document.activeElement.textContent")
+            .await,
         "shop"
     );
     shop.put("internal/a", json!({"address": first, "path": "/open"}))
         .await;
-    browser.finds("//body[not(contains(., 'without a path'))]").await;
+    browser
+        .finds("//body[not(contains(., 'without a path'))]")
+        .await;
     // The new service has taken the first row.
     assert_eq!(
-        browser.run("return document.activeElement.textContent").await,
+        browser
+            .run("return document.activeElement.textContent")
+            .await,
         "shop"
     );
     browser.resize(360, 700).await;
@@ -255,7 +309,9 @@ async fn the_page_has_a_live_row_for_each_service() {
     );
 
     browser.press("shop").await;
-    browser.finds("//table[@class='paths']//th[code = '/cart']").await;
+    browser
+        .finds("//table[@class='paths']//th[code = '/cart']")
+        .await;
     shop.put("shop/a", instance(&first, "once more")).await;
     browser
         .finds("//table[@class='backends']//th[bdi = 'once more']")

@@ -15,14 +15,18 @@ async fn with_a_starting_member() -> Cluster {
     cluster.ready().await;
     let starting = &mut cluster.nodes[0];
     let args = &mut starting.program().arguments;
-    let at = args.iter().position(|arg| arg == "--listen-peer-urls").unwrap();
+    let at = args
+        .iter()
+        .position(|arg| arg == "--listen-peer-urls")
+        .unwrap();
     args[at + 1] = format!("http://127.0.0.1:{}", free_ports(1));
     starting.start_again();
     starting.until_ok(&metrics).await;
     cluster
 }
 
-/// gRPC's library for Python repeats no call that has failed. With the header of etcd's Go client, a node treats it as that.
+/// gRPC's library for Python repeats no call that has failed. With the header of etcd's Go client,
+/// a node treats it as that.
 const NEVER_REPEATS: &str = r#"
 import grpc, time
 addresses = [url.removeprefix("http://") for url in sys.argv[1:]]
@@ -97,10 +101,14 @@ async fn all_addresses_include_ipv6_unless_told_otherwise_and_the_log_has_etcds_
             .to_owned();
         let node = &mut cluster.nodes[0];
         let args = &mut node.program().arguments;
-        let at = args.iter().position(|arg| arg == "--listen-client-urls").unwrap();
+        let at = args
+            .iter()
+            .position(|arg| arg == "--listen-client-urls")
+            .unwrap();
         args[at + 1] = format!("http://0.0.0.0:{port}");
         node.start_again();
-        node.until_ok(&format!("http://127.0.0.1:{port}/readyz")).await;
+        node.until_ok(&format!("http://127.0.0.1:{port}/readyz"))
+            .await;
         assert_eq!(
             std::net::TcpStream::connect(format!("[::1]:{port}")).is_ok(),
             accepts_ipv6,

@@ -1,11 +1,12 @@
 //! `TOKIO_WORKER_THREADS` sets the number of worker threads, and an invalid value is reported.
 //!
-//! tokio's threads for blocking work have the same name as its workers, and a server starts a few of them. So the tests ask for
-//! far more workers than that.
+//! tokio's threads for blocking work have the same name as its workers, and a server starts a few
+//! of them. So the tests ask for far more workers than that.
 
 use crate::demo::PORTS;
 use crate::harness::{
-    Cluster, DEADLINE, Execute, Finished, Launcher, Process, eventually, free_ports, quorate, runtime_threads,
+    Cluster, DEADLINE, Execute, Finished, Launcher, Process, eventually, free_ports, quorate,
+    runtime_threads,
 };
 
 const VARIABLE: &str = "TOKIO_WORKER_THREADS";
@@ -18,7 +19,10 @@ fn environment(value: &str) -> Vec<(String, String)> {
 
 /// Starts a node and a balancer with this value of the variable, and waits until both are ready.
 async fn servers(value: &str) -> (Cluster, Process) {
-    let cluster = Launcher::new(1).environment(environment(value)).start().await;
+    let cluster = Launcher::new(1)
+        .environment(environment(value))
+        .start()
+        .await;
     let first = free_ports(3);
     let [client, http, stats] = [0, 1, 2].map(|offset| format!("127.0.0.1:{}", first + offset));
     let mut balancer = Process::prepared("balancer", cluster.dir(), vec!["balancer".to_owned()]);
@@ -39,7 +43,9 @@ async fn has_many_workers(pid: u32) {
     eventually("the worker threads", || async {
         let count = runtime_threads(pid);
         let is_expected = (MANY..2 * MANY).contains(&count);
-        is_expected.then_some(()).ok_or(format!("{pid} has {count}"))
+        is_expected
+            .then_some(())
+            .ok_or(format!("{pid} has {count}"))
     })
     .await;
 }

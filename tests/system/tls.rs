@@ -9,8 +9,8 @@ use quorate_oracle as oracle;
 
 use crate::harness::{Cluster, Execute, Launcher, Process, eventually, free_ports, quorate_dir};
 
-/// Runs a shell script in a directory, with `quorate` and etcd's programs in PATH. Returns its output, or its error
-/// messages if it failed.
+/// Runs a shell script in a directory, with `quorate` and etcd's programs in PATH. Returns its
+/// output, or its error messages if it failed.
 fn sh(dir: &Path, script: &str) -> Result<String, String> {
     let path = format!(
         "{}:{}:{}",
@@ -50,7 +50,8 @@ fn servers() -> Vec<Server> {
         .collect()
 }
 
-/// Starts a cluster with flags as a shell in `dir` reads them. Returns it with the client port of its first member.
+/// Starts a cluster with flags as a shell in `dir` reads them. Returns it with the client port of
+/// its first member.
 fn start(dir: &Path, server: Server, members: usize, flags: &str) -> (Cluster, u16) {
     let launcher = Launcher::new(members).https();
     let mut cluster = match server {
@@ -98,7 +99,8 @@ async fn one_command_makes_all_certificates_and_clients_are_no_members() {
     let flags = command.unwrap().trim().trim_start_matches("quorate node");
     let (mut cluster, port) = start(dir, Server::Node, 1, flags);
     let peer_port = port_of(&cluster.members[0].peer_url);
-    let root = "--cacert certs/client-ca.pem --cert certs/user-root.pem --key certs/user-root-key.pem";
+    let root =
+        "--cacert certs/client-ca.pem --cert certs/user-root.pem --key certs/user-root-key.pem";
     succeeds(
         dir,
         &format!("quorate health https://localhost:{port}/readyz {root}"),
@@ -170,8 +172,9 @@ async fn a_self_signed_certificate_will_do_for_everybody() {
         let put = format!("quorate put k v --endpoints https://localhost:{first} {client}");
         succeeds(dir, &put, &mut cluster.nodes).await;
         if oracle::is_here() {
-            let get =
-                format!("etcdctl get k --print-value-only --endpoints https://localhost:{first} {client}");
+            let get = format!(
+                "etcdctl get k --print-value-only --endpoints https://localhost:{first} {client}"
+            );
             assert_eq!(sh(dir, &get).unwrap(), "v\n");
         }
         sh(
@@ -190,7 +193,8 @@ async fn a_self_signed_certificate_will_do_for_everybody() {
     }
 }
 
-/// Uses the same certificate for a balancer in front of the nodes, and for a web app that connects to the balancer.
+/// Uses the same certificate for a balancer in front of the nodes, and for a web app that connects
+/// to the balancer.
 async fn behind_the_balancer(dir: &Path, node: u16) {
     let port = free_ports(4);
     let file = |name: &str| dir.join(name).display().to_string();
@@ -289,8 +293,9 @@ async fn a_node_says_that_its_peer_port_is_open_to_everybody() {
 async fn start_balancer(dir: &Path, flags: &str) -> (Process, u16, u16) {
     let client = free_ports(2);
     let stats = client + 1;
-    let line =
-        format!("balancer --listen-client 127.0.0.1:{client} --listen-stats 127.0.0.1:{stats} {flags}");
+    let line = format!(
+        "balancer --listen-client 127.0.0.1:{client} --listen-stats 127.0.0.1:{stats} {flags}"
+    );
     let args = line
         .split(' ')
         .map(|word| word.replace("DIR", dir.to_str().unwrap()));
@@ -335,7 +340,8 @@ async fn the_balancer_checks_names_and_reloads_revocation_lists() {
     balancer.until_logged("has been revoked").await;
 
     std::fs::write(list, "damaged").unwrap();
-    let reported = format!(r#"curl -sS 127.0.0.1:{stats}/metrics | grep -F '"certificate-unusable"}} 1'"#);
+    let reported =
+        format!(r#"curl -sS 127.0.0.1:{stats}/metrics | grep -F '"certificate-unusable"}} 1'"#);
     succeeds(dir, &reported, &mut []).await;
     sh(dir, &as_lost).unwrap_err();
     sh(dir, &as_good).unwrap();
@@ -362,7 +368,8 @@ async fn both_sides_of_a_connection_warn_about_an_expiring_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     write_old_certificate(dir);
-    let serving = "--cert-file DIR/old.pem --key-file DIR/old-key.pem --trusted-ca-file DIR/old.pem";
+    let serving =
+        "--cert-file DIR/old.pem --key-file DIR/old-key.pem --trusted-ca-file DIR/old.pem";
     let (mut cluster, node) = start(
         dir,
         Server::Node,
@@ -390,7 +397,11 @@ async fn both_sides_of_a_connection_warn_about_an_expiring_certificate() {
         balancer.until_logged(text).await;
     }
 
-    let pages = sh(dir, &format!("curl -sS 127.0.0.1:{stats}/{{stats,metrics}}")).unwrap();
+    let pages = sh(
+        dir,
+        &format!("curl -sS 127.0.0.1:{stats}/{{stats,metrics}}"),
+    )
+    .unwrap();
     for text in [
         "The certificate in --backend-cert expires in",
         r#"quorate_lb_certificate_expiry_timestamp_seconds{flag="--backend-cert"}"#,

@@ -1,4 +1,5 @@
-//! The answers, metrics and flags of etcdctl that etcd has added since 3.5. The expected values are those of etcd 3.7.1.
+//! The answers, metrics and flags of etcdctl that etcd has added since 3.5. The expected values are
+//! those of etcd 3.7.1.
 
 use serde_json::{Value, json};
 
@@ -36,7 +37,10 @@ impl Node {
     }
 
     async fn post(&self, path: &str, body: Value) -> Value {
-        let response = http().post(format!("{}/v3/{path}", self.url)).json(&body).send();
+        let response = http()
+            .post(format!("{}/v3/{path}", self.url))
+            .json(&body)
+            .send();
         response.await.unwrap().json().await.unwrap()
     }
 
@@ -87,8 +91,11 @@ async fn requests_and_alarms_have_metrics() {
     let node = Node::start(&[]).await;
     node.ok("put a 1");
     node.fails("put a 1 --lease 77", "lease");
-    node.post("kv/txn", json!({"success": [{"request_range": {"key": "YQ=="}}]}))
-        .await;
+    node.post(
+        "kv/txn",
+        json!({"success": [{"request_range": {"key": "YQ=="}}]}),
+    )
+    .await;
     node.fails("get a --rev 77", "future");
     node.ok("defrag");
     let alarm = |action| json!({"action": action, "memberID": "31", "alarm": "CORRUPT"});
@@ -114,7 +121,10 @@ async fn watches_have_metrics() {
     node.ok("put a 1");
     node.ok("put a 2");
     let watch = json!({"create_request": {"key": "YQ==", "start_revision": 1}});
-    let stream = http().post(format!("{}/v3/watch", node.url)).json(&watch).send();
+    let stream = http()
+        .post(format!("{}/v3/watch", node.url))
+        .json(&watch)
+        .send();
     let mut stream = stream.await.unwrap();
     let mut received = String::new();
     while !received.contains("events") {
@@ -158,7 +168,8 @@ async fn get_filters_streams_and_prints_hex() {
     let id = format!("{:x}", members["members"][0]["ID"].as_u64().unwrap());
     let json = node.ok("member list --consistency s --hex -w json");
     assert!(
-        json.contains(&format!(r#""member_id":"{id}""#)) && json.contains(&format!(r#""ID":"{id}""#)),
+        json.contains(&format!(r#""member_id":"{id}""#))
+            && json.contains(&format!(r#""ID":"{id}""#)),
         "{json}"
     );
     let fields = node.ok("member list --hex -w fields");
@@ -169,13 +180,19 @@ async fn get_filters_streams_and_prints_hex() {
 async fn the_status_of_an_endpoint_has_all_fields() {
     let node = Node::start(&["--quota-backend-bytes=123456789"]).await;
     let fields = node.ok("endpoint status -w fields");
-    let names: Vec<&str> = fields.lines().filter_map(|line| line.split('"').nth(1)).collect();
+    let names: Vec<&str> = fields
+        .lines()
+        .filter_map(|line| line.split('"').nth(1))
+        .collect();
     assert_eq!(
         names.join(" "),
         "ClusterID MemberID Revision RaftTerm Version StorageVersion DBSize DBSizeInUse DBSizeQuota Leader IsLearner \
          RaftIndex RaftTerm RaftAppliedIndex Errors Endpoint DowngradeTargetVersion DowngradeEnabled"
     );
-    assert!(fields.contains("\n\"DBSizeQuota\" : 123456789\n"), "{fields}");
+    assert!(
+        fields.contains("\n\"DBSizeQuota\" : 123456789\n"),
+        "{fields}"
+    );
     assert!(
         fields.ends_with("\"DowngradeTargetVersion\" : \"\"\n\"DowngradeEnabled\" : false\n\n"),
         "{fields}"
@@ -210,12 +227,19 @@ async fn limits_of_the_client_never_hide_a_write() {
 #[tokio::test]
 async fn a_token_replaces_the_login() {
     let node = Node::start(&["--bcrypt-cost=4"]).await;
-    for words in ["user add root:pw", "user grant-role root root", "auth enable"] {
+    for words in [
+        "user add root:pw",
+        "user grant-role root root",
+        "auth enable",
+    ] {
         node.ok(words);
     }
     assert!(node.ok("auth status").contains("true"));
     let login = node
-        .post("auth/authenticate", json!({"name": "root", "password": "pw"}))
+        .post(
+            "auth/authenticate",
+            json!({"name": "root", "password": "pw"}),
+        )
         .await;
     let flag = format!("--auth-jwt-token {}", login["token"].as_str().unwrap());
     for words in [

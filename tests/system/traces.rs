@@ -63,7 +63,8 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A collector for all three protocols. It also serves as a backend, which responds with the headers that it gets.
+/// A collector for all three protocols. It also serves as a backend, which responds with the
+/// headers that it gets.
 #[derive(Clone)]
 struct Collector {
     address: String,
@@ -95,7 +96,8 @@ impl Collector {
 
     async fn answer(self, request: Request<Body>) -> Response<Body> {
         if request.uri().path().starts_with("/opentelemetry.") {
-            let mut server = TraceServiceServer::new(self).accept_compressed(CompressionEncoding::Gzip);
+            let mut server =
+                TraceServiceServer::new(self).accept_compressed(CompressionEncoding::Gzip);
             return server.call(request).await.unwrap().map(Body::new);
         }
         let (head, body) = request.into_parts();
@@ -146,7 +148,9 @@ impl Collector {
     async fn span_with(&self, name: &str, value: &str) -> Exported {
         eventually(&format!("a span with {name} = {value}"), || async {
             let spans = self.spans.lock();
-            let found = spans.iter().find(|it| object(&it.span.attributes)[name] == value);
+            let found = spans
+                .iter()
+                .find(|it| object(&it.span.attributes)[name] == value);
             found.cloned().ok_or_else(|| format!("{spans:?}"))
         })
         .await
@@ -202,7 +206,10 @@ impl Server {
     async fn start(variables: &[&str], flags: impl Fn(u16) -> String) -> Server {
         let dir = tempfile::tempdir().unwrap();
         let port = free_ports(3);
-        let mut words: Vec<String> = variables.iter().map(|&variable| variable.to_owned()).collect();
+        let mut words: Vec<String> = variables
+            .iter()
+            .map(|&variable| variable.to_owned())
+            .collect();
         words.push(QUORATE.to_owned());
         words.extend(flags(port).split(' ').map(|word| match word {
             "data" => dir.path().join(word).display().to_string(),
@@ -225,9 +232,9 @@ impl Server {
     /// The headers that the backend gets for a request with these.
     async fn passes_on(&self, path: &str, headers: &[(&str, &str)]) -> BTreeMap<String, String> {
         let request = reqwest::Client::new().get(format!("{}{path}", self.url));
-        let request = headers
-            .iter()
-            .fold(request, |request, (name, value)| request.header(*name, *value));
+        let request = headers.iter().fold(request, |request, (name, value)| {
+            request.header(*name, *value)
+        });
         request.send().await.unwrap().json().await.unwrap()
     }
 
@@ -260,15 +267,27 @@ async fn every_protocol_carries_headers_and_resource_over_tls() {
     let dir = tempfile::tempdir().unwrap();
     let backend = Collector::start(Security::Plain).await;
     let collector = secure_collector(dir.path()).await;
-    let file = |option, name| format!("OTEL_EXPORTER_OTLP_{option}={}", dir.path().join(name).display());
+    let file = |option, name| {
+        format!(
+            "OTEL_EXPORTER_OTLP_{option}={}",
+            dir.path().join(name).display()
+        )
+    };
     for (protocol, content_type, encoding) in [
         ("", "application/json", "content-encoding"),
-        ("http/protobuf", "application/x-protobuf", "content-encoding"),
+        (
+            "http/protobuf",
+            "application/x-protobuf",
+            "content-encoding",
+        ),
         ("grpc", "application/grpc", "grpc-encoding"),
     ] {
         // As `docker --env-file` passes on a file that was saved on Windows.
         let variables = [
-            &format!("OTEL_EXPORTER_OTLP_ENDPOINT=\"https://{}\"\r", collector.address),
+            &format!(
+                "OTEL_EXPORTER_OTLP_ENDPOINT=\"https://{}\"\r",
+                collector.address
+            ),
             &format!("OTEL_EXPORTER_OTLP_PROTOCOL={protocol}\r"),
             "OTEL_EXPORTER_OTLP_HEADERS='x-team=a, x-api-key=top%20secret'\r",
             "OTEL_EXPORTER_OTLP_COMPRESSION=\"gzip\"\r",
@@ -289,7 +308,9 @@ async fn every_protocol_carries_headers_and_resource_over_tls() {
         assert_eq!(&hex(&span.trace_id), id);
         assert_eq!(headers["content-type"], content_type);
         assert_eq!(headers[encoding], "gzip");
-        let own = headers.iter().filter(|(name, _)| name.as_str().contains("x-"));
+        let own = headers
+            .iter()
+            .filter(|(name, _)| name.as_str().contains("x-"));
         let own: Value = own
             .map(|(name, value)| (name.as_str(), value.to_str().unwrap()))
             .collect();
@@ -333,10 +354,14 @@ async fn the_span_of_a_request_follows_the_conventions() {
     assert_eq!(object(&span.attributes), expected);
 
     // The state of an invalid context does not belong to the new trace.
-    let passed_on = balancer.passes_on("/", &[("traceparent", "x"), headers[1]]).await;
+    let passed_on = balancer
+        .passes_on("/", &[("traceparent", "x"), headers[1]])
+        .await;
     assert!(passed_on["traceparent"].ends_with("-01") && !passed_on.contains_key("tracestate"));
     let unsampled = traceparent("00");
-    let passed_on = balancer.passes_on("/", &[("traceparent", &unsampled)]).await;
+    let passed_on = balancer
+        .passes_on("/", &[("traceparent", &unsampled)])
+        .await;
     assert_eq!(passed_on["traceparent"], unsampled);
 }
 
@@ -394,7 +419,9 @@ async fn a_node_records_the_calls_of_a_trace() {
         .await
         .unwrap_err();
     for status in ["OK", "OUT_OF_RANGE"] {
-        let Exported { resource, span, .. } = collector.span_with("rpc.response.status_code", status).await;
+        let Exported { resource, span, .. } = collector
+            .span_with("rpc.response.status_code", status)
+            .await;
         assert_eq!(resource["service.name"], "quorate-node");
         assert_eq!(hex(&span.trace_id), context.trace_id());
         let attributes = object(&span.attributes);
@@ -407,7 +434,10 @@ async fn a_node_records_the_calls_of_a_trace() {
 
 #[tokio::test]
 async fn a_node_starts_whatever_the_variables_are() {
-    let closed = format!("OTEL_EXPORTER_OTLP_ENDPOINT=https://127.0.0.1:{}", free_ports(1));
+    let closed = format!(
+        "OTEL_EXPORTER_OTLP_ENDPOINT=https://127.0.0.1:{}",
+        free_ports(1)
+    );
     for (variables, warning) in [
         (
             &["OTEL_EXPORTER_OTLP_ENDPOINT=ftp://me:secret@127.0.0.1"][..],
@@ -441,7 +471,11 @@ async fn a_collector_that_fails_causes_one_warning() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     for (address, timeout, problem) in [
         (format!("127.0.0.1:{}", free_ports(1)), 10_000, "refused"),
-        (format!("{}/fail", backend.address), 10_000, "status code: 500"),
+        (
+            format!("{}/fail", backend.address),
+            10_000,
+            "status code: 500",
+        ),
         (
             silent.local_addr().unwrap().to_string(),
             20,
@@ -464,7 +498,10 @@ async fn a_collector_that_fails_causes_one_warning() {
             .lines()
             .filter(|line| line.contains("cannot export traces"))
             .collect();
-        assert!(matches!(warnings[..], [only] if only.contains(problem)), "{log}");
+        assert!(
+            matches!(warnings[..], [only] if only.contains(problem)),
+            "{log}"
+        );
         assert!(!log.contains("secret"), "{log}");
     }
 }
@@ -491,5 +528,8 @@ async fn the_last_spans_are_sent_at_the_end_unless_that_takes_too_long() {
     ];
     let mut balancer = Server::balancer(&collector, &variables).await;
     balancer.stop().await;
-    balancer.process.until_logged("the last spans may be lost").await;
+    balancer
+        .process
+        .until_logged("the last spans may be lost")
+        .await;
 }

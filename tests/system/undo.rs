@@ -1,4 +1,5 @@
-//! Undoes changes that are too large for one revision, or older than the history, through the command line.
+//! Undoes changes that are too large for one revision, or older than the history, through the
+//! command line.
 
 use std::{
     fs,
@@ -19,9 +20,12 @@ const VALUE_BYTES: usize = 100_000;
 
 fn command(cluster: &Cluster, line: &str) -> Command {
     let mut command = quorate();
-    command
-        .args(line.split(' '))
-        .args(["--endpoints", &cluster.endpoints(), "--command-timeout", "30s"]);
+    command.args(line.split(' ')).args([
+        "--endpoints",
+        &cluster.endpoints(),
+        "--command-timeout",
+        "30s",
+    ]);
     command
         .current_dir(cluster.dir())
         .stdin(Stdio::null())
@@ -120,7 +124,13 @@ async fn a_large_deletion_is_undone_despite_an_interruption_a_later_write_and_a_
     assert!(output.status.success(), "{}", text(&output));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(report["kept"], 1);
-    let expected = (0..KEYS).map(|n| if n == 300 { "newer".to_owned() } else { value(n) });
+    let expected = (0..KEYS).map(|n| {
+        if n == 300 {
+            "newer".to_owned()
+        } else {
+            value(n)
+        }
+    });
     assert!(
         keys(&cluster)
             .await
@@ -129,7 +139,8 @@ async fn a_large_deletion_is_undone_despite_an_interruption_a_later_write_and_a_
             .eq(expected)
     );
     assert!(
-        run(&cluster, "history app/ --prefix --limit 1").contains(&format!("(undo of {mistake}, in parts)"))
+        run(&cluster, "history app/ --prefix --limit 1")
+            .contains(&format!("(undo of {mistake}, in parts)"))
     );
     assert!(fail(&cluster, &format!("undo {mistake} --yes")).contains("a part of the same undo"));
 
@@ -155,9 +166,16 @@ async fn what_the_quota_cannot_hold_twice_is_exported_and_imported() {
     let mistake = json_of(&source, "del app/ --prefix")["header"]["revision"]
         .as_i64()
         .unwrap();
-    assert!(fail(&source, &format!("undo {mistake} --yes --in-parts")).contains("of the quota are free"));
+    assert!(
+        fail(&source, &format!("undo {mistake} --yes --in-parts"))
+            .contains("of the quota are free")
+    );
     assert_eq!(count(&source).await, Ok(0));
-    fs::write(&file, run(&source, &format!("export app/ --rev {}", mistake - 1))).unwrap();
+    fs::write(
+        &file,
+        run(&source, &format!("export app/ --rev {}", mistake - 1)),
+    )
+    .unwrap();
     let import = format!("import {} --prune --yes --in-parts", file.display());
 
     let target = Launcher::new(1).start().await;
@@ -197,15 +215,20 @@ async fn keys_return_from_a_backup_of_either_store() {
             run(&cluster, line);
         }
         let file = source.dir().join("night.db");
-        let revert = |what: &str, file: &Path| format!("revert {what} --from {} --yes", file.display());
+        let revert =
+            |what: &str, file: &Path| format!("revert {what} --from {} --yes", file.display());
         run(&cluster, &revert("app/ --prefix", &file));
         assert_eq!(
             run(&cluster, "get a --from-key"),
             "app/a\ngood\napp/b\ngood\nother\nnewer\n"
         );
-        assert_eq!(json_of(&cluster, "get app/a")["kvs"][0]["lease"], Value::Null);
+        assert_eq!(
+            json_of(&cluster, "get app/a")["kvs"][0]["lease"],
+            Value::Null
+        );
         assert!(
-            run(&cluster, &revert("*/a --glob --to 2", &file)).starts_with("~ app/a: \"good\" -> \"old\"")
+            run(&cluster, &revert("*/a --glob --to 2", &file))
+                .starts_with("~ app/a: \"good\" -> \"old\"")
         );
 
         let mut damaged = fs::read(&file).unwrap();
@@ -220,7 +243,9 @@ async fn success_means_that_the_mistake_is_gone_and_a_dry_run_needs_the_same_rig
     let cluster = Launcher::new(1).flags(["--bcrypt-cost=4"]).start().await;
     let lease = format!(
         "{:x}",
-        json_of(&cluster, "lease grant 3600")["ID"].as_i64().unwrap()
+        json_of(&cluster, "lease grant 3600")["ID"]
+            .as_i64()
+            .unwrap()
     );
     run(&cluster, &format!("put app/a 1 --lease {lease}"));
     run(&cluster, &format!("lease revoke {lease}"));
@@ -246,13 +271,18 @@ async fn success_means_that_the_mistake_is_gone_and_a_dry_run_needs_the_same_rig
     }
     for line in ["del app/ --prefix", "undo 4", "revert app/ --prefix --to 1"] {
         assert!(
-            fail(&cluster, &format!("{line} --dry-run --user ada:pw")).contains("permission denied"),
+            fail(&cluster, &format!("{line} --dry-run --user ada:pw"))
+                .contains("permission denied"),
             "{line}"
         );
         assert!(
-            run(&cluster, &format!("{line} --dry-run --user root:pw")).contains("1 key would be deleted"),
+            run(&cluster, &format!("{line} --dry-run --user root:pw"))
+                .contains("1 key would be deleted"),
             "{line}"
         );
     }
-    assert_eq!(run(&cluster, "get app/b --print-value-only --user ada:pw"), "1\n");
+    assert_eq!(
+        run(&cluster, "get app/b --print-value-only --user ada:pw"),
+        "1\n"
+    );
 }

@@ -1,5 +1,5 @@
-//! Opens data directories, standbys and backups of earlier builds. Clients must get the same responses as from those
-//! builds. tests/fixtures/README.md describes the data.
+//! Opens data directories, standbys and backups of earlier builds. Clients must get the same
+//! responses as from those builds. tests/fixtures/README.md describes the data.
 
 mod failover;
 #[path = "../fixtures/mod.rs"]
@@ -32,11 +32,16 @@ fn three_nodes(dir: &Path, peer_urls: &[String; NODES]) -> Nodes {
 /// Starts the etcd that a standby has copied.
 async fn source_of_standby(dir: &Path) -> Cluster {
     std::fs::rename(dir.join("etcd"), dir.join("etcd1")).unwrap();
-    Launcher::new(1).etcd().named("etcd").in_dir(dir).start().await
+    Launcher::new(1)
+        .etcd()
+        .named("etcd")
+        .in_dir(dir)
+        .start()
+        .await
 }
 
-/// The archive `log` contains the complete log but no store, which has to be rebuilt. In `store`, the log begins long
-/// after the data.
+/// The archive `log` contains the complete log but no store, which has to be rebuilt. In `store`,
+/// the log begins long after the data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_directories_of_earlier_builds_are_taken_over() {
     let (peer_urls, _turn) = peers(CLUSTER_NETWORK).await;
@@ -57,7 +62,8 @@ async fn data_directories_of_earlier_builds_are_taken_over() {
     }
 }
 
-/// A move from etcd that an earlier build has begun is completed by this one. The archives differ like `log` and `store`.
+/// A move from etcd that an earlier build has begun is completed by this one. The archives differ
+/// like `log` and `store`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn standbys_of_earlier_builds_are_taken_into_service() {
     let has_etcd = oracle::is_here();

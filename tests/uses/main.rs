@@ -1,6 +1,7 @@
 //! One short test of each use in README, on real processes.
 //!
-//! `scripts/test quick` runs this program, so that it need not compile the much larger `tests/system`.
+//! `scripts/test quick` runs this program, so that it need not compile the much larger
+//! `tests/system`.
 
 #![allow(clippy::unwrap_used, reason = "a test that panics fails")]
 
@@ -27,7 +28,8 @@ async fn kv_client_stores_a_key_and_undoes_its_deletion() {
     assert_eq!(kv_client("put greeting hello"), "OK\n");
     assert_eq!(kv_client("get greeting"), "greeting\nhello\n");
 
-    let deletion: serde_json::Value = serde_json::from_str(&kv_client("del greeting -w json")).unwrap();
+    let deletion: serde_json::Value =
+        serde_json::from_str(&kv_client("del greeting -w json")).unwrap();
     assert_eq!(kv_client("get greeting --prefix"), "");
 
     kv_client(&format!("undo {} --yes", deletion["header"]["revision"]));
@@ -43,7 +45,10 @@ async fn the_form_registers_a_name_that_survives_the_leader() {
 
     let leader = system.cluster.leader().await;
     system.cluster.nodes[leader].kill();
-    assert_eq!(eventually("the list of names", || browser.names()).await, ["Ada"]);
+    assert_eq!(
+        eventually("the list of names", || browser.names()).await,
+        ["Ada"]
+    );
 }
 
 /// Compose scales a cluster with these flags. The container tests run Compose itself.
@@ -72,14 +77,18 @@ async fn nodes_join_and_leave() {
 }
 
 async fn until_all_vote(client: &kv_client::Client, size: usize) {
-    eventually(&format!("the cluster consists of {size} voters"), || async {
-        let list = client
-            .member_list(true)
-            .await
-            .map_err(|error| error.to_string())?;
-        let is_complete = list.members.len() == size && list.members.iter().all(|member| !member.is_learner);
-        is_complete.then_some(()).ok_or(format!("{list:?}"))
-    })
+    eventually(
+        &format!("the cluster consists of {size} voters"),
+        || async {
+            let list = client
+                .member_list(true)
+                .await
+                .map_err(|error| error.to_string())?;
+            let is_complete =
+                list.members.len() == size && list.members.iter().all(|member| !member.is_learner);
+            is_complete.then_some(()).ok_or(format!("{list:?}"))
+        },
+    )
     .await;
 }
 

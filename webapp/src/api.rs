@@ -55,7 +55,9 @@ pub(crate) fn problem(problem: &Problem) -> Response {
     )
         .into_response();
     if let Some(seconds) = problem.retry_after_s() {
-        response.headers_mut().insert(header::RETRY_AFTER, seconds.into());
+        response
+            .headers_mut()
+            .insert(header::RETRY_AFTER, seconds.into());
     }
     response
 }
@@ -129,7 +131,10 @@ pub(crate) async fn lookup(
     respond(try_lookup(&app, name).await)
 }
 
-async fn try_lookup(app: &App, name: Result<Path<String>, PathRejection>) -> Result<Response, Problem> {
+async fn try_lookup(
+    app: &App,
+    name: Result<Path<String>, PathRejection>,
+) -> Result<Response, Problem> {
     let (_, entry) = app.look_up(&name.map_err(|_| Problem::BadPath)?).await?;
     Ok(Json(entry).into_response())
 }

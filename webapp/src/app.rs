@@ -11,8 +11,8 @@ use crate::submission::Submission;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Maximum number of concurrent requests, not counting health and metrics. Further ones get status 503 at once,
-/// which is better than a queue in which all requests time out.
+/// Maximum number of concurrent requests, not counting health and metrics. Further ones get status
+/// 503 at once, which is better than a queue in which all requests time out.
 pub(crate) const REQUESTS_MAX: usize = 512;
 
 /// The state shared by all requests.
@@ -27,8 +27,9 @@ pub struct App {
 }
 
 impl App {
-    /// Creates an app that serves at most `REQUESTS_MAX` requests at once. `names` provides new names for open
-    /// pages. `host` is shown on the pages and stored with each name that is registered here.
+    /// Creates an app that serves at most `REQUESTS_MAX` requests at once. `names` provides new
+    /// names for open pages. `host` is shown on the pages and stored with each name that is
+    /// registered here.
     pub fn new(registry: Registry, names: Arc<Names>, clock: Arc<dyn Clock>, host: String) -> App {
         App {
             registry,
@@ -41,8 +42,8 @@ impl App {
         }
     }
 
-    /// Adds a link to the console of the cluster to every page. If the address has no host, as in `http://:2379/console/`,
-    /// the link leads to the host that the browser visits.
+    /// Adds a link to the console of the cluster to every page. If the address has no host, as in
+    /// `http://:2379/console/`, the link leads to the host that the browser visits.
     #[must_use]
     pub fn with_console(mut self, console: Option<String>) -> App {
         self.console = console;
@@ -68,13 +69,20 @@ pub(crate) struct Registered {
 /// Operations shared by the pages and the API.
 impl App {
     /// Registers a name with the current time and the name of this host.
-    pub(crate) async fn register(&self, typed: &str, submission: Submission) -> Result<Registered, Problem> {
+    pub(crate) async fn register(
+        &self,
+        typed: &str,
+        submission: Submission,
+    ) -> Result<Registered, Problem> {
         let name = parse_name(typed)?;
         let stored = StoredEntry::new(&name, self.clock.now(), &self.host, submission.id(&name));
 
         let mut outcome = self.registry.register(&name, &stored).await;
         if submission.is_unsure
-            && matches!(outcome, Err(StoreError::Refused(_) | StoreError::Exhausted(_)))
+            && matches!(
+                outcome,
+                Err(StoreError::Refused(_) | StoreError::Exhausted(_))
+            )
             && let Some(earlier) = self.registry.read_outcome(&name, &stored).await
         {
             outcome = Ok(earlier);
@@ -86,16 +94,15 @@ impl App {
                 name,
                 earlier: Box::new(earlier),
             }),
-            // This request stored nothing, but the outcome of the earlier submission is still unknown.
-            Err(StoreError::NoQuorum(why) | StoreError::Timeout(why) | StoreError::Refused(why))
-                if submission.is_unsure =>
-            {
-                Err(Problem::registering(
-                    name,
-                    submission,
-                    StoreError::OutcomeUnknown(why),
-                ))
-            }
+            // This request stored nothing, but the outcome of the earlier submission is still
+            // unknown.
+            Err(
+                StoreError::NoQuorum(why) | StoreError::Timeout(why) | StoreError::Refused(why),
+            ) if submission.is_unsure => Err(Problem::registering(
+                name,
+                submission,
+                StoreError::OutcomeUnknown(why),
+            )),
             Err(error) => Err(Problem::registering(name, submission, error)),
         }
     }
@@ -103,7 +110,12 @@ impl App {
     /// Looks up the entry of a name.
     pub(crate) async fn look_up(&self, typed: &str) -> Result<(Name, Entry), Problem> {
         let name = parse_name(typed)?;
-        match self.registry.lookup(&name).await.map_err(Problem::reading)? {
+        match self
+            .registry
+            .lookup(&name)
+            .await
+            .map_err(Problem::reading)?
+        {
             Some(entry) => Ok((name, entry)),
             None => Err(Problem::NotRegistered),
         }

@@ -1,5 +1,5 @@
-//! The stylesheet, the script and the icon, embedded in the binary. They are separate files because the pages do
-//! not allow inline content.
+//! The stylesheet, the script and the icon, embedded in the binary. They are separate files because
+//! the pages do not allow inline content.
 
 use axum::response::IntoResponse;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -15,8 +15,8 @@ pub(crate) const STYLE_PATH: &str = "/assets/style.css";
 pub(crate) const SCRIPT_PATH: &str = "/assets/live.js";
 pub(crate) const ICON_PATH: &str = "/assets/icon.svg";
 
-/// How long a browser may cache an asset. This is short, and links contain a hash of the content, because a
-/// balancer can have instances of two versions during an update.
+/// How long a browser may cache an asset. This is short, and links contain a hash of the content,
+/// because a balancer can have instances of two versions during an update.
 const CACHE: &str = "public, max-age=3600";
 
 /// The link to the stylesheet. It changes with the content.
@@ -43,13 +43,19 @@ pub(crate) async fn script() -> impl IntoResponse {
 
 pub(crate) async fn style() -> impl IntoResponse {
     (
-        [(CONTENT_TYPE, "text/css; charset=utf-8"), (CACHE_CONTROL, CACHE)],
+        [
+            (CONTENT_TYPE, "text/css; charset=utf-8"),
+            (CACHE_CONTROL, CACHE),
+        ],
         STYLE,
     )
 }
 
 pub(crate) async fn icon() -> impl IntoResponse {
-    ([(CONTENT_TYPE, "image/svg+xml"), (CACHE_CONTROL, CACHE)], ICON)
+    (
+        [(CONTENT_TYPE, "image/svg+xml"), (CACHE_CONTROL, CACHE)],
+        ICON,
+    )
 }
 
 /// The OpenAPI document. `tests/system/surface/openapi` checks it against the running app.

@@ -35,11 +35,15 @@ pub(crate) enum BodyError {
     Broken,
 }
 
-/// Reads the whole body of a request. Its `Content-Type` must be `expected`; parameters are ignored.
+/// Reads the whole body of a request. Its `Content-Type` must be `expected`; parameters are
+/// ignored.
 ///
 /// # Errors
 /// Any [`BodyError`].
-pub(crate) async fn read(request: Request<Body>, expected: &'static str) -> Result<Bytes, BodyError> {
+pub(crate) async fn read(
+    request: Request<Body>,
+    expected: &'static str,
+) -> Result<Bytes, BodyError> {
     if !has_type(request.headers(), expected) {
         return Err(BodyError::WrongType { expected });
     }
@@ -57,14 +61,17 @@ pub(crate) async fn read(request: Request<Body>, expected: &'static str) -> Resu
     Err(refusal)
 }
 
-/// Discards the rest of a body that is too large, within [`DISCARD_BYTES_MAX`] and [`DISCARD_TIMEOUT`]. Closing a
-/// connection with unread data resets it, and many clients then lose the response.
+/// Discards the rest of a body that is too large, within [`DISCARD_BYTES_MAX`] and
+/// [`DISCARD_TIMEOUT`]. Closing a connection with unread data resets it, and many clients then lose
+/// the response.
 async fn discard(mut body: Body) {
     let read = async {
         let mut left = DISCARD_BYTES_MAX;
         while let Some(Ok(frame)) = body.frame().await {
             let len = frame.data_ref().map_or(0, Bytes::len);
-            let Some(rest) = left.checked_sub(len) else { return };
+            let Some(rest) = left.checked_sub(len) else {
+                return;
+            };
             left = rest;
         }
     };

@@ -21,8 +21,8 @@ const SERVICE: &str = "webapp";
 const AUTO: &str = "auto";
 /// The longest host name, as in DNS.
 const HOST_NAME_BYTES_MAX: usize = 253;
-/// How long the port stays open after the announcement is withdrawn. Balancers learn of that a moment later, and
-/// cannot repeat every request that meets a closing port.
+/// How long the port stays open after the announcement is withdrawn. Balancers learn of that a
+/// moment later, and cannot repeat every request that meets a closing port.
 const WITHDRAWAL_DELAY: Duration = Duration::from_millis(200);
 
 /// Arguments of the web app.
@@ -47,17 +47,18 @@ pub struct Args {
     )]
     pub endpoints: Vec<String>,
 
-    /// Host name to show on the page and to store with each registered name [default: the system's host name]
+    /// Host name to show on the page and to store with each registered name [default: the system's
+    /// host name]
     #[arg(long, env = "QUORATE_HOST_NAME", value_name = "NAME", value_parser = host_name)]
     pub host_name: Option<String>,
 
-    /// URL of this instance, announced in the store for the balancer; "auto" uses the system's host name and the
-    /// port
+    /// URL of this instance, announced in the store for the balancer; "auto" uses the system's host
+    /// name and the port
     #[arg(long, env = "QUORATE_WEB_ADVERTISE", value_name = "URL", value_parser = advertised)]
     pub advertise: Option<String>,
 
-    /// Address of the cluster's console, for a link on every page. Without a host, as in http://:2379/console/, the
-    /// link leads to the host that the browser visits
+    /// Address of the cluster's console, for a link on every page. Without a host, as in
+    /// http://:2379/console/, the link leads to the host that the browser visits
     #[arg(long, env = "QUORATE_WEB_CONSOLE", value_name = "URL")]
     pub console: Option<String>,
 
@@ -101,8 +102,8 @@ pub enum RunError {
 /// Serves until `shutdown` resolves, then drains.
 ///
 /// # Errors
-/// If a file, a password, an endpoint or the listening address cannot be used. An unreachable store is not an
-/// error: the page reports it until the store responds.
+/// If a file, a password, an endpoint or the listening address cannot be used. An unreachable store
+/// is not an error: the page reports it until the store responds.
 pub fn run(args: Args, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), RunError>> {
     Box::pin(serve(args, shutdown))
 }
@@ -159,13 +160,15 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> 
             .clone()
             .follow(client.clone(), stop.clone().cancelled_owned()),
     );
-    let app = App::new(Registry::new(client), names, Arc::new(SystemClock), host).with_console(console);
+    let app =
+        App::new(Registry::new(client), names, Arc::new(SystemClock), host).with_console(console);
 
     let mut deadline = None;
     let stopping = async {
         shutdown.await;
         deadline = Some(shutdown_deadline(DRAIN_TIMEOUT));
-        // First, no new requests should arrive here, and open pages should connect to another instance.
+        // First, no new requests should arrive here, and open pages should connect to another
+        // instance.
         stop.cancel();
         if let Some(announced) = announced {
             let _ = announced.await;
@@ -180,7 +183,10 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> 
 }
 
 fn own_host_name() -> String {
-    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let name = rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned();
     if name.is_empty() {
         "localhost".to_owned()
     } else {
@@ -192,7 +198,9 @@ fn advertised(text: &str) -> Result<String, String> {
     if text == AUTO {
         return Ok(text.to_owned());
     }
-    let address: Address = text.parse().map_err(|error: AddressError| error.to_string())?;
+    let address: Address = text
+        .parse()
+        .map_err(|error: AddressError| error.to_string())?;
     match address.tls {
         Some(_) => Ok(text.to_owned()),
         None => Err("expected a URL such as http://web-1:3000, or auto".to_owned()),
@@ -205,7 +213,9 @@ fn host_name(text: &str) -> Result<String, String> {
         return Err("the name is empty".to_owned());
     }
     if text.len() > HOST_NAME_BYTES_MAX {
-        return Err(format!("the name has more than {HOST_NAME_BYTES_MAX} bytes"));
+        return Err(format!(
+            "the name has more than {HOST_NAME_BYTES_MAX} bytes"
+        ));
     }
     if text.chars().any(char::is_control) {
         return Err("the name contains a control character".to_owned());

@@ -30,8 +30,8 @@ pub(crate) fn rfc3339(at: DateTime<Utc>) -> String {
     at.to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
-/// How long ago something was, such as `3 minutes ago`. Times in the future become `just now`, because the clocks
-/// of hosts differ.
+/// How long ago something was, such as `3 minutes ago`. Times in the future become `just now`,
+/// because the clocks of hosts differ.
 pub(crate) fn ago(now: DateTime<Utc>, at: DateTime<Utc>) -> String {
     let seconds = (now - at).num_seconds();
     let (count, unit) = match seconds {
@@ -73,7 +73,11 @@ mod tests {
             (31_536_000, "1 year ago"),
             (94_608_000, "3 years ago"),
         ] {
-            assert_eq!(ago(now, now - TimeDelta::seconds(seconds)), words, "{seconds} s");
+            assert_eq!(
+                ago(now, now - TimeDelta::seconds(seconds)),
+                words,
+                "{seconds} s"
+            );
         }
     }
 

@@ -19,8 +19,8 @@ pub(crate) struct Entry {
     pub host: String,
 }
 
-/// An entry as it is stored, with the random id of its registration. After a lost response, the web app recognizes
-/// its own entry by this id. The id is not public.
+/// An entry as it is stored, with the random id of its registration. After a lost response, the web
+/// app recognizes its own entry by this id. The id is not public.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StoredEntry {
     /// The public part.
@@ -34,7 +34,8 @@ pub(crate) struct StoredEntry {
 #[error("a stored entry cannot be read: {0}")]
 pub(crate) struct BadEntry(String);
 
-/// The stored form as JSON. Unknown fields are ignored, because a newer version may have written them.
+/// The stored form as JSON. Unknown fields are ignored, because a newer version may have written
+/// them.
 #[derive(Serialize, Deserialize)]
 struct Record {
     name: String,
@@ -44,11 +45,12 @@ struct Record {
 }
 
 impl StoredEntry {
-    /// Creates the entry of a new registration. `now` is truncated to milliseconds, and times before 1970 become
-    /// 1970.
+    /// Creates the entry of a new registration. `now` is truncated to milliseconds, and times
+    /// before 1970 become 1970.
     pub(crate) fn new(name: &Name, now: DateTime<Utc>, host: &str, id: u128) -> StoredEntry {
         let unix_ms = now.timestamp_millis().max(0);
-        let registered_at = DateTime::from_timestamp_millis(unix_ms).unwrap_or(DateTime::UNIX_EPOCH);
+        let registered_at =
+            DateTime::from_timestamp_millis(unix_ms).unwrap_or(DateTime::UNIX_EPOCH);
         let entry = Entry {
             name: name.shown().to_owned(),
             registered_at,
@@ -60,7 +62,10 @@ impl StoredEntry {
     /// The entry's position in the list, which is ordered by time.
     pub(crate) fn position(&self) -> Position {
         let unix_ms = u64::try_from(self.entry.registered_at.timestamp_millis()).unwrap_or(0);
-        Position { unix_ms, id: self.id }
+        Position {
+            unix_ms,
+            id: self.id,
+        }
     }
 
     /// The bytes to store.
@@ -74,7 +79,8 @@ impl StoredEntry {
         serde_json::to_vec(&record).expect("strings can always be encoded as JSON")
     }
 
-    /// The entry in a name's own key. `None` for what this app did not write, including a copy under another key.
+    /// The entry in a name's own key. `None` for what this app did not write, including a copy
+    /// under another key.
     pub(crate) fn of_own_key(kv: &KeyValue) -> Option<StoredEntry> {
         let stored = StoredEntry::decode(&kv.value).ok()?;
         (kv.key == name_key(&stored.entry.name).as_bytes()).then_some(stored)
@@ -85,11 +91,13 @@ impl StoredEntry {
     /// # Errors
     /// [`BadEntry`] if they were not written by this app.
     pub(crate) fn decode(bytes: &[u8]) -> Result<StoredEntry, BadEntry> {
-        let record: Record = serde_json::from_slice(bytes).map_err(|error| BadEntry(error.to_string()))?;
+        let record: Record =
+            serde_json::from_slice(bytes).map_err(|error| BadEntry(error.to_string()))?;
         let registered_at = DateTime::parse_from_rfc3339(&record.registered_at)
             .map_err(|error| BadEntry(format!("registered_at: {error}")))?
             .to_utc();
-        let id = u128::from_str_radix(&record.id, 16).map_err(|error| BadEntry(format!("id: {error}")))?;
+        let id = u128::from_str_radix(&record.id, 16)
+            .map_err(|error| BadEntry(format!("id: {error}")))?;
         Ok(StoredEntry {
             entry: Entry {
                 name: record.name,
@@ -111,8 +119,8 @@ mod tests {
     use chrono::TimeDelta;
 
     fn sample() -> StoredEntry {
-        let now =
-            DateTime::from_timestamp_millis(1_795_169_877_005).unwrap() + TimeDelta::nanoseconds(999_999);
+        let now = DateTime::from_timestamp_millis(1_795_169_877_005).unwrap()
+            + TimeDelta::nanoseconds(999_999);
         StoredEntry::new(&Name::parse("Ada").unwrap(), now, "web-1", 7)
     }
 

@@ -5,8 +5,9 @@
 //! | `names` | the revision | the new names, as rows of the page's table |
 //! | `missed` | none | `reload`; names were missed, changed or deleted, so the client must read the list again |
 //!
-//! The client sends the last revision that it has seen: in `Last-Event-ID` after a lost connection, otherwise in
-//! `?after=`. An instance that has not reached this revision yet sends nothing until it has.
+//! The client sends the last revision that it has seen: in `Last-Event-ID` after a lost connection,
+//! otherwise in `?after=`. An instance that has not reached this revision yet sends nothing until
+//! it has.
 
 use crate::app::App;
 use crate::live::{Batch, Next};
@@ -22,7 +23,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
-/// Interval between keep-alive comments on an idle stream. Without them, proxies close the connection.
+/// Interval between keep-alive comments on an idle stream. Without them, proxies close the
+/// connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// How long a browser waits before it reconnects.
 const RETRY: Duration = Duration::from_millis(500);
@@ -44,7 +46,9 @@ pub(crate) async fn events(State(app): State<Arc<App>>, request: Request) -> Res
         _place: place,
     };
     // Sent at once, so that the browser knows that it is connected.
-    let hello = stream::iter([Ok(Event::default().comment("new names follow").retry(RETRY))]);
+    let hello = stream::iter([Ok(Event::default()
+        .comment("new names follow")
+        .retry(RETRY))]);
     let keep_alive = KeepAlive::new().interval(KEEP_ALIVE);
     let events = Sse::new(hello.chain(listening.events())).keep_alive(keep_alive);
     // Otherwise nginx holds events back until a buffer is full.
@@ -91,7 +95,8 @@ impl Listening {
     }
 
     fn names(&self, batch: &Batch) -> Event {
-        // A carriage return would end a line of the event. Names that this app registers contain none.
+        // A carriage return would end a line of the event. Names that this app registers contain
+        // none.
         let rows = pages::rows(&self.app, &batch.entries).replace('\r', "&#13;");
         Event::default()
             .event("names")

@@ -1,8 +1,8 @@
 //! `/livez`, `/readyz` and `/metrics`.
 //!
-//! The app is ready as soon as it serves pages. If the store has no majority, the pages explain that. A balancer
-//! that removed all instances would only show an error of its own. `/readyz` therefore reports the state of the
-//! store, but does not return 503 because of it.
+//! The app is ready as soon as it serves pages. If the store has no majority, the pages explain
+//! that. A balancer that removed all instances would only show an error of its own. `/readyz`
+//! therefore reports the state of the store, but does not return 503 because of it.
 
 use crate::app::App;
 use crate::registry::StoreError;
@@ -12,7 +12,8 @@ use http::HeaderName;
 use http::header::CONTENT_TYPE;
 use std::sync::Arc;
 
-/// Tells the balancer that slow requests never delay health checks, so an instance that misses them is frozen.
+/// Tells the balancer that slow requests never delay health checks, so an instance that misses them
+/// is frozen.
 const CONCURRENT: (&str, &str) = ("quorate-concurrent", "1");
 
 type Text = ([(HeaderName, &'static str); 1], String);

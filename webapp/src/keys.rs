@@ -6,13 +6,13 @@
 //! | `names/by-time/<newest first>` | the entry | the order of the list |
 //! | `names/by-time-asc/<oldest first>` | empty | the same, for paging backwards |
 //!
-//! All three are written in one transaction. Users delete and restore only the first, so a row of an index can be
-//! out of date (see `list.rs`).
+//! All three are written in one transaction. Users delete and restore only the first, so a row of
+//! an index can be out of date (see `list.rs`).
 //!
-//! There is an index for each direction because
-//! etcd reads a whole range before it sorts it in any other order than by ascending key. A [`Position`] consists of
-//! the time and the random id of the registration, in big-endian hexadecimal. The newest-first index inverts all
-//! bits, so the two orders are exact opposites, even within a millisecond. The time comes from the web host, so
+//! There is an index for each direction because etcd reads a whole range before it sorts it in any
+//! other order than by ascending key. A [`Position`] consists of the time and the random id of the
+//! registration, in big-endian hexadecimal. The newest-first index inverts all bits, so the two
+//! orders are exact opposites, even within a millisecond. The time comes from the web host, so
 //! entries are ordered by the timestamps that users see.
 
 use crate::name::comparison_key;
@@ -39,8 +39,8 @@ pub(crate) fn after(key: &[u8]) -> Bytes {
     Bytes::from(next)
 }
 
-/// The end of the range of keys with a prefix. Every prefix here ends with `/`, and the next character in ASCII is
-/// `0`.
+/// The end of the range of keys with a prefix. Every prefix here ends with `/`, and the next
+/// character in ASCII is `0`.
 pub(crate) fn prefix_end(prefix: &str) -> String {
     let stem = prefix
         .strip_suffix('/')
@@ -82,7 +82,10 @@ impl Position {
     }
 
     fn from_digits(digits: &str) -> Option<Position> {
-        let plain = digits.len() == 48 && digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
+        let plain = digits.len() == 48
+            && digits
+                .bytes()
+                .all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
         if !plain {
             return None;
         }
@@ -166,7 +169,12 @@ mod tests {
 
     #[test]
     fn other_keys_are_not_positions() {
-        for key in ["names/by-time/", "names/by-time/zz", "names/by-name/ada", "other"] {
+        for key in [
+            "names/by-time/",
+            "names/by-time/zz",
+            "names/by-name/ada",
+            "other",
+        ] {
             assert_eq!(Position::from_key(key.as_bytes()), None, "{key}");
         }
         let upper = format!("{BY_TIME}{}", "A".repeat(48));

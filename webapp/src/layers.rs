@@ -10,8 +10,8 @@ use http::{HeaderName, HeaderValue, Method, header};
 use kv_proto::origin;
 use std::sync::Arc;
 
-/// Pages can load only resources of this app, and send requests and forms only to it. Inline code does not run, and
-/// other sites cannot embed the pages in a frame.
+/// Pages can load only resources of this app, and send requests and forms only to it. Inline code
+/// does not run, and other sites cannot embed the pages in a frame.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
                                        img-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
@@ -26,7 +26,10 @@ const SECURITY_HEADERS: [(HeaderName, HeaderValue); 6] = [
     ),
     (header::X_FRAME_OPTIONS, HeaderValue::from_static("DENY")),
     // With `no-referrer`, browsers would not tell this app that a form comes from its own page.
-    (header::REFERRER_POLICY, HeaderValue::from_static("same-origin")),
+    (
+        header::REFERRER_POLICY,
+        HeaderValue::from_static("same-origin"),
+    ),
     (
         HeaderName::from_static("cross-origin-opener-policy"),
         HeaderValue::from_static("same-origin"),
@@ -50,9 +53,13 @@ pub(crate) async fn security_headers(request: Request, next: Next) -> Response {
     response
 }
 
-/// Rejects changes that a browser requests for a page of another origin. There is nothing to steal, but other sites
-/// must not register names on behalf of their visitors.
-pub(crate) async fn own_pages_only(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
+/// Rejects changes that a browser requests for a page of another origin. There is nothing to steal,
+/// but other sites must not register names on behalf of their visitors.
+pub(crate) async fn own_pages_only(
+    State(app): State<Arc<App>>,
+    request: Request,
+    next: Next,
+) -> Response {
     if !request.method().is_safe() && origin::is_another(request.uri(), request.headers()) {
         return app.answer_problem(request.uri(), &Problem::CrossSite);
     }

@@ -1,9 +1,10 @@
 //! The name-registration web app: users register names and see all names with their times.
 //!
-//! If a name is registered twice, exactly one registration wins, and the other one learns when the name was taken.
-//! Confirmed names are stored by a majority, and a lost response is settled by the app. Everything works without
-//! JavaScript, and all text is escaped. Not part of this app: storage and consensus (the store, reached through
-//! `kv_client`), distribution over several instances (the balancer), TLS, and authentication.
+//! If a name is registered twice, exactly one registration wins, and the other one learns when the
+//! name was taken. Confirmed names are stored by a majority, and a lost response is settled by the
+//! app. Everything works without JavaScript, and all text is escaped. Not part of this app: storage
+//! and consensus (the store, reached through `kv_client`), distribution over several instances (the
+//! balancer), TLS, and authentication.
 //!
 //! # Addresses
 //!
@@ -20,11 +21,13 @@
 //! | `GET /livez`, `GET /readyz` | health, see `health.rs` |
 //! | `GET /metrics` | request counts in Prometheus' text format |
 //!
-//! An entry is `{"name", "registered_at", "host"}`; `registered_at` is RFC 3339 in UTC with milliseconds.
+//! An entry is `{"name", "registered_at", "host"}`; `registered_at` is RFC 3339 in UTC with
+//! milliseconds.
 //!
 //! # Failures
 //!
-//! The API responds with `{"error": code, "message": text}`. Pages show the same information as text.
+//! The API responds with `{"error": code, "message": text}`. Pages show the same information as
+//! text.
 //!
 //! | status | code | when |
 //! | --- | --- | --- |

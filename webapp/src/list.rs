@@ -1,11 +1,13 @@
 //! The list of names, newest first.
 //!
-//! The indexes give the order, but a name's own key decides whether it is listed: a row of an index counts only while
-//! that key holds the same registration. The rows of deleted names stay in the store, so restoring the key is enough to
-//! list the name again. All reads for one page use one revision.
+//! The indexes give the order, but a name's own key decides whether it is listed: a row of an index
+//! counts only while that key holds the same registration. The rows of deleted names stay in the
+//! store, so restoring the key is enough to list the name again. All reads for one page use one
+//! revision.
 //!
-//! A page costs its own rows and the deleted ones between them. Where those are many compared with the remaining
-//! names, the names' own keys are read instead. They are also read if an index has evidently been deleted.
+//! A page costs its own rows and the deleted ones between them. Where those are many compared with
+//! the remaining names, the names' own keys are read instead. They are also read if an index has
+//! evidently been deleted.
 
 use crate::entry::{Entry, StoredEntry};
 use crate::keys::{BY_NAME, BY_TIME, BY_TIME_ASC, Cursor, Position, after, name_key, prefix_end};
@@ -126,7 +128,8 @@ impl Reader<'_> {
             };
             found.extend(self.registered(&rows).await?);
             let is_whole_index = cursor.is_none() && !answer.more;
-            if is_whole_index && found.len() < wanted && (found.len() as u64) < self.total().await? {
+            if is_whole_index && found.len() < wanted && (found.len() as u64) < self.total().await?
+            {
                 return self.scan(cursor, wanted).await;
             }
             if found.len() >= wanted || !answer.more {
@@ -141,8 +144,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Whether an index has fewer rows than there are names, as after its deletion. Names registered since then have rows, so a
-    /// deleted index need not be empty.
+    /// Whether an index has fewer rows than there are names, as after its deletion. Names
+    /// registered since then have rows, so a deleted index need not be empty.
     async fn is_incomplete(&mut self, index: &'static str) -> Result<bool, StoreError> {
         let rows = self
             .range(Bytes::from(index), prefix_end(index).into(), 1)
@@ -151,17 +154,25 @@ impl Reader<'_> {
         Ok(u64::try_from(rows).unwrap_or(0) < self.total().await?)
     }
 
-    /// The oldest-first index has no values. Returns the same rows of the other index, oldest first.
+    /// The oldest-first index has no values. Returns the same rows of the other index, oldest
+    /// first.
     async fn with_values(&mut self, rows: &[KeyValue]) -> Result<Vec<KeyValue>, StoreError> {
-        let positions: Vec<Position> = rows.iter().filter_map(|kv| Position::from_key(&kv.key)).collect();
-        let keys = positions.into_iter().map(Position::newest_first_key).collect();
+        let positions: Vec<Position> = rows
+            .iter()
+            .filter_map(|kv| Position::from_key(&kv.key))
+            .collect();
+        let keys = positions
+            .into_iter()
+            .map(Position::newest_first_key)
+            .collect();
         let values = self.registry.get_all(keys, self.revision).await?;
         Ok(values.into_iter().flatten().collect())
     }
 
     /// The entries of those rows whose names' own keys hold the same registration.
     async fn registered(&mut self, rows: &[KeyValue]) -> Result<Vec<StoredEntry>, StoreError> {
-        let (positions, keys): (Vec<Position>, Vec<String>) = rows.iter().filter_map(readable).unzip();
+        let (positions, keys): (Vec<Position>, Vec<String>) =
+            rows.iter().filter_map(readable).unzip();
         let own = self.registry.get_all(keys, self.revision).await?;
         let current = positions.into_iter().zip(own).filter_map(|(position, kv)| {
             StoredEntry::of_own_key(&kv?).filter(|stored| stored.position() == position)
@@ -170,7 +181,11 @@ impl Reader<'_> {
     }
 
     /// Like [`Reader::nearest`], but reads the names' own keys instead of an index.
-    async fn scan(&mut self, cursor: Option<Cursor>, wanted: usize) -> Result<Vec<StoredEntry>, StoreError> {
+    async fn scan(
+        &mut self,
+        cursor: Option<Cursor>,
+        wanted: usize,
+    ) -> Result<Vec<StoredEntry>, StoreError> {
         let is_beyond = |position: Position| match cursor {
             None => true,
             Some(Cursor::OlderThan(at)) => position < at,
@@ -179,7 +194,9 @@ impl Reader<'_> {
         let mut nearest = BTreeMap::new();
         let mut next = Some(Bytes::from(BY_NAME));
         while let Some(start) = next {
-            let answer = self.range(start, prefix_end(BY_NAME).into(), SCAN_KEYS).await?;
+            let answer = self
+                .range(start, prefix_end(BY_NAME).into(), SCAN_KEYS)
+                .await?;
             for stored in answer.kvs.iter().filter_map(StoredEntry::of_own_key) {
                 if is_beyond(stored.position()) {
                     nearest.insert(stored.position(), stored);
@@ -192,7 +209,11 @@ impl Reader<'_> {
                     nearest.pop_first();
                 }
             }
-            next = answer.kvs.last().filter(|_| answer.more).map(|kv| after(&kv.key));
+            next = answer
+                .kvs
+                .last()
+                .filter(|_| answer.more)
+                .map(|kv| after(&kv.key));
         }
         let mut rows: Vec<StoredEntry> = nearest.into_values().collect();
         if !is_backwards(cursor) {
@@ -242,8 +263,8 @@ fn is_backwards(cursor: Option<Cursor>) -> bool {
     matches!(cursor, Some(Cursor::NewerThan(_)))
 }
 
-/// The position of a row of the newest-first index, and the own key of its name. Rows that this app did not write are
-/// skipped, so that they do not break the list.
+/// The position of a row of the newest-first index, and the own key of its name. Rows that this app
+/// did not write are skipped, so that they do not break the list.
 fn readable(kv: &KeyValue) -> Option<(Position, String)> {
     match (Position::from_key(&kv.key), StoredEntry::decode(&kv.value)) {
         (Some(position), Ok(stored)) => Some((position, name_key(&stored.entry.name))),

@@ -1,12 +1,13 @@
 //! Distributes newly registered names to open pages.
 //!
-//! Each instance has one watch on the store, regardless of the number of open pages, and keeps the last
-//! [`RECENT_MAX`] revisions. A listener repeatedly asks for the names after the last revision that it has seen. It
-//! gets every name once and in order, or learns that it has missed some ([`Next::Missed`]) and must read the list
-//! again. There are no queues for listeners: a slow one just asks later.
+//! Each instance has one watch on the store, regardless of the number of open pages, and keeps the
+//! last [`RECENT_MAX`] revisions. A listener repeatedly asks for the names after the last revision
+//! that it has seen. It gets every name once and in order, or learns that it has missed some
+//! ([`Next::Missed`]) and must read the list again. There are no queues for listeners: a slow one
+//! just asks later.
 //!
-//! Any other change to the names, such as a deletion, also makes listeners read the list again. Only the store knows
-//! which name moves up to fill a page.
+//! Any other change to the names, such as a deletion, also makes listeners read the list again.
+//! Only the store knows which name moves up to fill a page.
 
 use crate::entry::{Entry, StoredEntry};
 use crate::keys::{BY_NAME, prefix_end};
@@ -78,7 +79,11 @@ impl Default for Names {
 
 impl Names {
     /// Follows the store until `stop` resolves. Then all listeners get [`Next::End`].
-    pub(crate) async fn follow(self: Arc<Self>, client: Client, stop: impl Future<Output = ()> + Send) {
+    pub(crate) async fn follow(
+        self: Arc<Self>,
+        client: Client,
+        stop: impl Future<Output = ()> + Send,
+    ) {
         let following = async {
             loop {
                 if let Err(error) = self.follow_once(&client).await {
@@ -143,8 +148,14 @@ impl Names {
             None => Next::Nothing,
             Some(floor) if after < floor => Next::Missed,
             Some(_) => {
-                let at = known.recent.partition_point(|batch| batch.revision <= after);
-                known.recent.get(at).cloned().map_or(Next::Nothing, Next::Batch)
+                let at = known
+                    .recent
+                    .partition_point(|batch| batch.revision <= after);
+                known
+                    .recent
+                    .get(at)
+                    .cloned()
+                    .map_or(Next::Nothing, Next::Batch)
             }
         }
     }
@@ -227,7 +238,12 @@ mod tests {
             match names.next(after) {
                 Next::Batch(batch) => {
                     after = batch.revision;
-                    delivered.extend(batch.entries.iter().map(|entry| (after, entry.name.clone())));
+                    delivered.extend(
+                        batch
+                            .entries
+                            .iter()
+                            .map(|entry| (after, entry.name.clone())),
+                    );
                 }
                 end => return (delivered, end),
             }
@@ -242,7 +258,8 @@ mod tests {
         assert_eq!(names.next(9), Next::Missed);
         assert_eq!(names.next(10), Next::Nothing);
         names.take(&[put(12, "Ada"), put(12, "Grace"), put(15, "Barbara")]);
-        let all = [(12, "Ada"), (12, "Grace"), (15, "Barbara")].map(|(at, name)| (at, name.to_owned()));
+        let all =
+            [(12, "Ada"), (12, "Grace"), (15, "Barbara")].map(|(at, name)| (at, name.to_owned()));
         assert_eq!(read_all(&names, 10), (all.to_vec(), Next::Nothing));
         assert_eq!(read_all(&names, 12), (all[2..].to_vec(), Next::Nothing));
         // The listener has seen a later revision on another instance.
@@ -269,7 +286,9 @@ mod tests {
             changed(|kv| kv.key = name_key("a copy").into()),
             changed(|kv| kv.version = 2),
             vec![put(2, "Alan"), deleted, put(2, "Barbara")],
-            (0..2 * BATCH_MAX).map(|n| put(2, &format!("n{n}"))).collect(),
+            (0..2 * BATCH_MAX)
+                .map(|n| put(2, &format!("n{n}")))
+                .collect(),
         ] {
             let names = Names::default();
             names.begin(1);
@@ -286,7 +305,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// A listener gets every name exactly once or learns that it has missed some, no matter when it asks.
+        /// A listener gets every name exactly once or learns that it has missed some, no matter
+        /// when it asks.
         #[test]
         fn every_name_is_delivered_exactly_once(steps in prop::collection::vec((1_i64..3, 0_u8..4), 1..2000)) {
             let names = Names::default();

@@ -1,5 +1,5 @@
-//! Request counters. They belong to an app, not to the process, so that several apps in one process have separate
-//! ones.
+//! Request counters. They belong to an app, not to the process, so that several apps in one process
+//! have separate ones.
 
 use http::{Method, StatusCode};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};

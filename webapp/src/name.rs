@@ -2,22 +2,26 @@
 //!
 //! A [`Name`] has two forms:
 //!
-//! - [`Name::shown`]: the text that the owner typed, in normalization form C, without leading and trailing white
-//!   space and invisible marks, which often come along when a name is copied.
-//! - [`Name::key`]: the text that is compared. Two names are equal if their keys are. The key follows Unicode's
-//!   compatibility caseless matching (Unicode Standard, section 3.13, definition D146) in normalization form KC,
-//!   without joiners and variation selectors, and with one space for each run of white space. So `Straße`,
-//!   `STRASSE` and `ｓｔｒａｓｓｅ` are equal, and a zero-width joiner does not create a second `Ann`.
+//! - [`Name::shown`]: the text that the owner typed, in normalization form C, without leading and
+//!   trailing white space and invisible marks, which often come along when a name is copied.
+//! - [`Name::key`]: the text that is compared. Two names are equal if their keys are. The key
+//!   follows Unicode's compatibility caseless matching (Unicode Standard, section 3.13, definition
+//!   D146) in normalization form KC, without joiners and variation selectors, and with one space
+//!   for each run of white space. So `Straße`, `STRASSE` and `ｓｔｒａｓｓｅ` are equal, and a zero-width
+//!   joiner does not create a second `Ann`.
 //!
-//! A name has 1 to [`CHARS_MAX`] Unicode scalar values, counted after normalization and trimming. Not allowed are:
+//! A name has 1 to [`CHARS_MAX`] Unicode scalar values, counted after normalization and trimming.
+//! Not allowed are:
 //!
 //! - control characters, line and paragraph separators;
-//! - characters that change the direction of text, because they could rearrange the text around the name;
-//! - invisible characters (zero-width space, word joiner, soft hyphen, fillers, ...), except joiners and
-//!   variation selectors, which Persian, Indic scripts and emoji need;
-//! - private-use code points, noncharacters, and U+FFFD, which replaces text that could not be decoded;
-//! - names without a visible character (only joiners or combining marks), and names that start with a combining
-//!   mark, which would be drawn on the preceding text;
+//! - characters that change the direction of text, because they could rearrange the text around the
+//!   name;
+//! - invisible characters (zero-width space, word joiner, soft hyphen, fillers, ...), except
+//!   joiners and variation selectors, which Persian, Indic scripts and emoji need;
+//! - private-use code points, noncharacters, and U+FFFD, which replaces text that could not be
+//!   decoded;
+//! - names without a visible character (only joiners or combining marks), and names that start with
+//!   a combining mark, which would be drawn on the preceding text;
 //! - `.` and `..`, because no URL can refer to them: clients resolve them as path segments.
 //!
 //! Names that look alike in different scripts (Latin `a`, Cyrillic `а`) are different names.
@@ -29,8 +33,8 @@ use unicode_normalization::char::is_combining_mark;
 /// Maximum number of Unicode scalar values in a name, after normalization and trimming.
 pub(crate) const CHARS_MAX: usize = 64;
 
-/// Maximum number of bytes in a comparison key: four for each of [`CHARS_MAX`] scalars, times four for
-/// compatibility characters that stand for several letters.
+/// Maximum number of bytes in a comparison key: four for each of [`CHARS_MAX`] scalars, times four
+/// for compatibility characters that stand for several letters.
 pub(crate) const KEY_BYTES_MAX: usize = CHARS_MAX * 4 * 4;
 
 /// A valid name.
@@ -87,7 +91,8 @@ impl Name {
         if marked.is_empty() {
             return Err(NameError::Empty);
         }
-        // A few names are valid only with their marks, such as a dot with a joiner. They may be registered, and must stay reachable.
+        // A few names are valid only with their marks, such as a dot with a joiner. They may be
+        // registered, and must stay reachable.
         Name::validate(trim(marked)).or_else(|error| Name::validate(marked).map_err(|_| error))
     }
 
@@ -125,7 +130,10 @@ impl Name {
         if key.len() > KEY_BYTES_MAX {
             return Err(NameError::ExpandsTooFar);
         }
-        assert!(!key.is_empty(), "the key of a visible character is not empty");
+        assert!(
+            !key.is_empty(),
+            "the key of a visible character is not empty"
+        );
         Ok(Name {
             shown: shown.to_owned(),
             key,
@@ -143,7 +151,8 @@ impl Name {
     }
 }
 
-/// Removes everything invisible from both ends, except what changes how the first or the last character is drawn.
+/// Removes everything invisible from both ends, except what changes how the first or the last
+/// character is drawn.
 fn trim(text: &str) -> &str {
     let is_unseen = |c| is_blank(c) || is_joiner(c) || changes_direction(c) || is_invisible(c);
     let is_zero_width = |c| matches!(c, '\u{200C}' | '\u{200D}');
@@ -160,8 +169,9 @@ fn trim(text: &str) -> &str {
     &text[before.len()..text.len() - after.len()]
 }
 
-/// Whether a zero-width joiner or non-joiner can change this character even at the edge of a word, as in Persian or
-/// Malayalam. The ranges are generous, because a needless joiner does less harm than a missing one.
+/// Whether a zero-width joiner or non-joiner can change this character even at the edge of a word,
+/// as in Persian or Malayalam. The ranges are generous, because a needless joiner does less harm
+/// than a missing one.
 fn is_shaped_by_joiners(c: char) -> bool {
     matches!(c,
         '\u{0600}'..='\u{1CFF}'         // Arabic, Syriac, Mongolian, scripts of South and Southeast Asia
@@ -196,7 +206,8 @@ fn is_blank(c: char) -> bool {
     c.is_whitespace() || c == '\u{2800}'
 }
 
-/// Invisible characters that are needed for spelling. They are kept in the name, but ignored in comparisons.
+/// Invisible characters that are needed for spelling. They are kept in the name, but ignored in
+/// comparisons.
 fn is_joiner(c: char) -> bool {
     matches!(c,
         '\u{034F}'                      // combining grapheme joiner

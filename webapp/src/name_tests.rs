@@ -151,7 +151,10 @@ fn errors_explain_the_reason() {
         why("\u{200D}\u{200D}"),
         "a name needs at least one visible character"
     );
-    assert_eq!(why("\u{301}"), "a name needs at least one visible character");
+    assert_eq!(
+        why("\u{301}"),
+        "a name needs at least one visible character"
+    );
     assert_eq!(why("\u{301}a"), "a name cannot start with a combining mark");
     assert_eq!(
         why("\u{200D}\u{301}a"),
@@ -184,12 +187,13 @@ fn length_counts_scalars_after_normalisation() {
     );
 }
 
-/// Texts that are likely to be valid names, with many characters that folding and normalization change.
+/// Texts that are likely to be valid names, with many characters that folding and normalization
+/// change.
 fn likely_name() -> impl Strategy<Value = String> {
     let tricky = prop::sample::select(vec![
-        'ß', 'ẞ', 'İ', 'ı', 'ſ', 'K', 'ﬁ', 'Σ', 'ς', 'ᾳ', '\u{345}', '\u{301}', '\u{327}', '¨', '½', '…',
-        '㎏', '\u{200D}', '\u{FE0F}', '\u{A0}', ' ', 'ŉ', 'ǰ', '가', '\u{1100}', '\u{1161}', 'Ꭰ', 'ꭰ', '𝔄',
-        '<', '&',
+        'ß', 'ẞ', 'İ', 'ı', 'ſ', 'K', 'ﬁ', 'Σ', 'ς', 'ᾳ', '\u{345}', '\u{301}', '\u{327}', '¨',
+        '½', '…', '㎏', '\u{200D}', '\u{FE0F}', '\u{A0}', ' ', 'ŉ', 'ǰ', '가', '\u{1100}',
+        '\u{1161}', 'Ꭰ', 'ꭰ', '𝔄', '<', '&',
     ]);
     prop::collection::vec(
         prop_oneof![tricky, prop::char::any(), prop::char::range('!', '~')],
@@ -234,15 +238,16 @@ proptest! {
     #[test]
     fn every_spelling_of_one_name_has_one_key(text in likely_name()) {
         if let Ok(name) = Name::parse(&text) {
-            // A joiner between two marks preserves their order; without it, normalization can swap them. Joiners
-            // are therefore removed before folding, which turns the mark U+0345 into a letter.
+            // A joiner between two marks preserves their order; without it, normalization can swap
+            // them. Joiners are therefore removed before folding, which turns the mark U+0345 into
+            // a letter.
             let plain: String = name.shown().chars().filter(|c| !is_joiner(*c)).collect();
             for spelling in [
                 name.shown().nfd().collect::<String>(),
                 name.shown().nfkc().collect(),
                 name.shown().nfkd().collect(),
-                // Case folding is defined on NFD: U+0345 becomes a letter and must be in its canonical position
-                // before.
+                // Case folding is defined on NFD: U+0345 becomes a letter and must be in its
+                // canonical position before.
                 plain.nfd().default_case_fold().collect(),
                 format!("\u{3000} {} ", name.shown()),
                 name.shown().chars().flat_map(|c| [c, '\u{200D}']).collect(),

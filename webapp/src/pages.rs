@@ -44,7 +44,8 @@ struct Form {
     submission: Option<Submission>,
     /// Whether the visitor came for something else, so that the field must not take the focus.
     is_secondary: bool,
-    /// Whether the page confirms a name. Screen readers then read that with the field, since they start there.
+    /// Whether the page confirms a name. Screen readers then read that with the field, since they
+    /// start there.
     has_confirmation: bool,
 }
 
@@ -194,7 +195,9 @@ async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
     let mut registered = None;
     let mut node = None;
     // Other sites can add parameters to links, so unknown ones are ignored.
-    for (field, value) in parse_form(uri.query().unwrap_or_default().as_bytes()).map_err(Problem::BadQuery)? {
+    for (field, value) in
+        parse_form(uri.query().unwrap_or_default().as_bytes()).map_err(Problem::BadQuery)?
+    {
         match field.as_str() {
             "cursor" => cursor = Some(Cursor::decode(&value)?),
             "registered" => registered = Name::parse(&value).ok(),
@@ -253,13 +256,17 @@ pub(crate) async fn register(State(app): State<Arc<App>>, request: Request) -> R
     respond(&app, try_register(&app, request).await)
 }
 
-/// Answers `POST /names` on an overloaded instance. The page keeps the name and the ticket for another attempt.
+/// Answers `POST /names` on an overloaded instance. The page keeps the name and the ticket for
+/// another attempt.
 pub(crate) async fn reject_as_busy(app: &App, request: Request) -> Response {
-    let form = read_form(request).await.ok().map(|(typed, submission)| Form {
-        typed,
-        submission: Some(submission),
-        ..Form::default()
-    });
+    let form = read_form(request)
+        .await
+        .ok()
+        .map(|(typed, submission)| Form {
+            typed,
+            submission: Some(submission),
+            ..Form::default()
+        });
     problem_with(app, &Problem::Busy, form)
 }
 
@@ -314,7 +321,10 @@ pub(crate) async fn lookup(
     respond(&app, try_lookup(&app, name).await)
 }
 
-async fn try_lookup(app: &App, name: Result<Path<String>, PathRejection>) -> Result<Response, Problem> {
+async fn try_lookup(
+    app: &App,
+    name: Result<Path<String>, PathRejection>,
+) -> Result<Response, Problem> {
     let name = parse_name(&name.map_err(|_| Problem::BadPath)?)?;
     let found = search(&app.registry, &name, PAGE_LEN)
         .await
@@ -327,7 +337,11 @@ async fn try_lookup(app: &App, name: Result<Path<String>, PathRejection>) -> Res
         shell: app.shell(),
         name: name.shown(),
         exact: found.exact.map(|entry| app.row(entry)),
-        rows: found.others.into_iter().map(|entry| app.row(entry)).collect(),
+        rows: found
+            .others
+            .into_iter()
+            .map(|entry| app.row(entry))
+            .collect(),
         has_more: found.has_more,
         revision: found.revision,
         form: Form {
@@ -352,10 +366,12 @@ fn form_after(problem: &Problem) -> Option<Form> {
             ..Form::default()
         }),
         Problem::Taken { name, .. } => Some(Form::with(name)),
-        Problem::Store { registering, .. } => registering.as_deref().map(|(name, submission)| Form {
-            submission: Some(*submission),
-            ..Form::with(name)
-        }),
+        Problem::Store { registering, .. } => {
+            registering.as_deref().map(|(name, submission)| Form {
+                submission: Some(*submission),
+                ..Form::with(name)
+            })
+        }
         _ => None,
     }
 }
@@ -396,7 +412,9 @@ fn problem_with(app: &App, problem: &Problem, form: Option<Form>) -> Response {
         render(status, &page)
     };
     if let Some(seconds) = problem.retry_after_s() {
-        response.headers_mut().insert(header::RETRY_AFTER, seconds.into());
+        response
+            .headers_mut()
+            .insert(header::RETRY_AFTER, seconds.into());
     }
     response
 }

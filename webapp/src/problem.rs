@@ -1,5 +1,5 @@
-//! All errors of requests. [`Problem::status_and_code`] assigns their statuses, for the pages as well as for the
-//! JSON API.
+//! All errors of requests. [`Problem::status_and_code`] assigns their statuses, for the pages as
+//! well as for the JSON API.
 
 use crate::body::BodyError;
 use crate::entry::Entry;
@@ -83,7 +83,11 @@ pub(crate) enum Problem {
 
 impl Problem {
     /// A failure of the store while registering `name`.
-    pub(crate) fn registering(name: Name, mut submission: Submission, error: StoreError) -> Problem {
+    pub(crate) fn registering(
+        name: Name,
+        mut submission: Submission,
+        error: StoreError,
+    ) -> Problem {
         submission.is_unsure |= matches!(error, StoreError::OutcomeUnknown(_));
         Problem::Store {
             registering: Some(Box::new((name, submission))),
@@ -166,6 +170,8 @@ fn store_message(error: &StoreError) -> String {
         StoreError::OutcomeUnknown(_) => {
             "the store did not answer in time; the name may have been stored; look it up".to_owned()
         }
-        StoreError::Corrupt(_) => "the store contains an entry that this app did not write".to_owned(),
+        StoreError::Corrupt(_) => {
+            "the store contains an entry that this app did not write".to_owned()
+        }
     }
 }

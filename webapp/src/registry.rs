@@ -1,13 +1,15 @@
 //! The registry of names. Registering a name takes one transaction, and finding its entry one read.
 //!
-//! Of several registrations of one name, exactly one is [`Registration::Created`], and every other one that is
-//! answered gets the entry that won. All reads are linearizable, so they see every confirmed name.
+//! Of several registrations of one name, exactly one is [`Registration::Created`], and every other
+//! one that is answered gets the entry that won. All reads are linearizable, so they see every
+//! confirmed name.
 //!
-//! **Lost responses.** A transaction whose response was lost may have been executed, or may still be, so a read that
-//! finds nothing proves nothing. The same transaction is therefore sent again until one copy is answered. Each copy
-//! writes only if the name is free, and entries are never replaced, so at most one takes effect, in whatever order
-//! they arrive. If the name is taken, the random id in its entry shows whether an earlier copy or another visitor
-//! won. Only an outage that outlasts [`REGISTER_TIMEOUT`] leaves [`StoreError::OutcomeUnknown`].
+//! **Lost responses.** A transaction whose response was lost may have been executed, or may still
+//! be, so a read that finds nothing proves nothing. The same transaction is therefore sent again
+//! until one copy is answered. Each copy writes only if the name is free, and entries are never
+//! replaced, so at most one takes effect, in whatever order they arrive. If the name is taken, the
+//! random id in its entry shows whether an earlier copy or another visitor won. Only an outage that
+//! outlasts [`REGISTER_TIMEOUT`] leaves [`StoreError::OutcomeUnknown`].
 
 use crate::entry::{BadEntry, Entry, StoredEntry};
 use crate::keys::{BY_NAME, name_key};
@@ -17,7 +19,8 @@ use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion}
 use kv_proto::etcdserverpb::request_op::Request as Op;
 use kv_proto::etcdserverpb::response_op::Response as OpResponse;
 use kv_proto::etcdserverpb::{
-    Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
+    Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest,
+    TxnResponse,
 };
 use kv_proto::mvccpb::KeyValue;
 use std::time::Duration;
@@ -27,8 +30,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for a registration, including further attempts after a lost response.
 pub(crate) const REGISTER_TIMEOUT: Duration = Duration::from_secs(8);
-/// Timeout for the store check of `/readyz`. Balancers wait 500 ms for the response. Without a quorum, every check takes this long,
-/// and they would take all instances for dead.
+/// Timeout for the store check of `/readyz`. Balancers wait 500 ms for the response. Without a
+/// quorum, every check takes this long, and they would take all instances for dead.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 /// Pause before a transaction is sent again.
 const SETTLE_PAUSE: Duration = Duration::from_millis(250);
@@ -125,7 +128,8 @@ impl Registry {
         outcome(stored, response.map_err(of_client)?)
     }
 
-    /// Repeats a registration until its outcome is known. An attempt that fails says nothing about the earlier ones.
+    /// Repeats a registration until its outcome is known. An attempt that fails says nothing about
+    /// the earlier ones.
     async fn settle(&self, name: &Name, stored: &StoredEntry) -> Result<Registration, BadEntry> {
         loop {
             sleep(SETTLE_PAUSE).await;
@@ -137,13 +141,20 @@ impl Registry {
                         return Ok(registration);
                     }
                 }
-                Err(error) => tracing::debug!(%error, "cannot determine the outcome of a registration yet"),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot determine the outcome of a registration yet")
+                }
             }
         }
     }
 
-    /// The outcome of an earlier attempt, if a read can tell it. A store that has become full can still be read.
-    pub(crate) async fn read_outcome(&self, name: &Name, stored: &StoredEntry) -> Option<Registration> {
+    /// The outcome of an earlier attempt, if a read can tell it. A store that has become full can
+    /// still be read.
+    pub(crate) async fn read_outcome(
+        &self,
+        name: &Name,
+        stored: &StoredEntry,
+    ) -> Option<Registration> {
         let found = self.find(name).await.ok()??;
         Some(whose(stored, found, None))
     }
@@ -229,8 +240,8 @@ fn first_key(op: ResponseOp) -> Option<KeyValue> {
     }
 }
 
-/// The transaction that registers a name: if there is no entry, it writes one and adds it to both indexes;
-/// otherwise it reads the existing one.
+/// The transaction that registers a name: if there is no entry, it writes one and adds it to both
+/// indexes; otherwise it reads the existing one.
 fn create_if_absent(name: &Name, stored: &StoredEntry) -> TxnRequest {
     let key = name_key(name.shown());
     let value = bytes::Bytes::from(stored.encode());
@@ -277,7 +288,9 @@ fn outcome(ours: &StoredEntry, response: TxnResponse) -> Result<Registration, St
     let earlier = response.responses.into_iter().next().and_then(first_key);
     // The comparison failed, so there must be an entry. Otherwise the store is faulty.
     let earlier = earlier.ok_or_else(|| {
-        StoreError::Refused("the store reported that the name is taken, but returned no entry".to_owned())
+        StoreError::Refused(
+            "the store reported that the name is taken, but returned no entry".to_owned(),
+        )
     })?;
     Ok(whose(ours, StoredEntry::decode(&earlier.value)?, node))
 }
@@ -303,7 +316,9 @@ fn of_client(error: Error) -> StoreError {
         Error::Rejected { message, .. } => StoreError::Refused(message),
         Error::NoQuorum { message } => StoreError::NoQuorum(message),
         Error::Timeout { message } => StoreError::Timeout(message),
-        Error::InvalidEndpoint { .. } | Error::Tls { .. } => StoreError::NoQuorum(error.to_string()),
+        Error::InvalidEndpoint { .. } | Error::Tls { .. } => {
+            StoreError::NoQuorum(error.to_string())
+        }
         other => StoreError::OutcomeUnknown(other.to_string()),
     }
 }

@@ -1,9 +1,9 @@
 //! The lookup by the beginning of a name, which ignores accents and the form of apostrophes.
 //!
-//! The search needs no index, so it also finds the names that earlier releases write. It reads the names' own
-//! keys in order. After each read, the last key shows where the next match can be at the earliest, and the
-//! next read starts there. The cost therefore depends on the number of spellings of the text, not on the
-//! number of names.
+//! The search needs no index, so it also finds the names that earlier releases write. It reads the
+//! names' own keys in order. After each read, the last key shows where the next match can be at the
+//! earliest, and the next read starts there. The cost therefore depends on the number of spellings
+//! of the text, not on the number of names.
 
 use crate::entry::{Entry, StoredEntry};
 use crate::keys::{BY_NAME, after, name_key, prefix_end};
@@ -14,7 +14,8 @@ use kv_proto::etcdserverpb::RangeRequest;
 use kv_proto::mvccpb::KeyValue;
 use unicode_normalization::char::decompose_canonical;
 
-/// How many characters are examined to find the start of the next read. Examining all takes longer than a few reads.
+/// How many characters are examined to find the start of the next read. Examining all takes longer
+/// than a few reads.
 const LOOKAHEAD: usize = 4096;
 
 /// The names that begin with a text.
@@ -33,7 +34,11 @@ pub(crate) struct Matches {
 ///
 /// # Errors
 /// [`StoreError`], but not [`StoreError::OutcomeUnknown`].
-pub(crate) async fn search(registry: &Registry, start: &Name, limit: usize) -> Result<Matches, StoreError> {
+pub(crate) async fn search(
+    registry: &Registry,
+    start: &Name,
+    limit: usize,
+) -> Result<Matches, StoreError> {
     let request = RangeRequest {
         key: name_key(start.shown()).into(),
         ..RangeRequest::default()
@@ -68,7 +73,11 @@ pub(crate) async fn search(registry: &Registry, start: &Name, limit: usize) -> R
     Ok(Matches {
         exact: exact.map(|stored| stored.entry),
         has_more: found.len() > limit,
-        others: found.into_iter().take(limit).map(|(_, entry)| entry).collect(),
+        others: found
+            .into_iter()
+            .take(limit)
+            .map(|(_, entry)| entry)
+            .collect(),
         revision: own.header.map_or(0, |header| header.revision),
     })
 }
@@ -126,7 +135,11 @@ impl<'a> Search<'a> {
             Some(Comparison::Begins(spelling)) if self.count >= self.per_spelling => {
                 kv_client::prefix_end(format!("{BY_NAME}{spelling}").as_bytes())
             }
-            Some(Comparison::Differs { common, found, rest }) => match next_candidate(found, rest) {
+            Some(Comparison::Differs {
+                common,
+                found,
+                rest,
+            }) => match next_candidate(found, rest) {
                 Some(next) => Bytes::from(format!("{BY_NAME}{common}{next}")),
                 None => after(last),
             },
@@ -175,7 +188,8 @@ fn compare<'a>(key: &'a str, wanted: &'a str) -> Comparison<'a> {
 
 /// A character after `found`, such that none between the two can begin `rest`.
 fn next_candidate(found: char, rest: &str) -> Option<char> {
-    // What a space stands for depends on the next character, so later keys with a space can still match.
+    // What a space stands for depends on the next character, so later keys with a space can still
+    // match.
     if found == ' ' && rest.starts_with([' ', '\'']) {
         return None;
     }
@@ -197,7 +211,8 @@ fn fold(key: &str) -> String {
 }
 
 fn fold_char(c: char, following: &str) -> String {
-    // People also type ´ as an apostrophe. In a comparison key, it is a space with a combining accent.
+    // People also type ´ as an apostrophe. In a comparison key, it is a space with a combining
+    // accent.
     if c == ' ' && following.starts_with('\u{301}') {
         return "'".to_owned();
     }

@@ -16,13 +16,13 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tower::Service;
 
-/// Maximum number of connections, if the system allows enough open files. Idle ones are closed to make room for new
-/// ones.
+/// Maximum number of connections, if the system allows enough open files. Idle ones are closed to
+/// make room for new ones.
 const CONNECTIONS_MAX: usize = 2048;
 /// Open files reserved for connections to the store.
 const OWN_FILES: usize = 64;
-/// Maximum number of concurrent requests. Each open page has one, and a single client, such as the balancer, can
-/// use at most half of them.
+/// Maximum number of concurrent requests. Each open page has one, and a single client, such as the
+/// balancer, can use at most half of them.
 const REQUESTS_MAX: usize = 2 * CONNECTIONS_MAX;
 /// How much of a request a client can send before the app reads it: more than any name needs.
 const WINDOW_BYTES: u32 = 64 << 10;
@@ -80,8 +80,8 @@ impl Server {
         self.listeners[0].local_addr()
     }
 
-    /// Serves until `shutdown` resolves. Then stops accepting connections, lets requests in flight finish, and
-    /// returns after `DRAIN_TIMEOUT` at the latest.
+    /// Serves until `shutdown` resolves. Then stops accepting connections, lets requests in flight
+    /// finish, and returns after `DRAIN_TIMEOUT` at the latest.
     pub async fn serve(self, router: Router, shutdown: impl Future<Output = ()> + Send) {
         let budget = FileBudget {
             connections_max: CONNECTIONS_MAX,

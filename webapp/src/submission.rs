@@ -1,7 +1,8 @@
-//! Recognizes a form that is sent more than once, by the balancer, the page's script or a second click, so that
-//! visitors are not told that their own name is taken.
+//! Recognizes a form that is sent more than once, by the balancer, the page's script or a second
+//! click, so that visitors are not told that their own name is taken.
 //!
-//! This state travels in the query of the form's address, which instances of earlier releases ignore. They would reject a hidden field.
+//! This state travels in the query of the form's address, which instances of earlier releases
+//! ignore. They would reject a hidden field.
 
 use crate::name::Name;
 use crate::urls::parse_form;
@@ -23,12 +24,16 @@ impl Submission {
         }
     }
 
-    /// Reads the query of [`Submission::action`]. Without a valid ticket, the submission is a new one.
+    /// Reads the query of [`Submission::action`]. Without a valid ticket, the submission is a new
+    /// one.
     pub(crate) fn of_query(query: &str) -> Submission {
         let mut submission = Submission::fresh();
         for (field, value) in parse_form(query.as_bytes()).unwrap_or_default() {
             match field.as_str() {
-                "ticket" => submission.ticket = u128::from_str_radix(&value, 16).unwrap_or(submission.ticket),
+                "ticket" => {
+                    submission.ticket =
+                        u128::from_str_radix(&value, 16).unwrap_or(submission.ticket)
+                }
                 "unsure" => submission.is_unsure = true,
                 _ => {}
             }
@@ -36,14 +41,18 @@ impl Submission {
         submission
     }
 
-    /// The address of a form that continues this submission. `quorate-resend` allows the balancer to send the form
-    /// to a second instance, and names the parameter that it must add then.
+    /// The address of a form that continues this submission. `quorate-resend` allows the balancer
+    /// to send the form to a second instance, and names the parameter that it must add then.
     pub(crate) fn action(self) -> String {
         let unsure = if self.is_unsure { "&unsure=1" } else { "" };
-        format!("/names?ticket={:032x}&quorate-resend=unsure{unsure}", self.ticket)
+        format!(
+            "/names?ticket={:032x}&quorate-resend=unsure{unsure}",
+            self.ticket
+        )
     }
 
-    /// The id of the registration. Ids are part of the keys of the list, so they must differ even if a client uses one ticket for two names.
+    /// The id of the registration. Ids are part of the keys of the list, so they must differ even
+    /// if a client uses one ticket for two names.
     pub(crate) fn id(self, name: &Name) -> u128 {
         let mut id = [0; 16];
         blake3::Hasher::new()

@@ -1,7 +1,8 @@
-//! URLs and form bodies: percent-encoding of names, and a strict parser for `application/x-www-form-urlencoded`.
+//! URLs and form bodies: percent-encoding of names, and a strict parser for
+//! `application/x-www-form-urlencoded`.
 //!
-//! Most form parsers replace invalid UTF-8 with U+FFFD. Here it is an error, because the stored name must be the
-//! one that was sent.
+//! Most form parsers replace invalid UTF-8 with U+FFFD. Here it is an error, because the stored
+//! name must be the one that was sent.
 
 use crate::name::Name;
 use std::fmt::Write;
@@ -29,7 +30,10 @@ pub(crate) enum FormError {
 /// [`FormError::BadEscape`] and [`FormError::NotUtf8`].
 pub(crate) fn parse_form(text: &[u8]) -> Result<Vec<(String, String)>, FormError> {
     let mut pairs = Vec::new();
-    for part in text.split(|byte| *byte == b'&').filter(|part| !part.is_empty()) {
+    for part in text
+        .split(|byte| *byte == b'&')
+        .filter(|part| !part.is_empty())
+    {
         let (name, value) = match part.iter().position(|byte| *byte == b'=') {
             Some(at) => (&part[..at], &part[at + 1..]),
             None => (part, &part[..0]),
@@ -65,7 +69,10 @@ fn decode(text: &[u8]) -> Result<String, FormError> {
     while let Some(byte) = rest.next() {
         bytes.push(match byte {
             b'+' => b' ',
-            b'%' => match (rest.next().and_then(hex_digit), rest.next().and_then(hex_digit)) {
+            b'%' => match (
+                rest.next().and_then(hex_digit),
+                rest.next().and_then(hex_digit),
+            ) {
                 (Some(high), Some(low)) => high << 4 | low,
                 _ => return Err(FormError::BadEscape),
             },
@@ -81,7 +88,8 @@ fn hex_digit(byte: &u8) -> Option<u8> {
         .and_then(|digit| u8::try_from(digit).ok())
 }
 
-/// Percent-encodes everything but RFC 3986's unreserved characters, for use in path segments and query values.
+/// Percent-encodes everything but RFC 3986's unreserved characters, for use in path segments and
+/// query values.
 pub(crate) fn encode(text: &str) -> String {
     let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {
@@ -126,7 +134,10 @@ mod tests {
 
     #[test]
     fn unknown_and_repeated_fields_are_rejected() {
-        assert_eq!(fields(b"name=a", ["name", "x"]), Ok([Some("a".to_owned()), None]));
+        assert_eq!(
+            fields(b"name=a", ["name", "x"]),
+            Ok([Some("a".to_owned()), None])
+        );
         assert_eq!(
             fields(b"name=a&nmae=b", ["name"]),
             Err(FormError::UnknownField("nmae".to_owned()))

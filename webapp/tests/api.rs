@@ -45,8 +45,7 @@ async fn a_name_is_registered_once() {
         .await
         .unwrap();
     assert_eq!(header(&response, "location"), "/api/names/Ada%2FLovelace");
-    let entry =
-        json!({ "name": "Ada/Lovelace", "registered_at": "2026-11-20T10:00:00.000Z", "host": "web-1" });
+    let entry = json!({ "name": "Ada/Lovelace", "registered_at": "2026-11-20T10:00:00.000Z", "host": "web-1" });
     assert_eq!(read_json(response).await, (201, entry.clone()));
 
     let other = Web::start(&store, "web-2").await;
@@ -118,14 +117,33 @@ async fn of_many_at_once_exactly_one_wins() {
 async fn bad_requests_get_an_explanation() {
     let (store, web) = start().await;
     let json_type = "application/json; charset=utf-8";
-    let post =
-        async |kind: &'static str, body: Vec<u8>| send(&web, Method::POST, "/api/names", kind, body).await;
+    let post = async |kind: &'static str, body: Vec<u8>| {
+        send(&web, Method::POST, "/api/names", kind, body).await
+    };
     let table: [(&'static str, &[u8], u16, &str, &str); 15] = [
         (json_type, b"", 400, "bad_json", "EOF"),
         (json_type, b"{\"name\": \"a\"", 400, "bad_json", "EOF"),
-        (json_type, b"{\"name\": \"\xff\"}", 400, "bad_json", "unicode"),
-        (json_type, br#"{"name": "\ud800"}"#, 400, "bad_json", "hex escape"),
-        (json_type, br#"{"name": "a"} x"#, 400, "bad_json", "trailing"),
+        (
+            json_type,
+            b"{\"name\": \"\xff\"}",
+            400,
+            "bad_json",
+            "unicode",
+        ),
+        (
+            json_type,
+            br#"{"name": "\ud800"}"#,
+            400,
+            "bad_json",
+            "hex escape",
+        ),
+        (
+            json_type,
+            br#"{"name": "a"} x"#,
+            400,
+            "bad_json",
+            "trailing",
+        ),
         (
             json_type,
             br#"{"name": "a", "nick": "b"}"#,
@@ -199,8 +217,8 @@ async fn bad_requests_get_an_explanation() {
     assert!(store.values("").is_empty(), "nothing was stored");
 }
 
-/// Simple clients write everything before they read. If the connection were reset in between, they would lose the
-/// response.
+/// Simple clients write everything before they read. If the connection were reset in between, they
+/// would lose the response.
 #[tokio::test]
 async fn a_client_that_sends_all_of_a_large_body_gets_the_error() {
     const LEN: usize = 3 << 20;
@@ -353,7 +371,11 @@ async fn bad_paging_parameters_are_rejected() {
         ("cursor=%FF", "bad_query"),
     ] {
         let (status, answer) = web.json(&format!("/api/names?{query}")).await;
-        assert_eq!((status, answer["error"].as_str()), (400, Some(code)), "{query}");
+        assert_eq!(
+            (status, answer["error"].as_str()),
+            (400, Some(code)),
+            "{query}"
+        );
     }
     assert_eq!(web.json("/api/names?limit=100").await.0, 200);
 }
@@ -366,7 +388,10 @@ async fn entries_of_other_programs_do_not_hide_the_names() {
     store.put("names/by-name/bob", b"junk");
     assert_eq!(names(&web.json("/api/names").await.1), ["Ada"]);
     let (status, answer) = web.register("Bob").await;
-    assert_eq!((status, answer["error"].as_str()), (500, Some("corrupt_entry")));
+    assert_eq!(
+        (status, answer["error"].as_str()),
+        (500, Some("corrupt_entry"))
+    );
 }
 
 #[tokio::test]
@@ -386,6 +411,7 @@ async fn health_and_metrics() {
     store.set_no_leader(false);
     web.register("Ada").await;
     let (_, text) = web.page("/metrics").await;
-    let line = r#"quorate_web_http_requests_total{route="/api/names",method="POST",status="201"} 1"#;
+    let line =
+        r#"quorate_web_http_requests_total{route="/api/names",method="POST",status="201"} 1"#;
     assert!(text.contains(line), "{text}");
 }

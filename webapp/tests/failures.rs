@@ -81,8 +81,7 @@ async fn a_conflict_with_a_lost_response_is_recognized() {
 #[tokio::test]
 async fn a_lost_registration_of_a_name_taken_since_is_a_conflict() {
     let (store, web) = start().await;
-    let theirs =
-        json!({ "name": "Ada", "registered_at": "2026-11-20T09:00:00.000Z", "host": "web-9", "id": "7" });
+    let theirs = json!({ "name": "Ada", "registered_at": "2026-11-20T09:00:00.000Z", "host": "web-9", "id": "7" });
     store.next_txn(Fault::Overtaken(theirs.to_string().into_bytes()));
     let answer = web.register("Ada").await;
     assert_eq!(code(&answer), (409, "taken"));
@@ -154,7 +153,8 @@ async fn a_form_that_outlasts_an_outage_recognizes_its_entry_on_any_host() {
     let mut action = "/names".to_owned();
     // The second request is certainly not executed, but the first one still can be.
     for _ in 0..2 {
-        let (status, page) = read(skipping_timeouts(&store, web.submit_to(&action, "Ada")).await).await;
+        let (status, page) =
+            read(skipping_timeouts(&store, web.submit_to(&action, "Ada")).await).await;
         assert_eq!(status, 504);
         assert!(
             page.contains("not confirmed yet") && page.contains("value=\"Ada\""),
@@ -182,7 +182,10 @@ async fn pages_that_time_out_explain_it_and_reload_without_scripts() {
         let (status, page) = skipping_timeouts(&store, web.page(path)).await;
         assert_eq!(status, 504);
         assert!(page.contains("A majority of the storage nodes"), "{page}");
-        assert!(page.contains("<noscript><meta http-equiv=\"refresh\""), "{page}");
+        assert!(
+            page.contains("<noscript><meta http-equiv=\"refresh\""),
+            "{page}"
+        );
     }
 }
 
@@ -193,12 +196,16 @@ async fn a_resent_form_is_confirmed_although_the_store_has_become_full() {
 
     store.next_txn(Fault::NoSpace);
     assert_eq!(
-        web.submit_to("/names?ticket=1&unsure=1", "Ada").await.status(),
+        web.submit_to("/names?ticket=1&unsure=1", "Ada")
+            .await
+            .status(),
         303
     );
     store.next_txn(Fault::NoSpace);
     assert_eq!(
-        web.submit_to("/names?ticket=2&unsure=1", "Ada").await.status(),
+        web.submit_to("/names?ticket=2&unsure=1", "Ada")
+            .await
+            .status(),
         409
     );
 }
@@ -261,7 +268,8 @@ async fn stuck_registration(
     let request = web
         .request(Method::POST, "/api/names")
         .json(&json!({ "name": "Ada" }));
-    let answer = tokio::spawn(async move { read_json(request.send().await.expect("an answer")).await });
+    let answer =
+        tokio::spawn(async move { read_json(request.send().await.expect("an answer")).await });
     begun.notified().await;
     (answer, go)
 }
@@ -279,7 +287,11 @@ async fn excess_requests_are_rejected_at_once() {
         page.contains("value=\"Grace\"") && page.contains("0abc&"),
         "{page}"
     );
-    assert_eq!(web.page("/livez").await.0, 200, "health checks are not limited");
+    assert_eq!(
+        web.page("/livez").await.0,
+        200,
+        "health checks are not limited"
+    );
     go.notify_one();
     assert_eq!(stuck.await.unwrap().0, 201);
     assert_eq!(web.json("/api/names").await.0, 200);

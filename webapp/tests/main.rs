@@ -1,4 +1,5 @@
-//! Tests of the web app over HTTP. They are one program, so that their common code is compiled once.
+//! Tests of the web app over HTTP. They are one program, so that their common code is compiled
+//! once.
 
 mod api;
 mod common;

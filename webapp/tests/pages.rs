@@ -60,7 +60,9 @@ async fn a_link_cannot_confirm_an_unregistered_name() {
     let (status, page) = web.page("/?registered=Mallory&utm_source=x").await;
     assert_eq!(status, 200);
     assert!(!page.contains("Mallory") && !page.contains("is registered:"));
-    let (status, page) = web.page("/?registered=%3Cscript%3Ealert(1)%3C/script%3E").await;
+    let (status, page) = web
+        .page("/?registered=%3Cscript%3Ealert(1)%3C/script%3E")
+        .await;
     assert_eq!(status, 200);
     assert!(!page.contains("alert"));
 }
@@ -78,7 +80,10 @@ async fn a_conflict_shows_the_existing_entry() {
         "{page}"
     );
     assert!(page.contains("2026-11-20T10:00:00.000Z") && page.contains("<bdi>web-1</bdi>"));
-    assert!(page.contains("<strong>web-2</strong>"), "the answering host");
+    assert!(
+        page.contains("<strong>web-2</strong>"),
+        "the answering host"
+    );
     assert!(page.contains("value=\"ADA\""), "what was typed is kept");
 }
 
@@ -92,7 +97,10 @@ async fn an_invalid_name_stays_in_the_field() {
         page.contains("A name has at most 64 characters, this one has 110."),
         "{page}"
     );
-    assert!(page.contains("value=\"x&#34;&#62;&#60;script&#62;"), "{page}");
+    assert!(
+        page.contains("value=\"x&#34;&#62;&#60;script&#62;"),
+        "{page}"
+    );
     assert!(!page.contains("<script>"));
     let (status, page) = read(web.submit("").await).await;
     assert_eq!(status, 422);
@@ -220,7 +228,10 @@ fn store_name(store: &Store, name: &str, id: u128) {
     });
     let value = entry.to_string().into_bytes();
     store.put(&format!("names/by-name/{}", name.to_lowercase()), &value);
-    store.put(&format!("names/by-time/{:016x}{:032x}", !unix_ms, !id), &value);
+    store.put(
+        &format!("names/by-time/{:016x}{:032x}", !unix_ms, !id),
+        &value,
+    );
     store.put(&format!("names/by-time-asc/{unix_ms:016x}{id:032x}"), b"");
 }
 
@@ -332,7 +343,10 @@ async fn pages_are_full_in_both_directions_however_many_names_are_deleted() {
                 store.delete(&format!("names/by-name/n{id}"));
             }
         }
-        let kept: Vec<String> = (0..50_u128).rev().map(|n| format!("n{}", n * step)).collect();
+        let kept: Vec<String> = (0..50_u128)
+            .rev()
+            .map(|n| format!("n{}", n * step))
+            .collect();
         let mut page = web.page("/").await.1;
         assert!(store.take_ranges().iter().sum::<usize>() < 300);
         for (text, rows) in [
@@ -479,8 +493,16 @@ async fn every_response_has_the_security_headers() {
             assert!(policy.contains(part), "{path}: {policy}");
         }
         assert!(!policy.contains("unsafe"), "{path}: {policy}");
-        assert_eq!(header(&response, "x-content-type-options"), "nosniff", "{path}");
-        assert_eq!(header(&response, "referrer-policy"), "same-origin", "{path}");
+        assert_eq!(
+            header(&response, "x-content-type-options"),
+            "nosniff",
+            "{path}"
+        );
+        assert_eq!(
+            header(&response, "referrer-policy"),
+            "same-origin",
+            "{path}"
+        );
         assert!(!header(&response, "content-type").is_empty(), "{path}");
     }
     let (_, page) = web.page("/").await;

@@ -1,4 +1,5 @@
-//! Checks that the newest point of a timeline can be restored, and decides when a full backup is due.
+//! Checks that the newest point of a timeline can be restored, and decides when a full backup is
+//! due.
 
 use std::time::Duration;
 
@@ -9,9 +10,9 @@ use crate::{
 
 /// The longest interval between full backups while there are changes.
 const INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// A full backup is also due once the segments since the last one reach this size, or a quarter of that
-/// backup's size if that is more. Segments are compressed, so a restore then reads about twice the size of
-/// the store.
+/// A full backup is also due once the segments since the last one reach this size, or a quarter of
+/// that backup's size if that is more. Segments are compressed, so a restore then reads about twice
+/// the size of the store.
 const LOG_BYTES_MIN: u64 = 64 << 20;
 
 /// What an archive has for a restore of its newest point.
@@ -55,7 +56,9 @@ impl Auditor {
     ) -> Result<Audit, ArchiveError> {
         let (mut backups, _) = archive.backups(head.timeline).await?;
         let last = backups.pop().filter(|last| last.span >= head.header.span);
-        let after = last.as_ref().map_or(head.header.sequence, |last| last.after);
+        let after = last
+            .as_ref()
+            .map_or(head.header.sequence, |last| last.after);
         let objects = cover(
             archive
                 .log_objects(head.timeline, after.min(head.header.sequence))
@@ -78,19 +81,23 @@ impl Auditor {
             checked => checked?,
         }
         let later = objects.iter().filter(|object| object.first > after);
-        let is_long = later.map(|object| object.bytes).sum::<u64>() >= LOG_BYTES_MIN.max(last.bytes / 4);
+        let is_long =
+            later.map(|object| object.bytes).sum::<u64>() >= LOG_BYTES_MIN.max(last.bytes / 4);
         // A backup from the future had a wrong clock, and would otherwise never grow old.
-        let is_old = Duration::from_millis(now_ms.abs_diff(last.unix_ms)) >= INTERVAL.min(retention / 2);
+        let is_old =
+            Duration::from_millis(now_ms.abs_diff(last.unix_ms)) >= INTERVAL.min(retention / 2);
         let is_behind = head.header.to.index > last.position.index;
         // After a change of the flags, everything from now on is to be protected by the new ones.
-        let is_due = (is_behind && (is_long || is_old)) || last.recipients != archive.recipients.fingerprint;
+        let is_due =
+            (is_behind && (is_long || is_old)) || last.recipients != archive.recipients.fingerprint;
         Ok(Audit::Restorable {
             backup: last.into(),
             is_due,
         })
     }
 
-    /// Fails with the damage that is between a backup and `head`. `hole` is the first segment that a list did not have.
+    /// Fails with the damage that is between a backup and `head`. `hole` is the first segment that
+    /// a list did not have.
     async fn check(
         &mut self,
         archive: &Archive,
@@ -117,9 +124,11 @@ impl Auditor {
         let is_linked = match named {
             Ok(segment) => segment.is_some_and(|segment| segment.hash == backup.after_hash),
             // A restore begins with the next segment.
-            Err(ArchiveError::Damaged { .. }) => {
-                archive.log_after(head.timeline, backup).next().await?.is_some()
-            }
+            Err(ArchiveError::Damaged { .. }) => archive
+                .log_after(head.timeline, backup)
+                .next()
+                .await?
+                .is_some(),
             Err(error) => return Err(error),
         };
         if !is_linked {
@@ -142,7 +151,10 @@ impl Archive {
         retention: Duration,
     ) -> Result<(Option<BackupInfo>, bool), ArchiveError> {
         Ok(
-            match Auditor::default().audit(self, head, now_ms, retention).await? {
+            match Auditor::default()
+                .audit(self, head, now_ms, retention)
+                .await?
+            {
                 Audit::Restorable { backup, is_due } => (Some(*backup), is_due),
                 Audit::NoBackup | Audit::Broken(_) | Audit::NoHead(_) => (None, true),
             },

@@ -85,7 +85,8 @@ fn absence(backup: &BackupInfo, bytes: Option<u64>) -> Option<&'static str> {
 }
 
 impl Archive {
-    /// The complete backups of a timeline, the oldest first, and those whose description is damaged.
+    /// The complete backups of a timeline, the oldest first, and those whose description is
+    /// damaged.
     pub(crate) async fn backups(
         &self,
         timeline: u32,
@@ -95,7 +96,10 @@ impl Archive {
         let mut problems = Vec::new();
         let objects = self.list(&folder, "0").await?;
         for object in &objects {
-            let name = format!("{folder}/{}", object.location.filename().unwrap_or_default());
+            let name = format!(
+                "{folder}/{}",
+                object.location.filename().unwrap_or_default()
+            );
             // The object may have been deleted since the listing.
             if name.ends_with(INFO)
                 && let Some(mut bytes) = self.get(&name).await?
@@ -140,8 +144,9 @@ impl Archive {
         log
     }
 
-    /// Whether readers get this segment, and can continue from it. A late writer can have put it under a name that merging or retention had
-    /// freed, and no restore could continue a backup that names it.
+    /// Whether readers get this segment, and can continue from it. A late writer can have put it
+    /// under a name that merging or retention had freed, and no restore could continue a backup
+    /// that names it.
     pub(crate) async fn has(&self, head: &Head) -> Result<bool, ArchiveError> {
         let mut log = self.log(head.timeline, head.header.sequence);
         let read = async {
@@ -190,7 +195,8 @@ impl Archive {
         let unix_ms = unix_ms.max(head.header.clock.latest_ms);
         let timeline = head.timeline;
         let ending = if is_encrypted { "db.age" } else { "db" };
-        // An upload in parts cannot be conditional, so its name is one that no other upload gets, even if the clock stands still.
+        // An upload in parts cannot be conditional, so its name is one that no other upload gets,
+        // even if the clock stands still.
         let name = format!(
             "{timeline:04}/backup/{:016}-{unix_ms}-{}-{:04x}.{ending}",
             position.revision,
@@ -222,8 +228,9 @@ impl Archive {
         Ok(info)
     }
 
-    /// Downloads a full backup to a file without a name in a directory, and checks its hash. `progress` gets the bytes so far. Each
-    /// request is retried for 90 s after throttling or a transient error.
+    /// Downloads a full backup to a file without a name in a directory, and checks its hash.
+    /// `progress` gets the bytes so far. Each request is retried for 90 s after throttling or a
+    /// transient error.
     ///
     /// # Errors
     /// [`ArchiveError::Damaged`], and others.
@@ -241,7 +248,11 @@ impl Archive {
             self.identities.check()?;
         }
         let mut file = scratch_file(dir)?;
-        if archive.download(&info.name, info.bytes, &file, progress).await? != info.hash {
+        if archive
+            .download(&info.name, info.bytes, &file, progress)
+            .await?
+            != info.hash
+        {
             return Err(self.damaged(&info.name, ALTERED));
         }
         if info.is_encrypted {

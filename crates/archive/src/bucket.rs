@@ -14,8 +14,8 @@ use std::{
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use object_store::{
-    GetOptions, GetResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
-    path::Path,
+    GetOptions, GetResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode,
+    PutPayload, path::Path,
 };
 use url::Url;
 
@@ -33,11 +33,12 @@ const PARTS: usize = 2;
 const RANGE_BYTES: u64 = 8 << 20;
 const RANGES: usize = 3;
 
-/// Whether a command-line argument is a URL rather than a file path. Tools that normalize paths turn `s3://b`
-/// into `s3:/b`.
+/// Whether a command-line argument is a URL rather than a file path. Tools that normalize paths
+/// turn `s3://b` into `s3:/b`.
 pub fn is_url(text: &str) -> bool {
     text.trim().split_once(":/").is_some_and(|(scheme, rest)| {
-        let is_scheme = !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        let is_scheme =
+            !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric());
         (is_scheme && rest.starts_with('/')) || ["s3", "gs", "az", "file"].contains(&scheme)
     })
 }
@@ -84,18 +85,22 @@ impl fmt::Debug for Archive {
 }
 
 impl Archive {
-    /// The archive or the single object at a URL. Credentials and endpoints come from the provider's usual variables. Sends nothing.
+    /// The archive or the single object at a URL. Credentials and endpoints come from the
+    /// provider's usual variables. Sends nothing.
     ///
     /// # Errors
     /// [`ArchiveError::Url`].
     pub fn open(url: &str) -> Result<Archive, ArchiveError> {
         let url = Url::parse(url.trim()).map_err(|_| not_a_url())?;
-        if !url.username().is_empty() || url.password().is_some() || url.query().or(url.fragment()).is_some()
+        if !url.username().is_empty()
+            || url.password().is_some()
+            || url.query().or(url.fragment()).is_some()
         {
             let why = "the URL cannot have a user, a password, ? or #: credentials and options come from variables, such as AWS_ACCESS_KEY_ID";
             return Err(ArchiveError::Url(why.to_owned()));
         }
-        let root = Path::from_url_path(url.path()).map_err(|error| ArchiveError::Url(error.to_string()))?;
+        let root = Path::from_url_path(url.path())
+            .map_err(|error| ArchiveError::Url(error.to_string()))?;
         Ok(Archive {
             directory: url.to_file_path().ok().filter(|_| url.scheme() == "file"),
             has_brief_retries: url.scheme() != "file",
@@ -141,7 +146,8 @@ impl Archive {
         Archive { identities, ..self }
     }
 
-    /// Returns a handle that retries each request for 90 s after throttling or a transient error. `warn` receives the cause.
+    /// Returns a handle that retries each request for 90 s after throttling or a transient error.
+    /// `warn` receives the cause.
     #[doc(hidden)]
     pub fn retrying(&self, warn: fn(&str)) -> Result<Archive, ArchiveError> {
         if !self.has_brief_retries {
@@ -161,7 +167,8 @@ impl Archive {
         })
     }
 
-    /// Returns a handle with extended retries, so that one failed request does not restart a large transfer.
+    /// Returns a handle with extended retries, so that one failed request does not restart a large
+    /// transfer.
     pub(crate) fn for_transfer(&self) -> Result<Archive, ArchiveError> {
         self.retrying(|why| tracing::warn!("{why}"))
     }
@@ -173,7 +180,9 @@ impl Archive {
 
     pub(crate) fn damaged(&self, name: &str, why: impl Into<String>) -> ArchiveError {
         ArchiveError::Damaged {
-            object: format!("{}/{name}", self.url).trim_end_matches('/').to_owned(),
+            object: format!("{}/{name}", self.url)
+                .trim_end_matches('/')
+                .to_owned(),
             why: why.into(),
         }
     }
@@ -201,12 +210,14 @@ impl Archive {
         // `object_store` would read a file in very small pieces.
         if self.directory.is_some() {
             let whole = self.deadline.unless_silent(found.bytes()).await??;
-            self.received.fetch_add(whole.len() as u64, Ordering::Relaxed);
+            self.received
+                .fetch_add(whole.len() as u64, Ordering::Relaxed);
             return Ok(whole);
         }
         let mut pieces = found.into_stream();
         while let Some(piece) = self.deadline.unless_silent(pieces.try_next()).await?? {
-            self.received.fetch_add(piece.len() as u64, Ordering::Relaxed);
+            self.received
+                .fetch_add(piece.len() as u64, Ordering::Relaxed);
             bytes.extend_from_slice(&piece);
         }
         Ok(bytes.into())
@@ -220,21 +231,28 @@ impl Archive {
             .deadline
             .after_sending(
                 size,
-                self.store.put_opts(&path, bytes.into(), PutMode::Create.into()),
+                self.store
+                    .put_opts(&path, bytes.into(), PutMode::Create.into()),
             )
             .await?
         {
             Ok(_) => Ok(true),
-            Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => {
+            Err(
+                object_store::Error::AlreadyExists { .. }
+                | object_store::Error::Precondition { .. },
+            ) => {
                 planted!("conflict-counts-as-stored" => return Ok(false));
-                // `object_store` returns the same error for S3's 409, which only means that the upload is to
-                // be repeated.
+                // `object_store` returns the same error for S3's 409, which only means that the
+                // upload is to be repeated.
                 let conflict = || {
                     ArchiveError::Store(format!(
                         "the object store reports a conflict for {name}, but does not have it"
                     ))
                 };
-                self.size_of(name).await?.map(|_| false).ok_or_else(conflict)
+                self.size_of(name)
+                    .await?
+                    .map(|_| false)
+                    .ok_or_else(conflict)
             }
             Err(error) => Err(error.into()),
         }
@@ -261,7 +279,11 @@ impl Archive {
     }
 
     /// The objects in a folder that has no others in it, from a name on.
-    pub(crate) async fn list(&self, folder: &str, after: &str) -> Result<Vec<ObjectMeta>, ArchiveError> {
+    pub(crate) async fn list(
+        &self,
+        folder: &str,
+        after: &str,
+    ) -> Result<Vec<ObjectMeta>, ArchiveError> {
         let after = self.path(&format!("{folder}/{after}"));
         let folder = self.path(folder);
         let mut listed = self.store.list_with_offset(Some(&folder), &after);
@@ -282,7 +304,8 @@ impl Archive {
         Ok(names.map(str::to_owned).collect())
     }
 
-    /// The time by the store's clock, in milliseconds since 1970. It writes an empty object to learn that.
+    /// The time by the store's clock, in milliseconds since 1970. It writes an empty object to
+    /// learn that.
     pub(crate) async fn store_time(&self, name: &str) -> Result<u64, ArchiveError> {
         self.put(name, Bytes::new()).await?;
         let written = self
@@ -307,8 +330,9 @@ impl Archive {
         }
     }
 
-    /// Uploads an object of any size, encrypted if there are recipients. It appears only if the stream ends without an error. Returns
-    /// the size and the hash of what was stored. Each request is retried for 90 s after throttling or a transient error.
+    /// Uploads an object of any size, encrypted if there are recipients. It appears only if the
+    /// stream ends without an error. Returns the size and the hash of what was stored. Each request
+    /// is retried for 90 s after throttling or a transient error.
     ///
     /// # Errors
     /// Those of the stream, and [`ArchiveError::Store`].
@@ -354,7 +378,8 @@ impl Archive {
         let mut sending = stream::FuturesUnordered::new();
         let mut unsent = Vec::new();
         while encryptor.is_some() || !unsent.is_empty() || !sending.is_empty() {
-            let has_part = unsent.len() >= PART_BYTES || (encryptor.is_none() && !unsent.is_empty());
+            let has_part =
+                unsent.len() >= PART_BYTES || (encryptor.is_none() && !unsent.is_empty());
             if has_part && sending.len() < PARTS {
                 // Some stores insist that all parts but the last have one size.
                 let rest = unsent.split_off(unsent.len().min(PART_BYTES));
@@ -383,7 +408,8 @@ impl Archive {
         Ok(())
     }
 
-    /// Downloads an object of a known size to a file, as it is stored. Returns its hash. `progress` gets the bytes so far.
+    /// Downloads an object of a known size to a file, as it is stored. Returns its hash. `progress`
+    /// gets the bytes so far.
     ///
     /// # Errors
     /// [`ArchiveError::Store`], [`ArchiveError::Io`].

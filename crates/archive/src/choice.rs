@@ -1,8 +1,9 @@
 //! Chooses the default timeline for a restore, and detects when the operator has to choose.
 //!
-//! A restored cluster supersedes its source, unless the source keeps running. In that case either the restore was a drill or the
-//! old cluster was not stopped, and the archive cannot tell which. Detecting this needs no clock: a primary records in its own
-//! timeline the newest timeline that it has seen.
+//! A restored cluster supersedes its source, unless the source keeps running. In that case either
+//! the restore was a drill or the old cluster was not stopped, and the archive cannot tell which.
+//! Detecting this needs no clock: a primary records in its own timeline the newest timeline that it
+//! has seen.
 
 use kv_core::{
     Source,
@@ -11,12 +12,13 @@ use kv_core::{
 
 use crate::{Archive, ArchiveError, Successor, Timeline};
 
-/// Stands for the beginning of a history that is only an earlier name of another, see [`is_handed_back`]. It is before all timelines.
+/// Stands for the beginning of a history that is only an earlier name of another, see
+/// [`is_handed_back`]. It is before all timelines.
 const HANDED_BACK: u32 = 0;
 
 impl Archive {
-    /// All timelines that have anything. The one that a restore takes by default is the last: of the history that began last, that of the
-    /// latest primary.
+    /// All timelines that have anything. The one that a restore takes by default is the last: of
+    /// the history that began last, that of the latest primary.
     ///
     /// # Errors
     /// [`ArchiveError::Store`].
@@ -25,7 +27,8 @@ impl Archive {
         for number in self.timeline_numbers().await? {
             timelines.push(self.timeline(number).await?);
         }
-        timelines.retain(|timeline| timeline.cluster_id().is_some() || !timeline.problems.is_empty());
+        timelines
+            .retain(|timeline| timeline.cluster_id().is_some() || !timeline.problems.is_empty());
         rank(&mut timelines);
         Ok(timelines)
     }
@@ -34,12 +37,17 @@ impl Archive {
     ///
     /// # Errors
     /// [`ArchiveError::Store`].
-    pub async fn replace_earlier(&self, cluster_id: u64, revision: i64) -> Result<(), ArchiveError> {
+    pub async fn replace_earlier(
+        &self,
+        cluster_id: u64,
+        revision: i64,
+    ) -> Result<(), ArchiveError> {
         self.replace_ancestors(cluster_id, None, Epoch::of(revision))
             .await
     }
 
-    /// Like [`Archive::replace_earlier`], but only for the histories that a forced promotion was meant to replace.
+    /// Like [`Archive::replace_earlier`], but only for the histories that a forced promotion was
+    /// meant to replace.
     #[doc(hidden)]
     pub async fn replace_ancestors(
         &self,
@@ -56,8 +64,14 @@ impl Archive {
         for timeline in self.timelines().await? {
             if timeline.replaced_by.is_none() && is_replaced(&timeline, lineage, epoch) {
                 let revision = epoch.first_revision();
-                self.set_successor(timeline.number, Some(Successor::Forced { cluster_id, revision }))
-                    .await?;
+                self.set_successor(
+                    timeline.number,
+                    Some(Successor::Forced {
+                        cluster_id,
+                        revision,
+                    }),
+                )
+                .await?;
             }
         }
         Ok(())
@@ -109,12 +123,22 @@ fn rank(timelines: &mut [Timeline]) {
                     .as_ref()
                     .map(|head| (lineage.promotions, head.to.revision));
                 let (promotions, revision) = end.unwrap_or((u64::MAX, i64::MAX));
-                (first(timeline), promotions, is_primary, revision.unsigned_abs())
+                (
+                    first(timeline),
+                    promotions,
+                    is_primary,
+                    revision.unsigned_abs(),
+                )
             }
             None => (0, 0, is_primary, unix_ms),
         };
         let is_of_later_kind = timeline.lineage().is_some() == is_history_later;
-        (eligibility(timeline).1, is_of_later_kind, order, timeline.number)
+        (
+            eligibility(timeline).1,
+            is_of_later_kind,
+            order,
+            timeline.number,
+        )
     };
     timelines.sort_by_key(|timeline| (eligibility(timeline), place(timeline)));
     if let Some(latest) = timelines.iter_mut().max_by_key(|timeline| place(timeline)) {
@@ -122,7 +146,8 @@ fn rank(timelines: &mut [Timeline]) {
     }
 }
 
-/// The primary sort key: whether the timeline has anything to restore, and whether no forced promotion has replaced it.
+/// The primary sort key: whether the timeline has anything to restore, and whether no forced
+/// promotion has replaced it.
 fn eligibility(timeline: &Timeline) -> (bool, bool) {
     (
         !timeline.backups.is_empty() || !timeline.problems.is_empty(),
@@ -130,27 +155,31 @@ fn eligibility(timeline: &Timeline) -> (bool, bool) {
     )
 }
 
-/// A timeline whose last segment is unreadable may be the latest. A restore must fail on that damage instead of taking an older
-/// one.
+/// A timeline whose last segment is unreadable may be the latest. A restore must fail on that
+/// damage instead of taking an older one.
 fn by_time(timeline: &Timeline) -> (bool, u64) {
-    timeline
-        .head
-        .as_ref()
-        .map_or((true, u64::MAX), |head| (head.source.is_none(), head.unix_ms))
+    timeline.head.as_ref().map_or((true, u64::MAX), |head| {
+        (head.source.is_none(), head.unix_ms)
+    })
 }
 
 /// The number of the first timeline of the same history.
 fn first_of(timelines: &[Timeline], timeline: &Timeline) -> u32 {
-    if timelines.iter().any(|other| is_handed_back(timeline, other)) {
+    if timelines
+        .iter()
+        .any(|other| is_handed_back(timeline, other))
+    {
         return HANDED_BACK;
     }
     let id = |timeline: &Timeline| timeline.lineage().map(|lineage| lineage.id);
     let same = timelines.iter().filter(|other| id(other) == id(timeline));
-    same.map(|other| other.number).min().unwrap_or(timeline.number)
+    same.map(|other| other.number)
+        .min()
+        .unwrap_or(timeline.number)
 }
 
-/// Whether a timeline ends as a standby of the cluster of another, which knows their history by another ID. Each of them makes one up if
-/// the other runs 0.1.2 while it is the primary.
+/// Whether a timeline ends as a standby of the cluster of another, which knows their history by
+/// another ID. Each of them makes one up if the other runs 0.1.2 while it is the primary.
 fn is_handed_back(timeline: &Timeline, to: &Timeline) -> bool {
     let Some((own, theirs)) = timeline.head.as_ref().zip(to.head.as_ref()) else {
         return false;

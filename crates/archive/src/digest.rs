@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use kv_core::{Record, Revision};
 
-/// A hash of the keys that exist, with their values, revisions and leases. It does not depend on compaction. Takes about 60 bytes of
-/// memory for each key.
+/// A hash of the keys that exist, with their values, revisions and leases. It does not depend on
+/// compaction. Takes about 60 bytes of memory for each key.
 #[derive(Debug, Default)]
 pub struct Digest(HashMap<[u8; 16], u128>);
 
@@ -14,7 +14,9 @@ impl Digest {
     ///
     /// # Errors
     /// Those of the records.
-    pub fn of<E>(records: impl Iterator<Item = Result<(Revision, Record), E>>) -> Result<Digest, E> {
+    pub fn of<E>(
+        records: impl Iterator<Item = Result<(Revision, Record), E>>,
+    ) -> Result<Digest, E> {
         let mut digest = Digest::default();
         for record in records {
             digest.add(&record?.1);
@@ -24,7 +26,12 @@ impl Digest {
 
     /// Adds the next record.
     pub fn add(&mut self, record: &Record) {
-        let short = |hash: blake3::Hash| *hash.as_bytes().first_chunk::<16>().expect("a hash has 32 bytes");
+        let short = |hash: blake3::Hash| {
+            *hash
+                .as_bytes()
+                .first_chunk::<16>()
+                .expect("a hash has 32 bytes")
+        };
         let key = short(blake3::hash(record.key()));
         let Record::Put(kv) = record else {
             self.0.remove(&key);

@@ -1,5 +1,5 @@
-//! Public-key encryption with [age](https://age-encryption.org), so that nodes can write an archive without being able to decrypt
-//! it.
+//! Public-key encryption with [age](https://age-encryption.org), so that nodes can write an archive
+//! without being able to decrypt it.
 
 use std::{
     collections::BTreeSet,
@@ -64,7 +64,8 @@ impl Recipients {
             return Ok(Recipients::default());
         }
         let recipients = Recipients {
-            fingerprint: blake3::hash(keys.iter().copied().collect::<String>().as_bytes()).to_string(),
+            fingerprint: blake3::hash(keys.iter().copied().collect::<String>().as_bytes())
+                .to_string(),
             keys: keys.into_iter().map(parse).collect::<Result<_, _>>()?,
         };
         // Some kinds of keys cannot be mixed.
@@ -155,14 +156,16 @@ impl Identities {
     /// # Errors
     /// [`ArchiveError::Key`].
     pub fn load(path: &Path) -> Result<Identities, ArchiveError> {
-        let invalid = |why: String| ArchiveError::Key(format!("the file with the private key: {why}"));
+        let invalid =
+            |why: String| ArchiveError::Key(format!("the file with the private key: {why}"));
         let bytes = kv_input::read(path, 1 << 20).map_err(|error| invalid(error.to_string()))?;
         let text = kv_input::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
         let text = text.lines().map(str::trim).collect::<Vec<_>>().join("\n");
         if text.lines().any(|line| line.starts_with("age1")) {
             return Err(invalid("it contains a public key".to_owned()));
         }
-        let file = IdentityFile::from_buffer(text.as_bytes()).map_err(|error| invalid(error.to_string()))?;
+        let file = IdentityFile::from_buffer(text.as_bytes())
+            .map_err(|error| invalid(error.to_string()))?;
         match file
             .into_identities()
             .map_err(|error| invalid(error.to_string()))?
@@ -189,7 +192,10 @@ impl Identities {
     /// [`ArchiveError::Key`] if none of the keys fits, [`ArchiveError::Io`] if the file is damaged.
     pub fn decrypt(&self, input: impl Read, mut out: impl Write) -> Result<(), ArchiveError> {
         self.check()?;
-        let identities = self.0.iter().map(|identity| &**identity as &dyn age::Identity);
+        let identities = self
+            .0
+            .iter()
+            .map(|identity| &**identity as &dyn age::Identity);
         let plain = Decryptor::new_buffered(io::BufReader::new(input))
             .and_then(|decryptor| decryptor.decrypt(identities));
         let mut plain = plain.map_err(|error| {

@@ -57,7 +57,8 @@ pub enum ArchiveError {
 }
 
 impl ArchiveError {
-    /// Whether the object store or the network has failed, so that the same request may succeed later.
+    /// Whether the object store or the network has failed, so that the same request may succeed
+    /// later.
     #[doc(hidden)]
     pub fn is_transient(&self) -> bool {
         let phrases = [UNAVAILABLE, SILENT, CONNECTION_LOST];
@@ -81,7 +82,13 @@ fn status_in(text: &str) -> Option<StatusCode> {
 
 /// The text of the first element with this name in an error response.
 pub(crate) fn xml_element<'a>(response: &'a str, name: &str) -> Option<&'a str> {
-    Some(response.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
+    Some(
+        response
+            .split_once(&format!("<{name}>"))?
+            .1
+            .split_once('<')?
+            .0,
+    )
 }
 
 impl From<object_store::Error> for ArchiveError {

@@ -1,6 +1,7 @@
 //! Recognizes transient errors that S3 and its token service send with the status 400.
 //!
-//! `object_store` decides by the status alone whether it retries, so these responses get the status that their code means.
+//! `object_store` decides by the status alone whether it retries, so these responses get the status
+//! that their code means.
 
 use http::StatusCode;
 use object_store::client::{HttpClient, HttpError, HttpRequest, HttpResponse, HttpService};
@@ -21,7 +22,8 @@ impl HttpService for StatusByCode {
 
         let (mut head, body) = response.into_parts();
         let body = body.bytes().await?;
-        if let Some(status) = xml_element(&String::from_utf8_lossy(&body), "Code").and_then(transient_status)
+        if let Some(status) =
+            xml_element(&String::from_utf8_lossy(&body), "Code").and_then(transient_status)
         {
             head.status = status;
         }
@@ -32,7 +34,9 @@ impl HttpService for StatusByCode {
 fn transient_status(code: &str) -> Option<StatusCode> {
     match code {
         "RequestTimeout" | "RequestTimeoutException" => Some(StatusCode::REQUEST_TIMEOUT),
-        "PriorRequestNotComplete" | "IDPCommunicationError" => Some(StatusCode::SERVICE_UNAVAILABLE),
+        "PriorRequestNotComplete" | "IDPCommunicationError" => {
+            Some(StatusCode::SERVICE_UNAVAILABLE)
+        }
         "SlowDown"
         | "Throttling"
         | "ThrottlingException"

@@ -1,24 +1,27 @@
-//! Checks the readers of segments, for a fuzz target and a property test. Encryption is left out: the library age parses that.
+//! Checks the readers of segments, for a fuzz target and a property test. Encryption is left out:
+//! the library age parses that.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use kv_core::{
-    Author, Authorship, Changes, KeyValue, LeaseTerm, MetadataEntry, MetadataStep, Position, Record,
-    Revision, Secret, SharedMetadata, Source,
+    Author, Authorship, Changes, KeyValue, LeaseTerm, MetadataEntry, MetadataStep, Position,
+    Record, Revision, Secret, SharedMetadata, Source,
 };
 use object_store::{memory::InMemory, path::Path};
 use quorate_fuzzing::{join, pieces};
 
 use crate::{Archive, ArchiveError, Header, Segment, log::name_of};
 
-/// Reads the input as an object of the log, first unchanged, then with correct lengths and hashes, and then also compressed.
+/// Reads the input as an object of the log, first unchanged, then with correct lengths and hashes,
+/// and then also compressed.
 ///
 /// The parts of the input are alternately headers and payloads.
 ///
 /// # Panics
-/// If a reader returns anything but what was stored, or a segment that does not continue the one before it.
+/// If a reader returns anything but what was stored, or a segment that does not continue the one
+/// before it.
 pub fn segment(input: &[u8]) {
     check_object(input.to_vec().into());
     let mut object = Vec::new();
@@ -27,7 +30,10 @@ pub fn segment(input: &[u8]) {
         let sealed = seal(pair[0], &compress(pair[1]));
         let taken = Segment::take(&mut sealed.clone()).ok();
         let header = serde_json::from_slice::<Header>(pair[0]).ok();
-        assert_eq!(taken.as_ref().map(|segment| &segment.header), header.as_ref());
+        assert_eq!(
+            taken.as_ref().map(|segment| &segment.header),
+            header.as_ref()
+        );
         let changes = Changes::from_bytes(pair[1]);
         if let Some(segment) = taken.filter(|segment| !segment.header.is_encrypted) {
             assert_eq!(archive().unpack(&segment).ok(), changes);
@@ -43,7 +49,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let first = parts(0, String::new());
     let packed = compress(&first[1]);
     let sealed = seal(&first[0], &packed);
-    let hash = Segment::take(&mut sealed.clone()).expect("a valid segment").hash;
+    let hash = Segment::take(&mut sealed.clone())
+        .expect("a valid segment")
+        .hash;
     let second = parts(1, hash);
     vec![
         join(&first),
@@ -60,7 +68,9 @@ fn check_object(object: Bytes) -> usize {
     let mut segments = Vec::new();
     let mut covered = Vec::new();
     while let Ok(segment) = Segment::take(&mut rest) {
-        let (hashed, hash) = segment.bytes.split_at(segment.bytes.len() - blake3::OUT_LEN);
+        let (hashed, hash) = segment
+            .bytes
+            .split_at(segment.bytes.len() - blake3::OUT_LEN);
         assert_eq!(blake3::hash(hashed).as_bytes(), hash);
         covered.extend_from_slice(&segment.bytes);
         segments.push(segment);
@@ -72,7 +82,8 @@ fn check_object(object: Bytes) -> usize {
     );
 
     // The name promises one more segment than there is, so the reader must end with an error.
-    at_once(archive.put(&name_of(1, 0, segments.len() as u64), object)).expect("nothing fails in memory");
+    at_once(archive.put(&name_of(1, 0, segments.len() as u64), object))
+        .expect("nothing fails in memory");
     let mut reader = archive.log(1, 0);
     let mut hashes = Vec::new();
     loop {
@@ -83,7 +94,11 @@ fn check_object(object: Bytes) -> usize {
         };
         assert!(segments.iter().any(|stored| stored.bytes == segment.bytes));
         assert_eq!(segment.header.sequence, hashes.len() as u64);
-        assert!(hashes.last().is_none_or(|hash| *hash == segment.header.previous));
+        assert!(
+            hashes
+                .last()
+                .is_none_or(|hash| *hash == segment.header.previous)
+        );
         archive.unpack(&segment).iter().for_each(check_changes);
         hashes.push(segment.hash);
     }
@@ -91,7 +106,10 @@ fn check_object(object: Bytes) -> usize {
 
 /// Does with changes what a restore and a standby do.
 fn check_changes(changes: &Changes) {
-    assert_eq!(Changes::from_bytes(&changes.to_bytes()).as_ref(), Some(changes));
+    assert_eq!(
+        Changes::from_bytes(&changes.to_bytes()).as_ref(),
+        Some(changes)
+    );
     let revision = changes
         .from
         .revision
@@ -101,12 +119,20 @@ fn check_changes(changes: &Changes) {
     before.end_at(revision, u64::MAX);
     let mut after = changes.clone();
     after.skip_through(Position { revision, index: 0 });
-    assert_eq!(before.records.len() + after.records.len(), changes.records.len());
+    assert_eq!(
+        before.records.len() + after.records.len(),
+        changes.records.len()
+    );
 
     let unix_ms = changes.read_ms / 2;
     let mut early = changes.clone();
     early.end_at(i64::MAX, unix_ms);
-    assert!(early.records.iter().all(|(at, _)| at.main <= early.to.revision));
+    assert!(
+        early
+            .records
+            .iter()
+            .all(|(at, _)| at.main <= early.to.revision)
+    );
 
     if let Ok((copied, _)) = changes
         .clone()
@@ -133,7 +159,9 @@ fn seal(header: &[u8], payload: &[u8]) -> Bytes {
     let header_bytes = (header.len() as u32).to_le_bytes();
     let payload_bytes = (payload.len() as u64).to_le_bytes();
     let hashed = [&b"QAR1"[..], &header_bytes, &payload_bytes, header, payload].concat();
-    [&hashed[..], blake3::hash(&hashed).as_bytes()].concat().into()
+    [&hashed[..], blake3::hash(&hashed).as_bytes()]
+        .concat()
+        .into()
 }
 
 /// The header and the uncompressed payload of a segment.

@@ -9,18 +9,20 @@
 //!     successor                       asks the cluster to stop accepting writes
 //! ```
 //!
-//! **One history.** A segment is created only if its name is free, and contains the hash of the one before it. Of two writers, one gets the
-//! name, and the other reads what is there and continues after it. That is right even if the first was a deposed leader, because only
-//! committed changes are uploaded. Merging frees names again, but never that of the newest segment, so a late writer either meets that,
-//! or leaves an object that a merged one covers, and that readers ignore.
+//! **One history.** A segment is created only if its name is free, and contains the hash of the one
+//! before it. Of two writers, one gets the name, and the other reads what is there and continues
+//! after it. That is right even if the first was a deposed leader, because only committed changes
+//! are uploaded. Merging frees names again, but never that of the newest segment, so a late writer
+//! either meets that, or leaves an object that a merged one covers, and that readers ignore.
 //!
-//! **Histories stay apart.** Each segment names its [`internals::Writer`]. A cluster continues only its own timeline, and deletes only those of its
-//! own history.
+//! **Histories stay apart.** Each segment names its [`internals::Writer`]. A cluster continues only
+//! its own timeline, and deletes only those of its own history.
 //!
-//! **Verify before deleting.** A merged object is read back before its parts are deleted, and a full backup before those that it
-//! replaces.
+//! **Verify before deleting.** A merged object is read back before its parts are deleted, and a
+//! full backup before those that it replaces.
 //!
-//! **Nodes need no decryption key.** Headers are not encrypted, and merging only concatenates segments.
+//! **Nodes need no decryption key.** Headers are not encrypted, and merging only concatenates
+//! segments.
 //!
 //! | module | contents |
 //! | --- | --- |

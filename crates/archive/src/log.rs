@@ -9,9 +9,11 @@ use crate::{Archive, ArchiveError, Segment};
 /// The error for an intact segment that breaks the hash chain.
 pub(crate) const UNLINKED: &str = "does not continue the segment before it";
 
-/// Maximum number of segments per object. Bounds how far before a wanted segment a reader must start listing.
+/// Maximum number of segments per object. Bounds how far before a wanted segment a reader must
+/// start listing.
 pub(crate) const SEGMENTS_MAX: u64 = 2048;
-/// Listings made before an object counts as missing. During a merge, a listing can miss both the merged object and its parts.
+/// Listings made before an object counts as missing. During a merge, a listing can miss both the
+/// merged object and its parts.
 const LISTINGS_MAX: usize = 3;
 
 /// An object with consecutive segments.
@@ -32,7 +34,8 @@ pub(crate) fn name_of(timeline: u32, first: u64, last: u64) -> String {
     format!("{timeline:04}/log/{first:012}-{last:012}")
 }
 
-/// Splits objects into those that readers use, in order, and those whose segments another one has as well.
+/// Splits objects into those that readers use, in order, and those whose segments another one has
+/// as well.
 pub(crate) fn cover(mut objects: Vec<LogObject>) -> (Vec<LogObject>, Vec<LogObject>) {
     objects.sort_by_key(|object| (object.first, Reverse(object.last)));
     let mut covered = None;
@@ -84,11 +87,16 @@ impl Archive {
         }
     }
 
-    /// Reads a timeline from a segment on that ends before a revision, or else from its beginning. Finds it by bisection.
+    /// Reads a timeline from a segment on that ends before a revision, or else from its beginning.
+    /// Finds it by bisection.
     ///
     /// # Errors
     /// [`ArchiveError::Store`], [`ArchiveError::Damaged`].
-    pub async fn log_before(&self, timeline: u32, revision: i64) -> Result<LogReader, ArchiveError> {
+    pub async fn log_before(
+        &self,
+        timeline: u32,
+        revision: i64,
+    ) -> Result<LogReader, ArchiveError> {
         let (objects, _) = cover(self.log_objects(timeline, 0).await?);
         let mut low = 0;
         let mut high = objects.len();
@@ -103,7 +111,8 @@ impl Archive {
     }
 }
 
-/// Reads segments in order, and checks that each continues the one before it. Merging does not disturb it.
+/// Reads segments in order, and checks that each continues the one before it. Merging does not
+/// disturb it.
 pub struct LogReader {
     archive: Archive,
     timeline: u32,
@@ -118,13 +127,16 @@ pub struct LogReader {
 impl LogReader {
     /// Whether a later segment is known to exist.
     pub fn has_more(&self) -> bool {
-        self.objects.last().is_some_and(|last| last.last >= self.next)
+        self.objects
+            .last()
+            .is_some_and(|last| last.last >= self.next)
     }
 
     /// The next segment; `None` if there is none yet.
     ///
     /// # Errors
-    /// [`ArchiveError::Damaged`] with the object that is missing, truncated or altered; [`ArchiveError::Store`].
+    /// [`ArchiveError::Damaged`] with the object that is missing, truncated or altered;
+    /// [`ArchiveError::Store`].
     pub async fn next(&mut self) -> Result<Option<Segment>, ArchiveError> {
         if self
             .open
@@ -149,7 +161,11 @@ impl LogReader {
 
     /// The next segment of the object that is open.
     pub(crate) fn next_in_object(&mut self) -> Result<Option<Segment>, ArchiveError> {
-        let Some((object, mut rest)) = self.open.take().filter(|(object, _)| object.last >= self.next) else {
+        let Some((object, mut rest)) = self
+            .open
+            .take()
+            .filter(|(object, _)| object.last >= self.next)
+        else {
             return Ok(None);
         };
         let damaged = |why| self.archive.damaged(&object.name(self.timeline), why);

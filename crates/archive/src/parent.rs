@@ -32,7 +32,8 @@ impl Parent {
         private::replace(&Parent::file(dir), &serde_json::to_vec(self)?)
     }
 
-    /// The parent of a restored data directory. It is unknown if the file cannot be read, which costs no data.
+    /// The parent of a restored data directory. It is unknown if the file cannot be read, which
+    /// costs no data.
     pub fn load(dir: &Path) -> Parent {
         let read = fs::read(Parent::file(dir)).and_then(|json| Ok(serde_json::from_slice(&json)?));
         read.unwrap_or_else(|error| {

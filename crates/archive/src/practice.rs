@@ -1,13 +1,18 @@
 //! Finds timelines that a restore must not take by default, because they may contain practice data.
 //!
-//! If production keeps running beside a practice cluster, their timelines are rivals, see `choice`. If it is down, the practice looks
-//! like a real restore. So a restored cluster counts as the successor only if it has taken over a peer URL of its predecessor.
+//! If production keeps running beside a practice cluster, their timelines are rivals, see `choice`.
+//! If it is down, the practice looks like a real restore. So a restored cluster counts as the
+//! successor only if it has taken over a peer URL of its predecessor.
 
 use crate::{Point, Timeline};
 
-/// The earlier timelines that `chosen` has left through a restore, a recovery or a rollback, and that may also have this point.
-/// `timelines` are in the order of [`crate::Archive::timelines`].
-pub fn superseded<'a>(timelines: &'a [Timeline], chosen: &Timeline, point: Point) -> Vec<&'a Timeline> {
+/// The earlier timelines that `chosen` has left through a restore, a recovery or a rollback, and
+/// that may also have this point. `timelines` are in the order of [`crate::Archive::timelines`].
+pub fn superseded<'a>(
+    timelines: &'a [Timeline],
+    chosen: &Timeline,
+    point: Point,
+) -> Vec<&'a Timeline> {
     let reaches_point = |timeline: &Timeline| match (point, &timeline.head) {
         (Point::Revision(revision), Some(head)) => revision <= head.to.revision,
         _ => true,
@@ -20,8 +25,9 @@ pub fn superseded<'a>(timelines: &'a [Timeline], chosen: &Timeline, point: Point
         .collect()
 }
 
-/// The numbers of the [`superseded`] timelines whose servers `chosen` has not taken over. Only an operator can choose between those
-/// and `chosen`. Releases up to 0.1.4 recorded no peer URLs, so their timelines are never among them.
+/// The numbers of the [`superseded`] timelines whose servers `chosen` has not taken over. Only an
+/// operator can choose between those and `chosen`. Releases up to 0.1.4 recorded no peer URLs, so
+/// their timelines are never among them.
 pub fn alternatives(timelines: &[Timeline], chosen: &Timeline, point: Point) -> Vec<u32> {
     let has_peers = |timeline: &Timeline| peers(timeline).next().is_some();
     if !has_peers(chosen) {
@@ -42,7 +48,9 @@ fn same_deployment(timelines: &[Timeline], start: &Timeline) -> Vec<u32> {
     let mut unvisited = vec![start];
     while let Some(one) = unvisited.pop() {
         for other in timelines {
-            if !found.contains(&other.number) && (is_failover(one, other) || shares_peer(one, other)) {
+            if !found.contains(&other.number)
+                && (is_failover(one, other) || shares_peer(one, other))
+            {
                 found.push(other.number);
                 unvisited.push(other);
             }
@@ -63,8 +71,12 @@ fn shares_peer(one: &Timeline, other: &Timeline) -> bool {
 
 /// The hashed peer URLs that a timeline's backups record.
 ///
-/// Backups without a lineage are skipped. Both a failover and a practice restore change the URLs, and only the lineage tells them apart.
+/// Backups without a lineage are skipped. Both a failover and a practice restore change the URLs,
+/// and only the lineage tells them apart.
 fn peers(timeline: &Timeline) -> impl Iterator<Item = &String> {
-    let backups = timeline.backups.iter().filter(|backup| backup.lineage.is_some());
+    let backups = timeline
+        .backups
+        .iter()
+        .filter(|backup| backup.lineage.is_some());
     backups.flat_map(|backup| &backup.peers)
 }

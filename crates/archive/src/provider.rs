@@ -1,7 +1,7 @@
 //! Builds the object store client for a URL, configured by the provider's environment variables.
 //!
-//! `object_store` panics on its first request if a setting is invalid in a URL or a header. That would crash each leader in turn,
-//! so all settings are validated here, at startup.
+//! `object_store` panics on its first request if a setting is invalid in a URL or a header. That
+//! would crash each leader in turn, so all settings are validated here, at startup.
 
 use std::{str::FromStr, sync::Arc};
 
@@ -22,14 +22,15 @@ const DER_SEQUENCE: [u8; 2] = [0x30, 0x82];
 
 pub(crate) fn not_a_url() -> ArchiveError {
     ArchiveError::Url(
-        "expected s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH or file:///PATH".to_owned(),
+        "expected s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH or file:///PATH"
+            .to_owned(),
     )
 }
 
 pub(crate) fn store_of(url: &Url, retries: Retries) -> Result<Arc<dyn ObjectStore>, ArchiveError> {
     let invalid = |error: object_store::Error| ArchiveError::Url(error.to_string());
-    let variables =
-        std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    let variables = std::env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
     // See `deadline`.
     let client = ClientOptions::new().with_timeout_disabled();
     Ok(match url.scheme() {
@@ -42,7 +43,8 @@ pub(crate) fn store_of(url: &Url, retries: Retries) -> Result<Arc<dyn ObjectStor
         _ if !url.host_str().is_some_and(is_name) => return Err(not_a_url()),
         "s3" => {
             let mut builder = AmazonS3Builder::new().with_client_options(with_ca_bundle(client)?);
-            // A bucket with Object Lock refuses uploads without a checksum. Amazon's tools know the same exception.
+            // A bucket with Object Lock refuses uploads without a checksum. Amazon's tools know the
+            // same exception.
             if variable("AWS_REQUEST_CHECKSUM_CALCULATION")
                 .is_none_or(|when| !when.eq_ignore_ascii_case("when_required"))
             {
@@ -50,11 +52,15 @@ pub(crate) fn store_of(url: &Url, retries: Retries) -> Result<Arc<dyn ObjectStor
             }
             for (key, value) in settings("AWS_", variables)? {
                 // As with Amazon's own tools, an `http://` endpoint is enough to allow plain HTTP.
-                if matches!(key, AmazonS3ConfigKey::Endpoint | AmazonS3ConfigKey::S3Endpoint)
-                    && value.starts_with("http://")
+                if matches!(
+                    key,
+                    AmazonS3ConfigKey::Endpoint | AmazonS3ConfigKey::S3Endpoint
+                ) && value.starts_with("http://")
                 {
-                    builder =
-                        builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp), "true");
+                    builder = builder.with_config(
+                        AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp),
+                        "true",
+                    );
                 }
                 builder = builder.with_config(key, value);
             }
@@ -119,7 +125,8 @@ fn with_ca_bundle(client: ClientOptions) -> Result<ClientOptions, ArchiveError> 
 }
 
 fn with_certificates(client: ClientOptions, file: &str) -> Result<ClientOptions, ArchiveError> {
-    let invalid = |why: &dyn std::fmt::Display| ArchiveError::Url(format!("AWS_CA_BUNDLE: {file}: {why}"));
+    let invalid =
+        |why: &dyn std::fmt::Display| ArchiveError::Url(format!("AWS_CA_BUNDLE: {file}: {why}"));
     let bytes = kv_input::read(file, CA_BUNDLE_BYTES_MAX).map_err(|error| invalid(&error))?;
     if bytes.starts_with(&DER_SEQUENCE) {
         return Err(invalid(
@@ -144,12 +151,16 @@ fn is_name(text: &str) -> bool {
 }
 
 fn is_endpoint(text: &str) -> bool {
-    let is_plain =
-        |url: Url| matches!(url.scheme(), "http" | "https") && url.query().or(url.fragment()).is_none();
-    text.parse::<http::Uri>().is_ok_and(|uri| uri.scheme().is_some()) && Url::parse(text).is_ok_and(is_plain)
+    let is_plain = |url: Url| {
+        matches!(url.scheme(), "http" | "https") && url.query().or(url.fragment()).is_none()
+    };
+    text.parse::<http::Uri>()
+        .is_ok_and(|uri| uri.scheme().is_some())
+        && Url::parse(text).is_ok_and(is_plain)
 }
 
-/// The variables with a prefix that the library knows, without the white space around their values. An empty one counts as not set.
+/// The variables with a prefix that the library knows, without the white space around their values.
+/// An empty one counts as not set.
 fn settings<K: FromStr>(
     prefix: &str,
     variables: impl Iterator<Item = (String, String)>,
@@ -166,7 +177,8 @@ fn settings<K: FromStr>(
             continue;
         };
         let has = |words: &[&str]| words.iter().any(|word| name.contains(word));
-        let expected = if has(&["_ENDPOINT", "_BASE_URL", "_FULL_URI", "_AUTHORITY_HOST"]) && !has(&["_USE_"])
+        let expected = if has(&["_ENDPOINT", "_BASE_URL", "_FULL_URI", "_AUTHORITY_HOST"])
+            && !has(&["_USE_"])
         {
             (!is_endpoint(&value)).then_some("a URL that begins with http:// or https://")
         } else if has(&["_REGION", "_ACCOUNT_NAME"]) {
@@ -180,8 +192,10 @@ fn settings<K: FromStr>(
             // The remaining settings are paths and documents.
             None
         } else {
-            (!value.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' '))
-                .then_some("one line of plain ASCII")
+            (!value
+                .bytes()
+                .all(|byte| byte.is_ascii_graphic() || byte == b' '))
+            .then_some("one line of plain ASCII")
         };
         if let Some(expected) = expected {
             return Err(ArchiveError::Url(format!(
@@ -198,7 +212,10 @@ mod tests {
     use super::*;
 
     fn setting(name: &str, value: &str) -> Result<Option<String>, String> {
-        let found = settings::<AmazonS3ConfigKey>("AWS_", [(name.to_owned(), value.to_owned())].into_iter());
+        let found = settings::<AmazonS3ConfigKey>(
+            "AWS_",
+            [(name.to_owned(), value.to_owned())].into_iter(),
+        );
         found
             .map(|mut found| found.pop().map(|(_, value)| value))
             .map_err(|error| error.to_string())
@@ -208,7 +225,8 @@ mod tests {
     fn a_bundle_in_der_is_refused_by_name() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, [0x30, 0x82, 0x01, 0xff]).unwrap();
-        let error = with_certificates(ClientOptions::new(), file.path().to_str().unwrap()).unwrap_err();
+        let error =
+            with_certificates(ClientOptions::new(), file.path().to_str().unwrap()).unwrap_err();
         assert!(error.to_string().contains("this is DER"), "{error}");
     }
 
@@ -219,7 +237,10 @@ mod tests {
             ("AWS_REGION", "us-east-1"),
             ("AWS_ACCESS_KEY_ID", "a/b+c"),
         ] {
-            assert_eq!(setting(name, &format!(" {clean} \r")), Ok(Some(clean.to_owned())));
+            assert_eq!(
+                setting(name, &format!(" {clean} \r")),
+                Ok(Some(clean.to_owned()))
+            );
             assert_eq!(setting(name, "\r"), Ok(None));
         }
         assert_eq!(setting("AWS_PAGER", "\u{1}"), Ok(None));

@@ -18,7 +18,12 @@ pub struct Reached {
 
 impl fmt::Display for Reached {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "revision {} of {}", self.revision, time::local(self.unix_ms))
+        write!(
+            f,
+            "revision {} of {}",
+            self.revision,
+            time::local(self.unix_ms)
+        )
     }
 }
 

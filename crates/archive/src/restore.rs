@@ -26,7 +26,8 @@ pub enum Point {
     Revision(i64),
     /// Like [`Point::Revision`], or the last point before a gap or the end of the archive.
     UpTo(i64),
-    /// The state at a time, in milliseconds since 1970. After the last change, that is the newest one.
+    /// The state at a time, in milliseconds since 1970. After the last change, that is the newest
+    /// one.
     Time(u64),
 }
 
@@ -49,7 +50,8 @@ impl Point {
 /// A callback that receives the name of a step, the bytes done, and the estimated total.
 pub type Progress<'a> = &'a (dyn Fn(&'static str, u64, u64) + Sync);
 
-/// The state at a point. Its keys are in files without names; only leases, users and roles are in memory.
+/// The state at a point. Its keys are in files without names; only leases, users and roles are in
+/// memory.
 pub struct Restored {
     /// The timeline.
     pub timeline: u32,
@@ -70,11 +72,14 @@ pub struct Restored {
 
 /// The last of these timelines that had begun by a point.
 pub fn timeline_for(timelines: &[Timeline], point: Point) -> Option<&Timeline> {
-    timelines.iter().rfind(|timeline| has_begun(timeline, point))
+    timelines
+        .iter()
+        .rfind(|timeline| has_begun(timeline, point))
 }
 
 fn has_begun(timeline: &Timeline, point: Point) -> bool {
-    let is_unknown = !timeline.problems.is_empty() && timeline.whole_from() == timeline.backups.len();
+    let is_unknown =
+        !timeline.problems.is_empty() && timeline.whole_from() == timeline.backups.len();
     is_unknown
         || timeline
             .backups
@@ -83,11 +88,12 @@ fn has_begun(timeline: &Timeline, point: Point) -> bool {
 }
 
 impl Archive {
-    /// Reads the state at a point, from the last of these timelines that had begun by then. Needs space in `dir` for a full backup and
-    /// the changes since, without compression.
+    /// Reads the state at a point, from the last of these timelines that had begun by then. Needs
+    /// space in `dir` for a full backup and the changes since, without compression.
     ///
     /// # Errors
-    /// [`ArchiveError::NoPoint`] if the point cannot be reached, with the object that is in the way and the last point before it.
+    /// [`ArchiveError::NoPoint`] if the point cannot be reached, with the object that is in the way
+    /// and the last point before it.
     pub async fn restore(
         &self,
         timelines: &[Timeline],
@@ -111,7 +117,10 @@ impl Archive {
             return Ok(restored);
         };
         match Interval::after(timeline, &restored, unix_ms, timelines) {
-            Some(interval) => Ok(interval.restore(self, dir, progress).await?.unwrap_or(restored)),
+            Some(interval) => Ok(interval
+                .restore(self, dir, progress)
+                .await?
+                .unwrap_or(restored)),
             None => Ok(restored),
         }
     }
@@ -131,9 +140,19 @@ impl Archive {
             .rev()
             .filter(|backup| point.follows(timeline, backup))
         {
-            match self.restore_from(timeline, backup, point, dir, progress).await {
+            match self
+                .restore_from(timeline, backup, point, dir, progress)
+                .await
+            {
                 Err(damage @ ArchiveError::Damaged { .. }) => skipped.push(damage),
-                restored => return restored.map(|restored| Some(Restored { skipped, ..restored })),
+                restored => {
+                    return restored.map(|restored| {
+                        Some(Restored {
+                            skipped,
+                            ..restored
+                        })
+                    });
+                }
             }
         }
         match skipped.first().or(timeline.problems.first()) {
@@ -186,8 +205,8 @@ impl Archive {
             authors: Spool::new(dir)?,
         };
         let obstacle = match self.replay(timeline, &mut restored, point, progress).await {
-            // The segments that this backup refers to were lost, and written again. An earlier backup leads
-            // to them.
+            // The segments that this backup refers to were lost, and written again. An earlier
+            // backup leads to them.
             Err(ArchiveError::Damaged { why, .. })
                 if why == UNLINKED && restored.reached == backup.reached() =>
             {
@@ -198,10 +217,14 @@ impl Archive {
         };
         let obstacle = match point {
             // Only changes of leases and users can be behind it.
-            Point::Revision(revision) | Point::UpTo(revision) if revision == restored.reached.revision => {
+            Point::Revision(revision) | Point::UpTo(revision)
+                if revision == restored.reached.revision =>
+            {
                 None
             }
-            Point::Revision(_) => obstacle.or(Some("the archive ends before that revision".to_owned())),
+            Point::Revision(_) => {
+                obstacle.or(Some("the archive ends before that revision".to_owned()))
+            }
             Point::Newest | Point::Time(_) | Point::UpTo(_) => obstacle,
         };
         if let Some(why) = obstacle {
@@ -246,10 +269,12 @@ impl Archive {
             if std::mem::replace(&mut span, segment.header.span) != span
                 && next.revision > restored.reached.revision
             {
-                let is_needed =
-                    !(restored.backup.unix_ms..=restored.reached.unix_ms).contains(&point.bounds().1);
+                let is_needed = !(restored.backup.unix_ms..=restored.reached.unix_ms)
+                    .contains(&point.bounds().1);
                 return Ok(is_needed.then(|| {
-                    format!("the changes before {next} were compacted before they could be uploaded")
+                    format!(
+                        "the changes before {next} were compacted before they could be uploaded"
+                    )
                 }));
             }
             if blocking(|| restored.add(self, &segment, position, point))? {
@@ -263,7 +288,8 @@ impl Archive {
 }
 
 impl Restored {
-    /// Adds what a segment has between the backup and the point. Returns whether it goes beyond the point.
+    /// Adds what a segment has between the backup and the point. Returns whether it goes beyond the
+    /// point.
     fn add(
         &mut self,
         archive: &Archive,
@@ -284,7 +310,8 @@ impl Restored {
             .authors
             .last()
             .map(|last| self.times.settle((last.revision, last.unix_ms)));
-        // A standby uploads a revision when it gets it, and the primary may have had later ones by then.
+        // A standby uploads a revision when it gets it, and the primary may have had later ones by
+        // then.
         let is_complete = !is_beyond && segment.header.source.is_none();
         let complete_ms = is_complete.then(|| {
             self.times
@@ -293,7 +320,10 @@ impl Restored {
         });
         self.reached = Reached {
             revision: self.reached.revision.max(changes.to.revision),
-            unix_ms: self.reached.unix_ms.max(complete_ms.or(last_ms).unwrap_or(0)),
+            unix_ms: self
+                .reached
+                .unix_ms
+                .max(complete_ms.or(last_ms).unwrap_or(0)),
         };
         if !is_beyond && changes.compacted <= self.reached.revision {
             self.compacted = self.compacted.max(changes.compacted);
@@ -337,16 +367,17 @@ impl Restored {
                 error => return Some(error),
             };
             let number = group.first().map(Authorship::group);
-            while let Some(Ok(mut more)) =
-                all.next_if(|next| matches!(next, Ok(more) if more.first().map(Authorship::group) == number))
-            {
+            while let Some(Ok(mut more)) = all.next_if(
+                |next| matches!(next, Ok(more) if more.first().map(Authorship::group) == number),
+            ) {
                 group.append(&mut more);
             }
             Some(Ok(group))
         })
     }
 
-    /// Writes the state as a backup in etcd's format. The same point gives the same bytes, so each member can restore it by itself.
+    /// Writes the state as a backup in etcd's format. The same point gives the same bytes, so each
+    /// member can restore it by itself.
     ///
     /// # Errors
     /// [`ArchiveError::Io`], [`ArchiveError::Backup`].

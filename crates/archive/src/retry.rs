@@ -1,7 +1,8 @@
 //! How long a request is retried after throttling or a transient error.
 //!
-//! The library retries with exponential backoff and jitter. It does that silently, and also if the endpoint does not exist. So an
-//! [`Observer`] between the library and its HTTP client reports the retries, and ends those that cannot help.
+//! The library retries with exponential backoff and jitter. It does that silently, and also if the
+//! endpoint does not exist. So an [`Observer`] between the library and its HTTP client reports the
+//! retries, and ends those that cannot help.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -13,8 +14,8 @@ use kv_process::words::with_causes;
 use object_store::{
     BackoffConfig, ClientOptions, RetryConfig,
     client::{
-        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
-        ReqwestConnector,
+        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
+        HttpService, ReqwestConnector,
     },
 };
 use parking_lot::Mutex;
@@ -25,7 +26,8 @@ use crate::{
     error_codes::StatusByCode,
 };
 
-/// With the last pause, this is less than the 120 s after which a standby cancels a download that makes no progress.
+/// With the last pause, this is less than the 120 s after which a standby cancels a download that
+/// makes no progress.
 const RETRY_FOR: Duration = Duration::from_secs(90);
 /// An endpoint that has never answered is probably wrong, so it gets only so many retries.
 const UNREACHED_RETRIES: usize = 2;
@@ -35,7 +37,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// The retry policy of a store.
 #[derive(Debug, Clone)]
 pub(crate) enum Retries {
-    /// For about half a second. It suits callers that try again themselves, and report the error meanwhile.
+    /// For about half a second. It suits callers that try again themselves, and report the error
+    /// meanwhile.
     Brief,
     /// For [`RETRY_FOR`], with warnings. It suits work that would otherwise have to start over.
     Extended { warn: fn(&str), deadline: Deadline },
@@ -55,7 +58,8 @@ impl Retries {
                 backoff: BackoffConfig {
                     init_backoff: Duration::from_millis(200),
                     max_backoff: Duration::from_secs(15),
-                    // A pause is random, up to this multiple of the previous one. With the default of 2, pauses hardly grow.
+                    // A pause is random, up to this multiple of the previous one. With the default
+                    // of 2, pauses hardly grow.
                     base: 4.0,
                 },
             },
@@ -81,7 +85,8 @@ impl HttpConnector for Retries {
     }
 }
 
-/// Sees each attempt at one endpoint. A service that issues credentials gets an observer of its own.
+/// Sees each attempt at one endpoint. A service that issues credentials gets an observer of its
+/// own.
 #[derive(Debug)]
 struct Observer {
     client: HttpClient,
@@ -107,7 +112,10 @@ impl Observer {
     async fn observe_response(&self, response: HttpResponse) -> Result<HttpResponse, HttpError> {
         let status = response.status();
         // A proxy sends these if it cannot reach the endpoint.
-        if !matches!(status, StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT) {
+        if !matches!(
+            status,
+            StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT
+        ) {
             self.is_reached.store(true, Ordering::Relaxed);
         }
         let is_permanent = if is_transient_status(status) {
@@ -120,7 +128,10 @@ impl Observer {
             return Ok(response);
         }
         let body = response.into_body().bytes().await.unwrap_or_default();
-        let text = format!("the server answers {status}: {}", String::from_utf8_lossy(&body));
+        let text = format!(
+            "the server answers {status}: {}",
+            String::from_utf8_lossy(&body)
+        );
         Err(permanent(text))
     }
 
@@ -130,7 +141,9 @@ impl Observer {
             return error;
         }
         // The library adds this prefix again.
-        let cause = with_causes(&error).trim_start_matches("HTTP error: ").to_owned();
+        let cause = with_causes(&error)
+            .trim_start_matches("HTTP error: ")
+            .to_owned();
         let lost = format!("{CONNECTION_LOST}: {cause}");
         if self.may_retry(&lost) {
             HttpError::new(error.kind(), Described(lost))

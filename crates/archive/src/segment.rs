@@ -54,7 +54,8 @@ pub struct Header {
     /// The backward clock steps among all timestamps of the timeline so far.
     #[serde(default)]
     pub(crate) clock: ClockSteps,
-    /// The last entry that the writer had applied. It reveals a rollback even after a compaction. Releases up to 0.1.4 ignore and omit it.
+    /// The last entry that the writer had applied. It reveals a rollback even after a compaction.
+    /// Releases up to 0.1.4 ignore and omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) log_end: Option<LogEnd>,
 }
@@ -62,7 +63,8 @@ pub struct Header {
 /// Who writes a timeline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Writer {
-    /// Random for each cluster. Indexes of the log mean nothing in another one, even if that has the same ID and history.
+    /// Random for each cluster. Indexes of the log mean nothing in another one, even if that has
+    /// the same ID and history.
     pub incarnation: u64,
     /// The cluster's history.
     pub lineage: Lineage,
@@ -100,8 +102,11 @@ pub(crate) fn seal(header: &impl Serialize, payload: &[u8]) -> (Bytes, String) {
     (bytes.into(), hash.to_string())
 }
 
-/// Takes the result of [`seal`] off the front of an object. Returns the header, the payload and the hash, or what is wrong.
-pub(crate) fn unseal<H: DeserializeOwned>(object: &mut Bytes) -> Result<(H, Bytes, String), &'static str> {
+/// Takes the result of [`seal`] off the front of an object. Returns the header, the payload and the
+/// hash, or what is wrong.
+pub(crate) fn unseal<H: DeserializeOwned>(
+    object: &mut Bytes,
+) -> Result<(H, Bytes, String), &'static str> {
     let start = MAGIC.len() + LENGTHS_BYTES;
     let mut lengths = object.get(MAGIC.len()..start).ok_or("is truncated")?;
     if !object.starts_with(MAGIC) {

@@ -18,17 +18,23 @@ pub trait Cluster: Sync {
     /// The cluster ID.
     fn id(&self) -> u64;
 
-    /// Whether it has got its data from another cluster, by a restore or as a standby. Only such a cluster may begin a timeline beside
-    /// others: after a disaster, an empty one with the old flags must not become the default for a restore.
+    /// Whether it has got its data from another cluster, by a restore or as a standby. Only such a
+    /// cluster may begin a timeline beside others: after a disaster, an empty one with the old
+    /// flags must not become the default for a restore.
     fn is_descendant(&self) -> bool;
 
     /// Waits until this node has everything that any leader can have uploaded.
     fn catch_up(&self) -> impl Future<Output = Result<(), ArchiveError>> + Send;
 
-    /// The changes after a position, as `kv_store::Store::changes` reads them, with their time; `None` if some are compacted.
-    fn changes(&self, from: Position) -> impl Future<Output = Result<Option<Changes>, ArchiveError>> + Send;
+    /// The changes after a position, as `kv_store::Store::changes` reads them, with their time;
+    /// `None` if some are compacted.
+    fn changes(
+        &self,
+        from: Position,
+    ) -> impl Future<Output = Result<Option<Changes>, ArchiveError>> + Send;
 
-    /// The cluster's identity, once it has one. The identity is at least as recent as all changes returned so far.
+    /// The cluster's identity, once it has one. The identity is at least as recent as all changes
+    /// returned so far.
     #[doc(hidden)]
     fn writer(&self) -> Option<Writer> {
         None
@@ -55,13 +61,13 @@ pub enum Shipped {
     All,
     /// There is more to upload.
     Some,
-    /// The changes after this revision were compacted before they were uploaded. The archive continues at the current one, and needs a
-    /// full backup.
+    /// The changes after this revision were compacted before they were uploaded. The archive
+    /// continues at the current one, and needs a full backup.
     Gap(i64),
     /// The cluster is a standby without a timeline. It begins one when it is promoted.
     Nothing,
-    /// The cluster lacks what it has uploaded itself, so all its disks are older copies. It needs a new history, which shares at
-    /// least this revision with the old one.
+    /// The cluster lacks what it has uploaded itself, so all its disks are older copies. It needs a
+    /// new history, which shares at least this revision with the old one.
     #[doc(hidden)]
     RolledBack(i64),
 }
@@ -71,7 +77,8 @@ pub struct Shipper {
     archive: Archive,
     /// `None` if it has to be looked up.
     head: Option<Head>,
-    /// The newest timeline with the ID of the cluster, even if it is that of an earlier cluster with the same flags.
+    /// The newest timeline with the ID of the cluster, even if it is that of an earlier cluster
+    /// with the same flags.
     namesake: Option<u32>,
     /// The newest timeline that is known to exist.
     newest_seen: u32,
@@ -104,7 +111,10 @@ impl Shipper {
 
     /// The timeline in which a successor of this cluster would announce itself.
     pub fn timeline(&self) -> Option<u32> {
-        self.head.as_ref().map(|head| head.timeline).or(self.namesake)
+        self.head
+            .as_ref()
+            .map(|head| head.timeline)
+            .or(self.namesake)
     }
 
     /// Makes the next step look for the newest segment again.
@@ -113,7 +123,8 @@ impl Shipper {
         self.head = None;
     }
 
-    /// Notes that a timeline exists. The next segment then shows that this cluster has outlived its beginning.
+    /// Notes that a timeline exists. The next segment then shows that this cluster has outlived its
+    /// beginning.
     #[doc(hidden)]
     pub fn see_timeline(&mut self, number: u32) {
         self.newest_seen = self.newest_seen.max(number);
@@ -130,14 +141,17 @@ impl Shipper {
                 Continuity::Continues => Ok(Shipped::Some),
                 Continuity::RolledBack if now(cluster).await?.source.is_none() => {
                     let timeline = self.namesake.expect("it has been compared with one");
-                    self.last_shared(cluster, timeline).await.map(Shipped::RolledBack)
+                    self.last_shared(cluster, timeline)
+                        .await
+                        .map(Shipped::RolledBack)
                 }
                 Continuity::RolledBack | Continuity::Other => self.begin(cluster).await,
             },
         }
     }
 
-    /// Uploads all that the cluster has, if it has a timeline. That needs no leader, so it suits a node that stops.
+    /// Uploads all that the cluster has, if it has a timeline. That needs no leader, so it suits a
+    /// node that stops.
     #[doc(hidden)]
     pub async fn finish(&mut self, cluster: &impl Cluster) -> Result<(), ArchiveError> {
         while self.head.is_some() || self.attach(cluster).await? == Continuity::Continues {
@@ -149,7 +163,11 @@ impl Shipper {
         Ok(())
     }
 
-    async fn continue_after(&mut self, head: &Head, cluster: &impl Cluster) -> Result<Shipped, ArchiveError> {
+    async fn continue_after(
+        &mut self,
+        head: &Head,
+        cluster: &impl Cluster,
+    ) -> Result<Shipped, ArchiveError> {
         let (changes, is_gap) = match cluster.changes(head.header.to).await? {
             Some(changes) => (changes, false),
             None => (now(cluster).await?, true),
@@ -187,7 +205,9 @@ impl Shipper {
         for &timeline in numbers.iter().rev() {
             let objects = cover(self.archive.log_objects(timeline, 0).await?).0;
             let (header, hash) = match self.archive.newest(timeline, &objects).await {
-                Ok(Some(Segment { header, hash, .. })) if header.cluster_id == cluster.id() => (header, hash),
+                Ok(Some(Segment { header, hash, .. })) if header.cluster_id == cluster.id() => {
+                    (header, hash)
+                }
                 Err(damage @ ArchiveError::Damaged { .. }) => {
                     tracing::warn!("the end of timeline {timeline} cannot be continued: {damage}");
                     continue;
@@ -221,8 +241,13 @@ impl Shipper {
         Ok(Continuity::Other)
     }
 
-    /// The last revision that a cluster provably shares with the timeline that it has fallen behind. It may have written others since.
-    async fn last_shared(&self, cluster: &impl Cluster, timeline: u32) -> Result<i64, ArchiveError> {
+    /// The last revision that a cluster provably shares with the timeline that it has fallen
+    /// behind. It may have written others since.
+    async fn last_shared(
+        &self,
+        cluster: &impl Cluster,
+        timeline: u32,
+    ) -> Result<i64, ArchiveError> {
         let objects = cover(self.archive.log_objects(timeline, 0).await?).0;
         let mut shared = State::FIRST_REVISION;
         let mut left = &objects[..];
@@ -246,7 +271,11 @@ impl Shipper {
         Ok(shared)
     }
 
-    fn check_encryption(&self, cluster: &impl Cluster, is_encrypted: bool) -> Result<(), ArchiveError> {
+    fn check_encryption(
+        &self,
+        cluster: &impl Cluster,
+        is_encrypted: bool,
+    ) -> Result<(), ArchiveError> {
         if is_encrypted && self.archive.recipients.is_empty() && !cluster.may_stop_encrypting() {
             Err(ArchiveError::Key(NOT_ENCRYPTING.to_owned()))
         } else {
@@ -254,7 +283,8 @@ impl Shipper {
         }
     }
 
-    /// Begins a timeline, unless the cluster is a standby, is a stranger to the archive, or first needs a new history.
+    /// Begins a timeline, unless the cluster is a standby, is a stranger to the archive, or first
+    /// needs a new history.
     async fn begin(&mut self, cluster: &impl Cluster) -> Result<Shipped, ArchiveError> {
         if now(cluster).await?.source.is_some() {
             return Ok(Shipped::Nothing);
@@ -267,7 +297,10 @@ impl Shipper {
             .iter()
             .filter(|timeline| is_founded_again(&header, timeline));
         if let Some(timeline) = left.map(|timeline| timeline.number).min() {
-            return self.last_shared(cluster, timeline).await.map(Shipped::RolledBack);
+            return self
+                .last_shared(cluster, timeline)
+                .await
+                .map(Shipped::RolledBack);
         }
         if !timelines.is_empty()
             && !timelines
@@ -276,7 +309,10 @@ impl Shipper {
         {
             return Err(ArchiveError::Foreign);
         }
-        let latest = timelines.iter().rev().find_map(|timeline| timeline.head.as_ref());
+        let latest = timelines
+            .iter()
+            .rev()
+            .find_map(|timeline| timeline.head.as_ref());
         self.check_encryption(cluster, latest.is_some_and(|head| head.is_encrypted))?;
         if let Some(directory) = self.archive.local_path() {
             // `object_store` would create the directory world-readable.
@@ -311,8 +347,12 @@ impl Shipper {
         let before = after.map(|head| &head.header);
         let sequence = before.map_or(0, |before| before.sequence + 1);
         let to_ms = changes.time_of(changes.to.revision);
-        let mut clock = before.map(|before| before.clock.clone()).unwrap_or_default();
-        stamps(changes).into_iter().for_each(|stamp| clock.observe(stamp));
+        let mut clock = before
+            .map(|before| before.clock.clone())
+            .unwrap_or_default();
+        stamps(changes)
+            .into_iter()
+            .for_each(|stamp| clock.observe(stamp));
         let seen_now = if changes.source.is_none() && changes.are_current() {
             self.newest_seen
         } else {
@@ -347,9 +387,14 @@ impl Shipper {
         header: Header,
         changes: &Changes,
     ) -> Result<bool, ArchiveError> {
-        let (bytes, hash) = blocking(|| self.archive.pack(changes).map(|payload| seal(&header, &payload)))?;
+        let (bytes, hash) = blocking(|| {
+            self.archive
+                .pack(changes)
+                .map(|payload| seal(&header, &payload))
+        })?;
         let name = name_of(timeline, header.sequence, header.sequence);
-        // Unless this attempt is known to have succeeded, only the archive knows what its newest segment is.
+        // Unless this attempt is known to have succeeded, only the archive knows what its newest
+        // segment is.
         self.head = None;
         if !self.archive.create(&name, bytes.clone()).await? {
             return Ok(false);
@@ -367,27 +412,30 @@ impl Shipper {
     }
 }
 
-/// Whether a cluster with this first header may begin a timeline beside another. An empty one with the old flags may not: after a
-/// disaster, it must not become the default for a restore.
+/// Whether a cluster with this first header may begin a timeline beside another. An empty one with
+/// the old flags may not: after a disaster, it must not become the default for a restore.
 fn may_join(cluster: &impl Cluster, own: &Header, other: &Timeline) -> bool {
     match (own.lineage(), other.lineage()) {
         (Some(own), Some(other)) => own.may_continue(other),
         (_, Some(_)) => cluster.is_descendant(),
         (_, None) => {
             cluster.is_descendant()
-                || (other.head.is_none() && other.cluster_id().is_none_or(|id| id == own.cluster_id))
+                || (other.head.is_none()
+                    && other.cluster_id().is_none_or(|id| id == own.cluster_id))
         }
     }
 }
 
-/// Whether a primary with this first header has founded the history of a timeline for a second time. That happens if all its disks are
-/// put back to before it had a cluster configuration: they have the ID of the history, but lack what was written under it.
+/// Whether a primary with this first header has founded the history of a timeline for a second
+/// time. That happens if all its disks are put back to before it had a cluster configuration: they
+/// have the ID of the history, but lack what was written under it.
 fn is_founded_again(own: &Header, other: &Timeline) -> bool {
     let (Some(writer), Some(history)) = (&own.writer, other.lineage()) else {
         return false;
     };
     let other_writer = other.head.as_ref().and_then(|head| head.writer.as_ref());
-    // Only the founder is a primary before the first promotion. After that, any former standby can be.
+    // Only the founder is a primary before the first promotion. After that, any former standby can
+    // be.
     let is_second_founder = writer.lineage.promotions == 0
         && other_writer.is_some_and(|other| other.incarnation != writer.incarnation);
     own.source.is_none()
@@ -408,7 +456,8 @@ enum Continuity {
     Continues,
     /// The cluster wrote the timeline, but has since lost some of those writes.
     RolledBack,
-    /// The cluster did not write the timeline, has another history by now, or has founded the same history again.
+    /// The cluster did not write the timeline, has another history by now, or has founded the same
+    /// history again.
     Other,
 }
 
@@ -458,7 +507,9 @@ async fn continuity(cluster: &impl Cluster, header: &Header) -> Result<Continuit
         }
         (own, Some(writer)) => own.is_some_and(|own| identity(&own) == identity(writer)),
         // If this cluster had written the segment, the header would name it as the writer.
-        (Some(own), None) if evidence == Evidence::Lacking => header.to.revision <= own.lineage.since,
+        (Some(own), None) if evidence == Evidence::Lacking => {
+            header.to.revision <= own.lineage.since
+        }
         (_, None) => evidence != Evidence::Contradicts,
     };
     Ok(if continues && is_same_epoch {

@@ -31,8 +31,8 @@ pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// A list that is written once, and can then be read several times. Each chunk is decoded from memory, which is much quicker than
-/// decoding from a reader.
+/// A list that is written once, and can then be read several times. Each chunk is decoded from
+/// memory, which is much quicker than decoding from a reader.
 pub(crate) struct Spool<T> {
     file: File,
     /// The length of each chunk in bytes.
@@ -70,7 +70,9 @@ impl<T: Serialize + DeserializeOwned> Spool<T> {
         let mut read = move |length| -> io::Result<Vec<T>> {
             bytes.resize(length, 0);
             reader.read_exact(&mut bytes)?;
-            bincode::options().deserialize(&bytes).map_err(io::Error::other)
+            bincode::options()
+                .deserialize(&bytes)
+                .map_err(io::Error::other)
         };
         self.chunks.iter().flat_map(move |&length| {
             let (items, error) =

@@ -1,4 +1,5 @@
-//! Fencing through the archive: how a standby that only knows the archive tells the cluster behind it to stop accepting writes.
+//! Fencing through the archive: how a standby that only knows the archive tells the cluster behind
+//! it to stop accepting writes.
 
 use kv_core::{Source, internals::PrimaryTerm};
 use serde::{Deserialize, Serialize};
@@ -33,11 +34,15 @@ impl Successor {
             Successor::Waiting { cluster_id, token } => {
                 let fence = Source::fenced(cluster_id, token);
                 let is_free = |own: Source| {
-                    own != fence && own.cluster_id == cluster_id && own.cutover == 0 && !own.has_diverged()
+                    own != fence
+                        && own.cluster_id == cluster_id
+                        && own.cutover == 0
+                        && !own.has_diverged()
                 };
                 source.is_none_or(is_free).then_some(fence)
             }
-            // A cluster that has been built again from its successor can have the same ID as before.
+            // A cluster that has been built again from its successor can have the same ID as
+            // before.
             Successor::Forced {
                 cluster_id,
                 revision: since,
@@ -55,8 +60,8 @@ fn name_of(timeline: u32) -> String {
 pub struct Fence {
     /// Who takes over.
     pub successor: Successor,
-    /// The term of the primary to fence. The object can outlast its attempt, and must not stop a later
-    /// primary. Release 0.1.2 neither writes nor reads this.
+    /// The term of the primary to fence. The object can outlast its attempt, and must not stop a
+    /// later primary. Release 0.1.2 neither writes nor reads this.
     pub primary_term: Option<PrimaryTerm>,
 }
 
@@ -78,7 +83,8 @@ impl Fence {
         let json: serde_json::Value = serde_json::from_slice(bytes).ok()?;
         Some(Fence {
             successor: Successor::deserialize(&json).ok()?,
-            primary_term: Option::deserialize(&json.as_object()?.values().next()?["tenure"]).ok()?,
+            primary_term: Option::deserialize(&json.as_object()?.values().next()?["tenure"])
+                .ok()?,
         })
     }
 }

@@ -45,7 +45,8 @@ impl Span {
     /// From the first of these backups to the last one, or to a later point.
     fn of(backups: &[BackupInfo], end: Option<Reached>) -> Option<Span> {
         let newest = backups.last()?.reached();
-        let is_later = |end: &Reached| (end.revision, end.unix_ms) > (newest.revision, newest.unix_ms);
+        let is_later =
+            |end: &Reached| (end.revision, end.unix_ms) > (newest.revision, newest.unix_ms);
         Some(Span {
             first: backups[0].reached(),
             last: end.filter(is_later).unwrap_or(newest),
@@ -91,7 +92,10 @@ impl Timeline {
     pub fn whole_from(&self) -> usize {
         let is_cut_off =
             |backup: &BackupInfo| !backup.is_present() || self.hole_after(backup.after).is_some();
-        self.backups.iter().rposition(is_cut_off).map_or(0, |at| at + 1)
+        self.backups
+            .iter()
+            .rposition(is_cut_off)
+            .map_or(0, |at| at + 1)
     }
 
     /// Whether all of its problems are objects that are missing before a later full backup.
@@ -101,12 +105,17 @@ impl Timeline {
             .backups
             .first()
             .and_then(|first| self.hole_after(first.after));
-        let missing =
-            self.backups.iter().filter(|backup| !backup.is_present()).count() + usize::from(hole.is_some());
+        let missing = self
+            .backups
+            .iter()
+            .filter(|backup| !backup.is_present())
+            .count()
+            + usize::from(hole.is_some());
         self.whole_from() < self.backups.len() && missing == self.problems.len()
     }
 
-    /// Whether its newest segments are known to be missing, because its last full backup names one that it no longer has.
+    /// Whether its newest segments are known to be missing, because its last full backup names one
+    /// that it no longer has.
     #[doc(hidden)]
     pub fn has_lost_end(&self) -> bool {
         let end = self.objects.last().map(|object| object.last);
@@ -180,12 +189,14 @@ impl Archive {
             .backups
             .first()
             .and_then(|first| timeline.hole_after(first.after));
-        let missing = hole.map(|(first, last)| self.damaged(&name_of(number, first, last), "is missing"));
+        let missing =
+            hole.map(|(first, last)| self.damaged(&name_of(number, first, last), "is missing"));
         timeline.problems.extend(missing);
         Ok(timeline)
     }
 
-    /// What can be restored from a timeline, as far as the names of its objects and a few headers tell.
+    /// What can be restored from a timeline, as far as the names of its objects and a few headers
+    /// tell.
     ///
     /// # Errors
     /// [`ArchiveError::Store`], [`ArchiveError::Damaged`].
@@ -210,8 +221,12 @@ impl Archive {
                 .hole_after(newest.after)
                 .map_or(end, |(first, _)| first - 1);
             let last = self.end_of_span(timeline, newest, end).await?;
-            // A backup can be taken after a compaction has passed the archive, and before the leader notices. No segment leads to it.
-            let has_ended = timeline.head.as_ref().is_some_and(|head| head.span > newest.span);
+            // A backup can be taken after a compaction has passed the archive, and before the
+            // leader notices. No segment leads to it.
+            let has_ended = timeline
+                .head
+                .as_ref()
+                .is_some_and(|head| head.span > newest.span);
             let is_reached = |backup: &BackupInfo| {
                 !has_ended || last.is_none_or(|last| backup.position.revision <= last.revision)
             };
@@ -222,7 +237,8 @@ impl Archive {
         Ok(spans)
     }
 
-    /// The end of the last segment up to `end` in the span of a backup. Each that does not names where its own span begins.
+    /// The end of the last segment up to `end` in the span of a backup. Each that does not names
+    /// where its own span begins.
     async fn end_of_span(
         &self,
         timeline: &Timeline,

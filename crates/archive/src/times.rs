@@ -19,8 +19,13 @@ pub(crate) struct Times {
 
 impl Times {
     pub(crate) fn of(timeline: &Timeline) -> Times {
-        let now_ms = u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis())
-            .unwrap_or(u64::MAX);
+        let now_ms = u64::try_from(
+            SystemTime::UNIX_EPOCH
+                .elapsed()
+                .unwrap_or_default()
+                .as_millis(),
+        )
+        .unwrap_or(u64::MAX);
         let mut clock = ClockSteps::default();
         if let Some(head) = &timeline.head {
             clock.clone_from(&head.clock);

@@ -8,13 +8,16 @@ use crate::{
     log::{LogObject, SEGMENTS_MAX, cover, name_of},
 };
 
-/// The number of objects merged into one of the next level. With two levels, an hour of segments leaves at most about 70 objects.
+/// The number of objects merged into one of the next level. With two levels, an hour of segments
+/// leaves at most about 70 objects.
 const FAN_IN: usize = 32;
-/// Objects of this size are left alone, and merging makes none larger than four times that. They are read into memory.
+/// Objects of this size are left alone, and merging makes none larger than four times that. They
+/// are read into memory.
 const FULL_BYTES: u64 = 8 << 20;
 /// An upload without a description is given up after this time.
 const UNFINISHED_FOR: Duration = Duration::from_secs(24 * 3600);
-/// The clock of a node may be this far ahead of the object store's before the retention goes by the latter.
+/// The clock of a node may be this far ahead of the object store's before the retention goes by the
+/// latter.
 const AHEAD_MAX: Duration = Duration::from_secs(600);
 
 fn ms(time: Duration) -> u64 {
@@ -30,7 +33,8 @@ fn level(object: &LogObject) -> usize {
     }
 }
 
-/// The next objects to merge. The newest one is never among them: a late writer must find its name taken.
+/// The next objects to merge. The newest one is never among them: a late writer must find its name
+/// taken.
 fn to_merge(objects: &[LogObject]) -> Option<&[LogObject]> {
     let mut rest = &objects[..objects.len().saturating_sub(1)];
     while let Some(run) = rest
@@ -44,7 +48,10 @@ fn to_merge(objects: &[LogObject]) -> Option<&[LogObject]> {
             bytes <= 4 * FULL_BYTES && object.last - run[0].first < SEGMENTS_MAX
         };
         let count = run.iter().take(FAN_IN).take_while(fits).count();
-        let cannot_grow = count < run.len() || rest.first().is_some_and(|next| level(next) > level(&run[0]));
+        let cannot_grow = count < run.len()
+            || rest
+                .first()
+                .is_some_and(|next| level(next) > level(&run[0]));
         if level(&run[0]) < 2 && count > 1 && (count == FAN_IN || cannot_grow) {
             return Some(&run[..count]);
         }
@@ -52,7 +59,8 @@ fn to_merge(objects: &[LogObject]) -> Option<&[LogObject]> {
     None
 }
 
-/// The timeline of `head`. If the archive was emptied, another cluster may have begun one with the same number.
+/// The timeline of `head`. If the archive was emptied, another cluster may have begun one with the
+/// same number.
 fn own_timeline<'a>(timelines: &'a [Timeline], head: &Head) -> Option<&'a Timeline> {
     let timeline = timelines
         .iter()
@@ -74,7 +82,12 @@ struct Expiry<'a> {
 
 impl<'a> Expiry<'a> {
     /// Returns `None` if nothing has expired.
-    fn of(timelines: &'a [Timeline], head: &Head, now_ms: u64, retention: Duration) -> Option<Expiry<'a>> {
+    fn of(
+        timelines: &'a [Timeline],
+        head: &Head,
+        now_ms: u64,
+        retention: Duration,
+    ) -> Option<Expiry<'a>> {
         let own = own_timeline(timelines, head)?;
         let before_ms = now_ms.saturating_sub(ms(retention));
         let is_old = |backup: &BackupInfo| {
@@ -90,13 +103,16 @@ impl<'a> Expiry<'a> {
         let needed = own.backups[at..].iter().map(|backup| backup.after).min()?;
         // Another timeline may have what this one has lost.
         let is_primary = head.header.source.is_none() && own.whole_from() <= at;
-        // A cluster that has missed a promotion runs on older disks, and lacks what the promoted cluster wrote.
+        // A cluster that has missed a promotion runs on older disks, and lacks what the promoted
+        // cluster wrote.
         let is_continued = |other: &Timeline| {
             planted!("practice-restore-takes-over" => return true);
             other
                 .lineage()
                 .zip(own.lineage())
-                .is_some_and(|(other, own)| other.id == own.id && other.promotions <= own.promotions)
+                .is_some_and(|(other, own)| {
+                    other.id == own.id && other.promotions <= own.promotions
+                })
         };
         let has_ended = |other: &&Timeline| {
             let is_over = other.head.as_ref().is_some_and(|end| {
@@ -132,14 +148,17 @@ impl Archive {
         self.merge_from(timeline, &mut 0).await
     }
 
-    /// Like [`Archive::merge`], from a segment on. After damage, that is the first segment behind it.
+    /// Like [`Archive::merge`], from a segment on. After damage, that is the first segment behind
+    /// it.
     #[doc(hidden)]
     pub async fn merge_from(&self, timeline: u32, from: &mut u64) -> Result<(), ArchiveError> {
         let (mut objects, mut spare) = cover(self.log_objects(timeline, 0).await?);
         objects.retain(|object| object.first >= *from);
         loop {
             for whole in &objects {
-                let parts = spare.extract_if(.., |part| whole.first <= part.first && part.last <= whole.last);
+                let parts = spare.extract_if(.., |part| {
+                    whole.first <= part.first && part.last <= whole.last
+                });
                 let names: Vec<String> = parts.map(|part| part.name(timeline)).collect();
                 if !names.is_empty() {
                     planted!("conflict-counts-as-stored" => self.delete(names.clone()).await?);
@@ -162,7 +181,8 @@ impl Archive {
         }
     }
 
-    /// Reads and checks the segments of these very objects. After damage, `intact_from` is the first segment behind it.
+    /// Reads and checks the segments of these very objects. After damage, `intact_from` is the
+    /// first segment behind it.
     async fn join(
         &self,
         timeline: u32,
@@ -195,15 +215,23 @@ impl Archive {
         Ok(joined)
     }
 
-    /// Deletes what no point since `retention` ago needs: in the timeline of `head`, everything before the last full backup that is
-    /// older, and then also other timelines of the same history that have ended before that time.
+    /// Deletes what no point since `retention` ago needs: in the timeline of `head`, everything
+    /// before the last full backup that is older, and then also other timelines of the same history
+    /// that have ended before that time.
     ///
     /// # Errors
     /// [`ArchiveError::Store`]; [`ArchiveError::Damaged`] if what is to stay cannot be read.
-    pub async fn expire(&self, head: &Head, now_ms: u64, retention: Duration) -> Result<(), ArchiveError> {
+    pub async fn expire(
+        &self,
+        head: &Head,
+        now_ms: u64,
+        retention: Duration,
+    ) -> Result<(), ArchiveError> {
         let timelines = self.timelines().await?;
         // A backup without a description may also have lost it, and be the only one.
-        if own_timeline(&timelines, head).is_some_and(|own| own.backups.iter().any(BackupInfo::is_present)) {
+        if own_timeline(&timelines, head)
+            .is_some_and(|own| own.backups.iter().any(BackupInfo::is_present))
+        {
             self.delete_unfinished(head.timeline, now_ms.saturating_sub(ms(UNFINISHED_FOR)))
                 .await?;
         }
@@ -211,7 +239,9 @@ impl Archive {
             return Ok(());
         }
         // A clock that is far ahead would take all but the newest backup for old.
-        let store_ms = self.store_time(&format!("{:04}/clock", head.timeline)).await?;
+        let store_ms = self
+            .store_time(&format!("{:04}/clock", head.timeline))
+            .await?;
         let now_ms = now_ms.min(store_ms.saturating_add(ms(AHEAD_MAX)));
         let Some(expiry) = Expiry::of(&timelines, head, now_ms, retention) else {
             return Ok(());
@@ -228,13 +258,21 @@ impl Archive {
             .await?;
         self.delete(expiry.backups.iter().map(|old| old.name.clone()).collect())
             .await?;
-        self.delete(expiry.objects.iter().map(|old| old.name(head.timeline)).collect())
-            .await?;
+        self.delete(
+            expiry
+                .objects
+                .iter()
+                .map(|old| old.name(head.timeline))
+                .collect(),
+        )
+        .await?;
         for number in expiry.timelines {
             // Keep the `successor` object, which fences the timeline's cluster if it returns.
             for folder in ["backup", "log"].map(|folder| format!("{number:04}/{folder}")) {
                 let objects = self.list(&folder, "0").await?;
-                let names = objects.iter().filter_map(|object| object.location.filename());
+                let names = objects
+                    .iter()
+                    .filter_map(|object| object.location.filename());
                 self.delete(names.map(|name| format!("{folder}/{name}")).collect())
                     .await?;
             }
@@ -255,8 +293,8 @@ impl Archive {
                 .is_none_or(|(stem, _)| names.contains(&&*format!("{stem}{INFO}")))
         };
         let unfinished = objects.iter().filter_map(|object| {
-            let is_old =
-                u64::try_from(object.last_modified.timestamp_millis()).is_ok_and(|at| at < before_ms);
+            let is_old = u64::try_from(object.last_modified.timestamp_millis())
+                .is_ok_and(|at| at < before_ms);
             let name = object
                 .location
                 .filename()
@@ -273,7 +311,8 @@ mod tests {
 
     use super::*;
 
-    /// The objects after these segments, and the most that there were, if merging runs after every twentieth.
+    /// The objects after these segments, and the most that there were, if merging runs after every
+    /// twentieth.
     fn merged(sizes: impl Iterator<Item = u64>) -> (Vec<LogObject>, usize) {
         let mut objects = Vec::new();
         let mut most = 0;

@@ -1,7 +1,8 @@
 //! etcd's database: its buckets, and what they contain.
 //!
-//! Keys and their history are in the bucket `key`, by revision, exactly like [`Record`]s. Leases, users and roles are in
-//! buckets of their own. Everything else, such as the members, belongs to a cluster and not to its data.
+//! Keys and their history are in the bucket `key`, by revision, exactly like [`Record`]s. Leases,
+//! users and roles are in buckets of their own. Everything else, such as the members, belongs to a
+//! cluster and not to its data.
 //!
 //! A backup is the database, followed by its SHA-256, as `etcdctl snapshot save` writes it.
 
@@ -12,8 +13,8 @@ use std::{collections::BTreeSet, fs::File, io};
 
 use bytes::{Buf, Bytes};
 use kv_core::{
-    AuthMetadata, Authorship, KeyValue, LeaseTerm, MetadataEntry, PasswordHash, Permission, PermissionKind,
-    PermissionRange, Record, Revision, Secret, Settings, User,
+    AuthMetadata, Authorship, KeyValue, LeaseTerm, MetadataEntry, PasswordHash, Permission,
+    PermissionKind, PermissionRange, Record, Revision, Secret, Settings, User,
 };
 use kv_proto::{authpb, mvccpb};
 use prost::Message;
@@ -39,7 +40,8 @@ const BUCKETS: [&str; 10] = [
     "members_removed",
     "meta",
 ];
-/// Our own bucket, for the authors of revisions. etcd keeps it without looking at it. Its name sorts after those of etcd.
+/// Our own bucket, for the authors of revisions. etcd keeps it without looking at it. Its name
+/// sorts after those of etcd.
 const AUTHORS: &str = "quorate_authors";
 /// Later releases of etcd may have more buckets.
 const BUCKETS_MAX: usize = 64;
@@ -179,8 +181,8 @@ impl<F: ReadAt> Database<F> {
         self.check_each(|_, _| {})
     }
 
-    /// Like [`Database::check`], and shows `see` the [`Database::records`] on the way. They can only be trusted once the check
-    /// has succeeded.
+    /// Like [`Database::check`], and shows `see` the [`Database::records`] on the way. They can
+    /// only be trusted once the check has succeeded.
     ///
     /// # Errors
     /// [`BackupError`].
@@ -230,8 +232,8 @@ impl<F: ReadAt> Database<F> {
         })
     }
 
-    /// Reads all entries. `digest` keeps in step: the pages of a node's backup are in this order, so a file that is larger than
-    /// the page cache is still read from the disk only once.
+    /// Reads all entries. `digest` keeps in step: the pages of a node's backup are in this order,
+    /// so a file that is larger than the page cache is still read from the disk only once.
     fn walk(
         &self,
         digest: &mut FileDigest<'_, F>,
@@ -286,16 +288,16 @@ impl<F: ReadAt> Database<F> {
         Ok(compacted)
     }
 
-    /// All writes in order. etcd marks a revision that was skipped on purpose by an entry without a key, which is
-    /// left out.
+    /// All writes in order. etcd marks a revision that was skipped on purpose by an entry without a
+    /// key, which is left out.
     pub fn records(&self) -> impl Iterator<Item = Result<(Revision, Record), BackupError>> {
         self.entries("key")
             .map(|entry| parse(&entry?))
             .filter(|record| !matches!(record, Ok((_, record)) if record.key().is_empty()))
     }
 
-    /// The authors of revisions, in order and in groups, see [`Authorship::group`]. A database that etcd has written to since still has
-    /// those of revisions that it has compacted.
+    /// The authors of revisions, in order and in groups, see [`Authorship::group`]. A database that
+    /// etcd has written to since still has those of revisions that it has compacted.
     pub fn authors(&self) -> impl Iterator<Item = Result<Vec<Authorship>, BackupError>> {
         let decode = |entry: BucketEntry| {
             Authorship::decode(&entry.value).ok_or(BackupError::Damaged("invalid authors"))
@@ -313,7 +315,8 @@ impl<F: ReadAt> Database<F> {
             .collect()
     }
 
-    /// Leases, users and roles, in the order of their keys. If authentication is enabled, this reads the whole file.
+    /// Leases, users and roles, in the order of their keys. If authentication is enabled, this
+    /// reads the whole file.
     ///
     /// # Errors
     /// [`BackupError`].
@@ -364,8 +367,9 @@ impl<F: ReadAt> Database<F> {
 
     fn settings(&self) -> Result<Settings, BackupError> {
         let (is_enabled, revision) = self.auth()?;
-        // All members of the new cluster must choose the same secret. Only the whole file reveals it: the hash of the
-        // backup is in logs. The cluster adds a random salt before it signs tokens.
+        // All members of the new cluster must choose the same secret. Only the whole file reveals
+        // it: the hash of the backup is in logs. The cluster adds a random salt before it signs
+        // tokens.
         let hasher = Sha256::new_with_prefix("quorate tokens");
         let secret = || FileDigest::new(self.reader.file(), hasher, self.reader.bytes()).finish();
         Ok(Settings {
@@ -481,23 +485,24 @@ mod tests {
         );
         prop::collection::vec(write, 0..60).prop_map(|writes| {
             let numbered = writes.into_iter().zip(2..);
-            let record = |((key, value, sub, is_put), main): ((String, Vec<u8>, i64, bool), i64)| {
-                let key = Bytes::from(key);
-                let put = KeyValue {
-                    key: key.clone(),
-                    value: value.into(),
-                    create_revision: main,
-                    mod_revision: main,
-                    version: 1,
-                    lease: 0,
+            let record =
+                |((key, value, sub, is_put), main): ((String, Vec<u8>, i64, bool), i64)| {
+                    let key = Bytes::from(key);
+                    let put = KeyValue {
+                        key: key.clone(),
+                        value: value.into(),
+                        create_revision: main,
+                        mod_revision: main,
+                        version: 1,
+                        lease: 0,
+                    };
+                    let record = if is_put {
+                        Record::Put(put)
+                    } else {
+                        Record::Delete { key }
+                    };
+                    (Revision { main, sub }, record)
                 };
-                let record = if is_put {
-                    Record::Put(put)
-                } else {
-                    Record::Delete { key }
-                };
-                (Revision { main, sub }, record)
-            };
             numbered.map(record).collect()
         })
     }
@@ -624,7 +629,10 @@ mod tests {
         let AuthMetadata::Role { permissions, .. } = role else {
             panic!("{role:?}")
         };
-        let kinds: Vec<_> = permissions.iter().map(|permission| permission.kind).collect();
+        let kinds: Vec<_> = permissions
+            .iter()
+            .map(|permission| permission.kind)
+            .collect();
         assert_eq!(kinds, [PermissionKind::Read, PermissionKind::ReadWrite]);
     }
 

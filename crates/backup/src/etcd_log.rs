@@ -1,5 +1,5 @@
-//! The end of etcd's log, to find out whether its database is complete. etcd writes the database up to 100 ms later than it
-//! acknowledges a write.
+//! The end of etcd's log, to find out whether its database is complete. etcd writes the database up
+//! to 100 ms later than it acknowledges a write.
 //!
 //! ```text
 //! file   = { length u64 LE, record, padding to 8 bytes }*, zeros      the highest byte of the length is the padding
@@ -30,7 +30,8 @@ struct Entry {
     kind: i32,
     #[prost(uint64, tag = "3")]
     index: u64,
-    /// Empty in the first entry of a leader, which may never be committed if the whole cluster stops.
+    /// Empty in the first entry of a leader, which may never be committed if the whole cluster
+    /// stops.
     #[prost(bytes = "bytes", tag = "4")]
     data: Bytes,
 }

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 /// The name of the file beside the backup that contains a [`Founder`].
 const FILE: &str = "restore.quorate.member.json";
 
-/// A member of the cluster that starts from a backup. Its node needs no flags to create that cluster.
+/// A member of the cluster that starts from a backup. Its node needs no flags to create that
+/// cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founder {
     /// The member's name, which is a key of `members`.

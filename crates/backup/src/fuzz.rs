@@ -49,13 +49,19 @@ fn read(input: &[u8]) -> Result<(), BackupError> {
             assert!(!frame.is_empty());
             read_bytes += frame.len();
         }
-        assert!(matches!(decoder.next(), Ok(None)), "nothing follows the end");
+        assert!(
+            matches!(decoder.next(), Ok(None)),
+            "nothing follows the end"
+        );
         Ok((decoder.manifest().clone(), decoder.hash(), decoder.bytes()))
     })();
     assert!(read_bytes <= input.len());
     match (frames, check(input)) {
         (Ok((manifest, hash, bytes)), Ok(checked)) => {
-            assert_eq!((manifest, hash, bytes), (checked.0, Some(checked.1), checked.2));
+            assert_eq!(
+                (manifest, hash, bytes),
+                (checked.0, Some(checked.1), checked.2)
+            );
             assert_eq!(bytes, input.len() as u64);
             Ok(())
         }
@@ -70,7 +76,10 @@ fn read(input: &[u8]) -> Result<(), BackupError> {
 /// A backup of the complete frames in the input, with the matching padding and hash.
 fn seal(input: &[u8]) -> Vec<u8> {
     let mut end = MAGIC.len().min(input.len());
-    while let Some(length) = input[end..].first_chunk().map(|bytes| u32::from_le_bytes(*bytes)) {
+    while let Some(length) = input[end..]
+        .first_chunk()
+        .map(|bytes| u32::from_le_bytes(*bytes))
+    {
         let next = (end + 4).checked_add(length as usize);
         match next.filter(|next| length > 0 && *next <= input.len()) {
             Some(next) => end = next,

@@ -8,9 +8,9 @@
 //! SHA-256 of everything above
 //! ```
 //!
-//! The encoding is deterministic, and a reader that reaches the end has verified every bit. From the length
-//! of the file, etcd's own client recognizes it as a snapshot that ends with a hash. The node defines the
-//! content of the frames after the manifest, and validates it.
+//! The encoding is deterministic, and a reader that reaches the end has verified every bit. From
+//! the length of the file, etcd's own client recognizes it as a snapshot that ends with a hash. The
+//! node defines the content of the frames after the manifest, and validates it.
 
 use std::io::Read;
 
@@ -90,8 +90,8 @@ impl Encoder {
     }
 }
 
-/// Reads a backup, piece by piece. Do not rely on its contents before [`Decoder::next`] has reached the end,
-/// which verifies them.
+/// Reads a backup, piece by piece. Do not rely on its contents before [`Decoder::next`] has reached
+/// the end, which verifies them.
 #[derive(Debug)]
 pub struct Decoder<R> {
     input: R,
@@ -149,7 +149,8 @@ impl<R: Read> Decoder<R> {
         self.bytes
     }
 
-    /// Returns the next frame. `None` means that there are no more frames, and that all of them are undamaged.
+    /// Returns the next frame. `None` means that there are no more frames, and that all of them are
+    /// undamaged.
     ///
     /// # Errors
     /// [`BackupError`].
@@ -162,7 +163,9 @@ impl<R: Read> Decoder<R> {
             return Ok(None);
         }
         let length = self.take(4)?;
-        let length = length.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes)) as usize;
+        let length = length
+            .first_chunk()
+            .map_or(0, |bytes| u32::from_le_bytes(*bytes)) as usize;
         match length {
             0 => {
                 self.finish()?;
@@ -192,7 +195,11 @@ impl<R: Read> Decoder<R> {
     fn take(&mut self, length: usize) -> Result<Vec<u8>, BackupError> {
         let mut bytes = Vec::new();
         // Allocates only as much memory as there is data, even if the length is wrong.
-        let read = self.input.by_ref().take(length as u64).read_to_end(&mut bytes)?;
+        let read = self
+            .input
+            .by_ref()
+            .take(length as u64)
+            .read_to_end(&mut bytes)?;
         if read < length {
             return Err(BackupError::Damaged("it is truncated"));
         }
@@ -209,7 +216,9 @@ impl<R: Read> Decoder<R> {
 pub fn check(input: impl Read) -> Result<(Manifest, Hash, u64), BackupError> {
     let mut decoder = Decoder::new(input)?;
     while decoder.next()?.is_some() {}
-    let hash = decoder.hash().ok_or(BackupError::Damaged("it is truncated"))?;
+    let hash = decoder
+        .hash()
+        .ok_or(BackupError::Damaged("it is truncated"))?;
     Ok((decoder.manifest, hash, decoder.bytes))
 }
 

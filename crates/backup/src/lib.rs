@@ -1,11 +1,11 @@
 //! Backups: what `Maintenance.Snapshot` streams, clients save, and new clusters start from.
 //!
-//! A backup is an etcd database file ([`etcd`]), so that etcd's tools can read it, and users can migrate in both directions.
-//! Release 0.1 had its own format ([`legacy`]).
+//! A backup is an etcd database file ([`etcd`]), so that etcd's tools can read it, and users can
+//! migrate in both directions. Release 0.1 had its own format ([`legacy`]).
 //!
-//! A bbolt file begins with the locations of everything else, so a backup reads the store twice: once to count, once to
-//! write. The only library for the format, bbolt-rs, cannot write it in one go, and maps files into memory that it then
-//! trusts.
+//! A bbolt file begins with the locations of everything else, so a backup reads the store twice:
+//! once to count, once to write. The only library for the format, bbolt-rs, cannot write it in one
+//! go, and maps files into memory that it then trusts.
 
 mod bolt;
 mod digest;
@@ -92,7 +92,8 @@ impl Backup {
     }
 }
 
-/// What the beginning of a backup tells about it, so that a stream can be refused before it is stored.
+/// What the beginning of a backup tells about it, so that a stream can be refused before it is
+/// stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Beginning {
@@ -122,8 +123,9 @@ impl Beginning {
 /// How the restored data differ from the backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes {
-    /// Added to the revision. All revisions up to the new one then count as compacted, so that a client which knows a
-    /// later revision than the backup reads everything again, instead of waiting for that revision.
+    /// Added to the revision. All revisions up to the new one then count as compacted, so that a
+    /// client which knows a later revision than the backup reads everything again, instead of
+    /// waiting for that revision.
     pub revisions_skipped: i64,
 }
 

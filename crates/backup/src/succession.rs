@@ -9,7 +9,8 @@ use crate::{
     etcd::{Database, origin::Origin},
 };
 
-/// Whether `newer` is complete, and its cluster had all the writes in `older`. Each comes with its revision, and must have been checked.
+/// Whether `newer` is complete, and its cluster had all the writes in `older`. Each comes with its
+/// revision, and must have been checked.
 ///
 /// # Errors
 /// If one of them cannot be read.
@@ -19,7 +20,10 @@ pub fn supersedes(
 ) -> Result<bool, BackupError> {
     let new = Origin::of(newer)?;
     let old = Origin::of(older)?;
-    if new.incomplete.is_some() || new.lineage_id != old.lineage_id || newer_revision < older_revision {
+    if new.incomplete.is_some()
+        || new.lineage_id != old.lineage_id
+        || newer_revision < older_revision
+    {
         return Ok(false);
     }
 
@@ -28,7 +32,8 @@ pub fn supersedes(
         written_ms(older, older_revision)?,
     );
     let Some((terms, end)) = new.terms.zip(old.terms.and_then(|terms| terms.end())) else {
-        // Earlier releases record no terms. If their backups needed a proof, a cluster that compacts would keep all of them.
+        // Earlier releases record no terms. If their backups needed a proof, a cluster that
+        // compacts would keep all of them.
         return Ok(by_time != Evidence::Contradicts);
     };
 

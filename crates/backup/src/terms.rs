@@ -1,7 +1,8 @@
 //! The terms of the log from which a backup was made.
 //!
-//! A cluster whose disks were rolled back keeps its lineage and reuses revisions, and a compaction erases the writes that would show
-//! the difference. The random IDs that leaders draw for their terms still show it.
+//! A cluster whose disks were rolled back keeps its lineage and reuses revisions, and a compaction
+//! erases the writes that would show the difference. The random IDs that leaders draw for their
+//! terms still show it.
 
 use kv_core::internals::Evidence;
 use serde::{Deserialize, Serialize};
@@ -55,7 +56,11 @@ impl Terms {
         if end.index > self.last_index {
             return Evidence::Contradicts;
         }
-        let Some(own) = self.terms.iter().rfind(|term| term.first_index <= end.index) else {
+        let Some(own) = self
+            .terms
+            .iter()
+            .rfind(|term| term.first_index <= end.index)
+        else {
             return Evidence::Lacking;
         };
         if own.number != end.term.number {

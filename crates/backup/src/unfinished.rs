@@ -1,7 +1,8 @@
 //! A data directory that `snapshot restore` or `recover` is filling.
 //!
-//! The file that becomes the backup is created first, under a temporary name, and renamed last. While it has that name, it marks the
-//! directory as unfinished: a node refuses the directory, and either command may start over in it.
+//! The file that becomes the backup is created first, under a temporary name, and renamed last.
+//! While it has that name, it marks the directory as unfinished: a node refuses the directory, and
+//! either command may start over in it.
 
 use std::{
     fs::{self, DirBuilder, File, TryLockError},
@@ -12,7 +13,8 @@ use std::{
 
 /// The name of the backup file in a data directory that is to be restored from it.
 pub const RESTORE_FILE: &str = "restore.quorate";
-/// The temporary name of the backup. Earlier releases used the same one, so their interrupted restores are recognized too.
+/// The temporary name of the backup. Earlier releases used the same one, so their interrupted
+/// restores are recognized too.
 const PART: &str = "restore.quorate.part";
 /// The top directory of an empty volume often contains this.
 const LOST_AND_FOUND: &str = "lost+found";
@@ -33,7 +35,8 @@ pub enum BeginError {
     Io(#[from] io::Error),
 }
 
-/// A locked, unfinished data directory. If this is dropped, the directory stays marked, and the space of the backup is freed.
+/// A locked, unfinished data directory. If this is dropped, the directory stays marked, and the
+/// space of the backup is freed.
 #[derive(Debug)]
 pub struct Unfinished {
     dir: PathBuf,
@@ -47,7 +50,8 @@ pub struct Unfinished {
 }
 
 impl Unfinished {
-    /// Whether a directory is unfinished. One with a store is not: an earlier release ignores the mark, and may have served from it since.
+    /// Whether a directory is unfinished. One with a store is not: an earlier release ignores the
+    /// mark, and may have served from it since.
     ///
     /// # Errors
     /// When the directory cannot be examined.
@@ -55,7 +59,8 @@ impl Unfinished {
         Ok(dir.join(PART).try_exists()? && !dir.join("store").try_exists()?)
     }
 
-    /// Creates a directory if it is missing, and marks it durably. Removes what an unfinished attempt has left there.
+    /// Creates a directory if it is missing, and marks it durably. Removes what an unfinished
+    /// attempt has left there.
     ///
     /// # Errors
     /// [`BeginError`].
@@ -88,7 +93,8 @@ impl Unfinished {
         self.dir.join(PART)
     }
 
-    /// Gives the backup its final name, which removes the mark. The contents of all other files must be durable.
+    /// Gives the backup its final name, which removes the mark. The contents of all other files
+    /// must be durable.
     ///
     /// # Errors
     /// When a file operation fails.
@@ -101,7 +107,8 @@ impl Unfinished {
         sync_dir(&self.dir)
     }
 
-    /// Leaves the directory as it was found: missing, empty, or marked by an earlier attempt. Returns whether the mark is gone.
+    /// Leaves the directory as it was found: missing, empty, or marked by an earlier attempt.
+    /// Returns whether the mark is gone.
     pub fn withdraw(mut self) -> bool {
         if self.is_retry || self.clear().is_err() {
             return false;

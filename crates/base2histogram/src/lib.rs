@@ -1,8 +1,8 @@
 //! Takes the place of the crate of the same name in openraft (`[patch.crates-io]` in Cargo.toml).
 //!
-//! openraft records statistics even if its feature `runtime-stats` is disabled, and nobody can read them. The original keeps
-//! tables for that, which need 26 MB of memory and take a part of every start. This crate has the interface that openraft uses,
-//! and records nothing.
+//! openraft records statistics even if its feature `runtime-stats` is disabled, and nobody can read
+//! them. The original keeps tables for that, which need 26 MB of memory and take a part of every
+//! start. This crate has the interface that openraft uses, and records nothing.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! The kinds of faults that a cluster supports. For example, not every cluster has its own disks or network.
+//! The kinds of faults that a cluster supports. For example, not every cluster has its own disks or
+//! network.
 
 /// How the network of a cluster can be cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

@@ -55,7 +55,8 @@ pub struct Args {
     /// How many times to inject it
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..), conflicts_with = "seconds")]
     rounds: u32,
-    /// How long to run, instead of a number of times; by default, soak runs for 60 s, and busy for 40 s
+    /// How long to run, instead of a number of times; by default, soak runs for 60 s, and busy for
+    /// 40 s
     #[arg(long, value_name = "S", value_parser = clap::value_parser!(u64).range(1..))]
     seconds: Option<u64>,
     /// Seed of every random choice; by default a new one each time
@@ -67,17 +68,19 @@ pub struct Args {
     /// Number of nodes [default: 3, or 5 for a ring]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(3..=7))]
     nodes: Option<u16>,
-    /// Inject faults into the cluster that Docker Compose runs in this directory, instead of a new one
+    /// Inject faults into the cluster that Docker Compose runs in this directory, instead of a new
+    /// one
     #[arg(long, conflicts_with_all = ["nodes", "shape", "binary", "keep_data"])]
     compose: bool,
-    /// Inject faults into the running `quorate demo` whose data is in DIR; the demo restarts its nodes
-    /// automatically
+    /// Inject faults into the running `quorate demo` whose data is in DIR; the demo restarts its
+    /// nodes automatically
     #[arg(long, value_name = "DIR", num_args = 0..=1, require_equals = true, default_missing_value = "./quorate-data", conflicts_with_all = ["compose", "nodes", "shape", "binary", "keep_data"])]
     demo: Option<PathBuf>,
     /// Test only the storage nodes, without the balancer and the web apps
     #[arg(long)]
     nodes_only: bool,
-    /// Run the nodes with another build of quorate; except in an upgrade, also the balancer and the web apps
+    /// Run the nodes with another build of quorate; except in an upgrade, also the balancer and the
+    /// web apps
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
     /// For busy: number of spinning threads per processor
@@ -95,7 +98,8 @@ pub struct Args {
     /// For lose-cluster: milliseconds of acknowledged writes that the restored cluster may lack
     #[arg(long, value_name = "MS", default_value_t = 2_000)]
     lack: u64,
-    /// Number of concurrent clients, besides those that watch, lock and hold leases [default: 12, or 64 on a busy machine]
+    /// Number of concurrent clients, besides those that watch, lock and hold leases [default: 12,
+    /// or 64 on a busy machine]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(3..))]
     clients: Option<u32>,
     /// Operations per second, all clients together
@@ -104,10 +108,12 @@ pub struct Args {
     /// Milliseconds of load without faults after each fault
     #[arg(long, value_name = "MS", default_value_t = 1_500)]
     pause: u64,
-    /// Let each fault last 17 s, and check that `quorate status` reports it within 15 s, blames no healthy node, and has no findings afterwards
+    /// Let each fault last 17 s, and check that `quorate status` reports it within 15 s, blames no
+    /// healthy node, and has no findings afterwards
     #[arg(long, conflicts_with_all = ["compose", "demo", "binary"])]
     diagnosis: bool,
-    /// Directory for the history, faults, logs, verdict and report; by default a new directory below ./quorate-chaos
+    /// Directory for the history, faults, logs, verdict and report; by default a new directory
+    /// below ./quorate-chaos
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Also keep the nodes' data
@@ -121,9 +127,9 @@ pub struct Args {
     login: LoginArgs,
 }
 
-/// Starts a cluster, injects the faults, and reports the result. `shutdown` ends the run early, after the current
-/// fault; the faults up to then are still checked.
-/// If the run cannot be completed, prints the error and returns the exit code of an inconclusive run.
+/// Starts a cluster, injects the faults, and reports the result. `shutdown` ends the run early,
+/// after the current fault; the faults up to then are still checked. If the run cannot be
+/// completed, prints the error and returns the exit code of an inconclusive run.
 pub fn run(args: Args, shutdown: BoxFuture<'_, ()>) -> LocalBoxFuture<'_, ExitCode> {
     Box::pin(conclude(args, shutdown))
 }
@@ -166,7 +172,11 @@ fn check_again(dir: &Path) -> anyhow::Result<Conclusion> {
     Ok(Conclusion::of(&checked.checks))
 }
 
-async fn try_run(fault: Kind, args: &Args, shutdown: impl Future<Output = ()>) -> anyhow::Result<Conclusion> {
+async fn try_run(
+    fault: Kind,
+    args: &Args,
+    shutdown: impl Future<Output = ()>,
+) -> anyhow::Result<Conclusion> {
     ensure!(
         args.etcd.is_none() || fault == Kind::Busy,
         "--etcd can only be used with the busy fault"
@@ -299,10 +309,13 @@ async fn beside(
     tidy_up(args, &dir)?;
     let history = run.recorder.into_history();
     Steadiness::of("etcd", &run.faults, &history).with_context(|| {
-        let violation = run.checks.into_iter().find_map(|check| match check.verdict {
-            Verdict::Violation { explanation } => Some(explanation),
-            Verdict::Ok | Verdict::Undecided { .. } => None,
-        });
+        let violation = run
+            .checks
+            .into_iter()
+            .find_map(|check| match check.verdict {
+                Verdict::Violation { explanation } => Some(explanation),
+                Verdict::Ok | Verdict::Undecided { .. } => None,
+            });
         violation.unwrap_or_else(|| "the machine was not busy".to_owned())
     })
 }
@@ -345,7 +358,9 @@ async fn cluster(args: &Args, abilities: Abilities, dir: &Path) -> anyhow::Resul
         .as_ref()
         .filter(|_| args.fault == Some(Kind::LoseCluster))
     {
-        Some(minio) => Some(Minio::start(minio, &dir.join("data/minio"), &dir.join("minio.log")).await?),
+        Some(minio) => {
+            Some(Minio::start(minio, &dir.join("data/minio"), &dir.join("minio.log")).await?)
+        }
         None => None,
     };
     let plan = Plan {
@@ -358,23 +373,37 @@ async fn cluster(args: &Args, abilities: Abilities, dir: &Path) -> anyhow::Resul
         nice: args.nice,
         snapshot_count: is_upgrade.then_some(UPGRADE_SNAPSHOT_COUNT),
     };
-    Cluster::start(plan).await.context("the cluster did not start")
+    Cluster::start(plan)
+        .await
+        .context("the cluster did not start")
 }
 
 /// Includes the balancer and the web apps in the run, or records why it has none.
-async fn set_up_frontend(cluster: &mut Cluster, fault: Kind, args: &Args, dir: &Path) -> anyhow::Result<()> {
+async fn set_up_frontend(
+    cluster: &mut Cluster,
+    fault: Kind,
+    args: &Args,
+    dir: &Path,
+) -> anyhow::Result<()> {
     match fault {
         _ if args.nodes_only => cluster.omit_frontend("--nodes-only is set"),
         Kind::Busy => cluster.omit_frontend("busy measures only the nodes"),
-        Kind::LoseCluster => cluster.omit_frontend("lose-cluster is expected to lose the latest writes"),
+        Kind::LoseCluster => {
+            cluster.omit_frontend("lose-cluster is expected to lose the latest writes")
+        }
         Kind::Upgrade => cluster.include_frontend(Build::This, dir).await?,
         _ => cluster.include_frontend(Build::First, dir).await?,
     }
     Ok(())
 }
 
-/// Adds the cluster's balancer and web apps to its abilities, and checks that they suffice for the fault.
-fn with_frontend(abilities: Abilities, fault: Kind, cluster: &Cluster) -> anyhow::Result<Abilities> {
+/// Adds the cluster's balancer and web apps to its abilities, and checks that they suffice for the
+/// fault.
+fn with_frontend(
+    abilities: Abilities,
+    fault: Kind,
+    cluster: &Cluster,
+) -> anyhow::Result<Abilities> {
     let frontend = cluster.frontend();
     let abilities = Abilities {
         balancer: frontend.client_url.is_some(),
@@ -397,8 +426,8 @@ fn with_frontend(abilities: Abilities, fault: Kind, cluster: &Cluster) -> anyhow
     Ok(abilities)
 }
 
-/// The abilities that the cluster should have: those that the fault needs, or for a soak, all that are possible.
-/// Also returns why the others are not possible.
+/// The abilities that the cluster should have: those that the fault needs, or for a soak, all that
+/// are possible. Also returns why the others are not possible.
 fn abilities(fault: Kind, args: &Args) -> anyhow::Result<(Abilities, Vec<String>)> {
     // Whether there are a balancer and web apps is known only once the cluster runs.
     let needs = Abilities {
@@ -424,7 +453,11 @@ fn abilities(fault: Kind, args: &Args) -> anyhow::Result<(Abilities, Vec<String>
             members: true,
             ..Abilities::default()
         };
-        ensure!(demo.cover(needs), "{} is not supported with --demo", fault.name());
+        ensure!(
+            demo.cover(needs),
+            "{} is not supported with --demo",
+            fault.name()
+        );
         return Ok((demo, Vec::new()));
     }
     let (possible, refusals) = sandbox::abilities();
@@ -469,7 +502,11 @@ fn make_data_dir(dir: &Path) -> anyhow::Result<()> {
     let data = dir.join("data");
     std::fs::create_dir_all(&data).with_context(|| format!("cannot create {}", data.display()))?;
     let is_empty = std::fs::read_dir(&data)?.next().is_none();
-    ensure!(is_empty, "{} is not empty: choose another --out", data.display());
+    ensure!(
+        is_empty,
+        "{} is not empty: choose another --out",
+        data.display()
+    );
     Ok(())
 }
 
@@ -516,7 +553,8 @@ fn steady(figures: &Steadiness) -> Check {
     }
 }
 
-/// Checks that the run is meaningful: at least one fault, and enough operations on keys during each fault.
+/// Checks that the run is meaningful: at least one fault, and enough operations on keys during each
+/// fault.
 fn coverage(faults: &[Injected], history: &[Record], interrupted: bool) -> Check {
     let idle = faults.iter().find_map(|fault| {
         let span = fault.start_ns..fault.end_ns;
@@ -529,7 +567,9 @@ fn coverage(faults: &[Injected], history: &[Record], interrupted: bool) -> Check
             )
         })
     });
-    let none = faults.is_empty().then(|| "no fault was injected".to_owned());
+    let none = faults
+        .is_empty()
+        .then(|| "no fault was injected".to_owned());
     let verdict = match none.or(idle) {
         Some(why) => Verdict::Undecided { why },
         None => Verdict::Ok,

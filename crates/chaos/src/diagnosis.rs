@@ -1,4 +1,5 @@
-//! Records what `quorate status` says during a run, and compares it with the faults that were injected.
+//! Records what `quorate status` says during a run, and compares it with the faults that were
+//! injected.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use crate::fault::{FaultKind, Injected, StatusFinding};
 use crate::finding::finding;
 use crate::workload::Recorder;
 
-/// The status must report a lasting fault within this time, and clear the finding as quickly after the fault has ended.
+/// The status must report a lasting fault within this time, and clear the finding as quickly after
+/// the fault has ended.
 pub(crate) const WITHIN: Duration = Duration::from_secs(15);
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -36,13 +38,17 @@ pub(crate) struct Diagnoses {
 }
 
 impl Diagnoses {
-    pub(crate) fn start(endpoints: watch::Receiver<Vec<Endpoint>>, recorder: &Recorder) -> Diagnoses {
+    pub(crate) fn start(
+        endpoints: watch::Receiver<Vec<Endpoint>>,
+        recorder: &Recorder,
+    ) -> Diagnoses {
         let (sender, latest) = watch::channel(Vec::new());
         let task = tokio::spawn(record(endpoints, recorder.clone(), sender));
         Diagnoses { latest, task }
     }
 
-    /// Waits until no node has a finding, except for the warnings that the finished `faults` leave behind.
+    /// Waits until no node has a finding, except for the warnings that the finished `faults` leave
+    /// behind.
     pub(crate) async fn until_none(&self, faults: &[Injected]) -> anyhow::Result<()> {
         let first_left = |findings: &[StatusFinding]| {
             let left = findings
@@ -99,9 +105,14 @@ async fn ask(url: String, recorder: &Recorder) -> Option<Vec<StatusFinding>> {
     config.request_timeout = 3 * INTERVAL;
     let ClusterReport {
         cluster, findings, ..
-    } = cluster_report(&kv_client::Client::new(config).ok()?).await.ok()?;
+    } = cluster_report(&kv_client::Client::new(config).ok()?)
+        .await
+        .ok()?;
     let names = |ids: &[String]| {
-        let members = cluster.members.iter().filter(|member| ids.contains(&member.id));
+        let members = cluster
+            .members
+            .iter()
+            .filter(|member| ids.contains(&member.id));
         members.map(|member| member.name.clone()).collect()
     };
     let said = |found: &Finding| StatusFinding {
@@ -135,7 +146,8 @@ pub(crate) fn assign(faults: &mut [Injected], all: &[StatusFinding]) {
     }
 }
 
-/// The finding codes that identify a fault, and the affected nodes (empty if all are affected). `None` for transient or harmless faults.
+/// The finding codes that identify a fault, and the affected nodes (empty if all are affected).
+/// `None` for transient or harmless faults.
 fn expected(what: &FaultKind) -> Option<(&'static [&'static str], Vec<&String>)> {
     Some(match what {
         FaultKind::Kill(victim) => (&["member-down", "member-unreachable"], vec![&victim.node]),
@@ -166,11 +178,14 @@ pub(crate) fn has_diagnosis(what: &FaultKind) -> bool {
     expected(what).is_some()
 }
 
-/// Whether the status must not blame this node. In a partition, that holds only for nodes that still reach a majority.
+/// Whether the status must not blame this node. In a partition, that holds only for nodes that
+/// still reach a majority.
 fn is_healthy(name: &String, what: &FaultKind, nodes: usize, at: &[&String]) -> bool {
     match what {
         FaultKind::Partition { silences, .. } => {
-            let others = silences.iter().filter(|(from, to)| from == name || to == name);
+            let others = silences
+                .iter()
+                .filter(|(from, to)| from == name || to == name);
             let others: BTreeSet<_> = others
                 .map(|(from, to)| if from == name { to } else { from })
                 .collect();
@@ -180,8 +195,8 @@ fn is_healthy(name: &String, what: &FaultKind, nodes: usize, at: &[&String]) -> 
     }
 }
 
-/// Whether a finding reports a disk error of a node whose files one of the `faults` has damaged before. That warning is correct, and
-/// lasts for an hour after the repair.
+/// Whether a finding reports a disk error of a node whose files one of the `faults` has damaged
+/// before. That warning is correct, and lasts for an hour after the repair.
 fn is_about_injected_damage(said: &StatusFinding, faults: &[Injected]) -> bool {
     let explains_it = |fault: &Injected| match &fault.fault.what {
         FaultKind::Corrupt { victim, .. } => {
@@ -229,14 +244,21 @@ fn judge(fault: &Injected, all: &[Injected], nodes: usize) -> anyhow::Result<()>
             .iter()
             .filter(|name| is_healthy(name, &fault.fault.what, nodes, &at));
         let healthy: Vec<&String> = healthy.collect();
-        ensure!(healthy.is_empty(), "it blames {}: {}", list(&healthy), said.text);
+        ensure!(
+            healthy.is_empty(),
+            "it blames {}: {}",
+            list(&healthy),
+            said.text
+        );
     }
     Ok(())
 }
 
-/// Checks the findings against the injected faults. `ended` says whether the findings were cleared after each fault.
+/// Checks the findings against the injected faults. `ended` says whether the findings were cleared
+/// after each fault.
 pub(crate) fn check(faults: &[Injected], nodes: usize, ended: anyhow::Result<()>) -> Check {
-    let judged = |fault: &Injected| judge(fault, faults, nodes).with_context(|| fault.words.clone());
+    let judged =
+        |fault: &Injected| judge(fault, faults, nodes).with_context(|| fault.words.clone());
     finding(
         "the status names each fault in time, blames no healthy node, and has no finding without a fault",
         faults
@@ -277,7 +299,8 @@ mod tests {
         }
     }
 
-    /// The violation in a pause of n1, if any. Each finding has its second, its code and its culprit.
+    /// The violation in a pause of n1, if any. Each finding has its second, its code and its
+    /// culprit.
     fn verdict_beside(others: &[Injected], findings: &[(u64, &str, &str)]) -> String {
         let said = |(second, code, culprit): &(u64, &str, &str)| StatusFinding {
             at_ns: second * SECOND_NS,

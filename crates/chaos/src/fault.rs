@@ -21,7 +21,8 @@ const STROBE: Duration = Duration::from_secs(2);
 const INTERRUPT_POLL: Duration = Duration::from_secs(1);
 /// Interval between progress messages during long faults.
 const PROGRESS: Duration = Duration::from_secs(15);
-/// In a smaller cluster, a guest is not made a voter: killing the run, and with it the guest, could cost the quorum.
+/// In a smaller cluster, a guest is not made a voter: killing the run, and with it the guest, could
+/// cost the quorum.
 const NODES_FOR_VOTING_GUEST_MIN: usize = 3;
 
 /// The node affected by a fault.
@@ -63,12 +64,14 @@ pub(crate) enum FaultKind {
     Pause(Victim),
     /// Two voters are added and removed again.
     AddNode,
-    /// Takes the place of `AddNode` and `RemoveNode` if the user's cluster is too small for voting guests.
+    /// Takes the place of `AddNode` and `RemoveNode` if the user's cluster is too small for voting
+    /// guests.
     #[serde(rename = "add-node", skip_deserializing)]
     AddLearner,
     /// A member is removed, and an empty one is added.
     RemoveNode(Victim),
-    /// Takes the place of `RemoveNode` in the user's cluster: a guest is added, becomes a voter, and is removed.
+    /// Takes the place of `RemoveNode` in the user's cluster: a guest is added, becomes a voter,
+    /// and is removed.
     #[serde(rename = "remove-node", skip_deserializing)]
     RemoveGuest(Victim),
     /// Packets between some nodes are dropped.
@@ -125,9 +128,11 @@ pub(crate) enum FaultKind {
         /// Number of threads that write and sync large files.
         writing: usize,
     },
-    /// The server of the archive is stopped with SIGSTOP, and continued. Then the leader is killed and restarted.
+    /// The server of the archive is stopped with SIGSTOP, and continued. Then the leader is killed
+    /// and restarted.
     PauseArchive {
-        /// If set, this leader is instead killed while its upload is blocked, so that the upload arrives late.
+        /// If set, this leader is instead killed while its upload is blocked, so that the upload
+        /// arrives late.
         leader: Option<Victim>,
     },
     /// All nodes are killed, and restored from the archive, see `loss`.
@@ -227,8 +232,8 @@ impl Fault {
         }
     }
 
-    /// Adapts this fault to a user's cluster of `nodes` nodes, none of which may be removed. A guest is removed instead, and
-    /// is the leader in every second round.
+    /// Adapts this fault to a user's cluster of `nodes` nodes, none of which may be removed. A
+    /// guest is removed instead, and is the leader in every second round.
     pub(crate) fn sparing_members(self, nodes: usize, round: usize) -> Fault {
         let what = match self.what {
             FaultKind::AddNode | FaultKind::RemoveNode(_) if nodes < NODES_FOR_VOTING_GUEST_MIN => {
@@ -243,8 +248,8 @@ impl Fault {
         Fault { what, ..self }
     }
 
-    /// Injects the fault, undoes it, and waits until every server is ready again. The fault `Busy` ends early
-    /// if the run is interrupted. An upgrade checks `features` at each stage.
+    /// Injects the fault, undoes it, and waits until every server is ready again. The fault `Busy`
+    /// ends early if the run is interrupted. An upgrade checks `features` at each stage.
     pub(crate) async fn run(
         &self,
         cluster: &mut Cluster,
@@ -255,8 +260,12 @@ impl Fault {
         let mut effects = FaultEffects::default();
         match &self.what {
             FaultKind::Kill(victim) => {
-                let seconds = kill_and_restart(cluster, &victim.node, hold).await?.as_secs_f64();
-                effects.note = Some(format!("serves requests again {seconds:.1} s after the kill"));
+                let seconds = kill_and_restart(cluster, &victim.node, hold)
+                    .await?
+                    .as_secs_f64();
+                effects.note = Some(format!(
+                    "serves requests again {seconds:.1} s after the kill"
+                ));
             }
             FaultKind::Pause(victim) => {
                 cluster.set_paused(&victim.node, true)?;
@@ -268,7 +277,9 @@ impl Fault {
                 tokio::time::sleep(hold).await;
                 cluster.remove_guest().await?;
             }
-            FaultKind::RemoveGuest(victim) => remove_voting_guest(cluster, victim.leads, hold).await?,
+            FaultKind::RemoveGuest(victim) => {
+                remove_voting_guest(cluster, victim.leads, hold).await?
+            }
             FaultKind::AddNode => effects.note = Some(add_and_remove_voters(cluster, hold).await?),
             FaultKind::RemoveNode(victim) => {
                 cluster.remove_node(&victim.node).await?;
@@ -334,10 +345,16 @@ impl Fault {
                 let elections = watch_elections(cluster, hold, interrupted).await?;
                 neighbours.end().await?;
                 effects.elections = Some(elections);
-                let early = if interrupted.get() { " (interrupted)" } else { "" };
+                let early = if interrupted.get() {
+                    " (interrupted)"
+                } else {
+                    ""
+                };
                 effects.note = Some(format!("{elections}{early}"));
             }
-            FaultKind::PauseArchive { leader } => pause_archive(cluster, leader.as_ref(), hold).await?,
+            FaultKind::PauseArchive { leader } => {
+                pause_archive(cluster, leader.as_ref(), hold).await?
+            }
             FaultKind::LoseCluster => unreachable!("no schedule has it, because it ends the run"),
             FaultKind::RollingRestart => {
                 for node in cluster.names() {
@@ -348,10 +365,16 @@ impl Fault {
                 }
             }
             FaultKind::Upgrade { order } => upgrade::run(cluster, order, hold, features).await?,
-            FaultKind::KillWebApp { web_app } => cluster.servers()?.kill_web_app(web_app, hold).await?,
-            FaultKind::PauseWebApp { web_app } => cluster.servers()?.pause_web_app(web_app, hold).await?,
+            FaultKind::KillWebApp { web_app } => {
+                cluster.servers()?.kill_web_app(web_app, hold).await?
+            }
+            FaultKind::PauseWebApp { web_app } => {
+                cluster.servers()?.pause_web_app(web_app, hold).await?
+            }
             FaultKind::AddWebApp => cluster.servers()?.add_web_app(hold).await?,
-            FaultKind::RemoveWebApp { web_app } => cluster.servers()?.remove_web_app(web_app, hold).await?,
+            FaultKind::RemoveWebApp { web_app } => {
+                cluster.servers()?.remove_web_app(web_app, hold).await?
+            }
             FaultKind::KillBalancer => cluster.servers()?.kill_balancer(hold).await?,
             FaultKind::RestartBalancer => cluster.servers()?.restart_balancer(hold).await?,
         }
@@ -361,8 +384,13 @@ impl Fault {
     }
 }
 
-/// Takes at least `hold`. Returns the time from the kill until all nodes were seen to serve requests.
-async fn kill_and_restart(cluster: &mut Cluster, node: &str, hold: Duration) -> anyhow::Result<Duration> {
+/// Takes at least `hold`. Returns the time from the kill until all nodes were seen to serve
+/// requests.
+async fn kill_and_restart(
+    cluster: &mut Cluster,
+    node: &str,
+    hold: Duration,
+) -> anyhow::Result<Duration> {
     let killed = Instant::now();
     cluster.kill(node).await?;
     // A demo chooses the time of the restart itself, so waiting here would falsify the measurement.
@@ -376,13 +404,17 @@ async fn kill_and_restart(cluster: &mut Cluster, node: &str, hold: Duration) -> 
     Ok(outage)
 }
 
-/// Adds two voters and removes them, and checks the member list after both steps. Returns the numbers of voters as text.
+/// Adds two voters and removes them, and checks the member list after both steps. Returns the
+/// numbers of voters as text.
 async fn add_and_remove_voters(cluster: &mut Cluster, hold: Duration) -> anyhow::Result<String> {
     let before = cluster.voters().await?;
     let added = [add_voter(cluster).await?, add_voter(cluster).await?];
     let during = cluster.voters().await?;
     ensure!(
-        before.iter().chain(&added).all(|name| during.contains(name)),
+        before
+            .iter()
+            .chain(&added)
+            .all(|name| during.contains(name)),
         "after {added:?} were added to {before:?}, the voters are {during:?}"
     );
 
@@ -395,7 +427,8 @@ async fn add_and_remove_voters(cluster: &mut Cluster, hold: Duration) -> anyhow:
     } else {
         cluster.remove_guest().await?;
     }
-    // There can be more voters than before, because autopilot may have promoted a learner of the user's cluster.
+    // There can be more voters than before, because autopilot may have promoted a learner of the
+    // user's cluster.
     let after = cluster.voters().await?;
     ensure!(
         after.is_superset(&before) && !added.iter().any(|name| after.contains(name)),
@@ -419,7 +452,11 @@ async fn add_voter(cluster: &mut Cluster) -> anyhow::Result<String> {
     Ok(name)
 }
 
-async fn remove_voting_guest(cluster: &mut Cluster, leads: bool, hold: Duration) -> anyhow::Result<()> {
+async fn remove_voting_guest(
+    cluster: &mut Cluster,
+    leads: bool,
+    hold: Duration,
+) -> anyhow::Result<()> {
     let name = cluster.add_guest(true).await?;
     if leads {
         cluster.hand_over_to(&name).await?;
@@ -428,7 +465,11 @@ async fn remove_voting_guest(cluster: &mut Cluster, leads: bool, hold: Duration)
     cluster.remove_guest().await
 }
 
-async fn pause_archive(cluster: &mut Cluster, leader: Option<&Victim>, hold: Duration) -> anyhow::Result<()> {
+async fn pause_archive(
+    cluster: &mut Cluster,
+    leader: Option<&Victim>,
+    hold: Duration,
+) -> anyhow::Result<()> {
     cluster.archive()?.set_paused(true)?;
     tokio::time::sleep(hold / 2).await;
     let victim = match leader {
@@ -507,7 +548,11 @@ impl fmt::Display for Fault {
             FaultKind::AddLearner => write!(f, "a node added and removed again"),
             FaultKind::RemoveNode(victim) => write!(f, "{victim} replaced by an empty node"),
             FaultKind::RemoveGuest(victim) => {
-                let role = if victim.leads { "the leader" } else { "a voter" };
+                let role = if victim.leads {
+                    "the leader"
+                } else {
+                    "a voter"
+                };
                 write!(f, "a node added, made {role}, and removed")
             }
             FaultKind::Partition { shape, .. } => write!(f, "{shape} for {seconds}"),
@@ -516,14 +561,21 @@ impl fmt::Display for Fault {
                 "{victim} disconnected from all nodes and clients for {seconds}"
             ),
             FaultKind::Loss { percent } => {
-                write!(f, "{percent} % of all packets between nodes lost for {seconds}")
+                write!(
+                    f,
+                    "{percent} % of all packets between nodes lost for {seconds}"
+                )
             }
             FaultKind::Clock {
                 victim,
                 offset_s,
                 strobe,
             } => {
-                let how = if *strobe { "moved back and forth" } else { "moved" };
+                let how = if *strobe {
+                    "moved back and forth"
+                } else {
+                    "moved"
+                };
                 write!(f, "clock of {victim} {how} by {offset_s:+} s for {seconds}")
             }
             FaultKind::SlowDisk {
@@ -550,7 +602,9 @@ impl fmt::Display for Fault {
                 f,
                 "{spinning} threads per processor spin and {writing} write and sync large files for {seconds}"
             ),
-            FaultKind::PauseArchive { leader: Some(leader) } => write!(
+            FaultKind::PauseArchive {
+                leader: Some(leader),
+            } => write!(
                 f,
                 "the archive frozen for {seconds}, and {leader} killed meanwhile"
             ),
@@ -558,13 +612,21 @@ impl fmt::Display for Fault {
                 f,
                 "the archive frozen, and the leader killed as it continues, within {seconds}"
             ),
-            FaultKind::LoseCluster => write!(f, "all nodes destroyed, and restored from the archive"),
+            FaultKind::LoseCluster => {
+                write!(f, "all nodes destroyed, and restored from the archive")
+            }
             FaultKind::RollingRestart => write!(f, "all nodes restarted one after the other"),
-            FaultKind::Upgrade { order } => write!(f, "{} upgraded in this order", order.join(", ")),
+            FaultKind::Upgrade { order } => {
+                write!(f, "{} upgraded in this order", order.join(", "))
+            }
             FaultKind::KillWebApp { web_app } => write!(f, "web app {web_app} killed"),
-            FaultKind::PauseWebApp { web_app } => write!(f, "web app {web_app} frozen for {seconds}"),
+            FaultKind::PauseWebApp { web_app } => {
+                write!(f, "web app {web_app} frozen for {seconds}")
+            }
             FaultKind::AddWebApp => write!(f, "a web app added and removed again"),
-            FaultKind::RemoveWebApp { web_app } => write!(f, "web app {web_app} removed and added again"),
+            FaultKind::RemoveWebApp { web_app } => {
+                write!(f, "web app {web_app} removed and added again")
+            }
             FaultKind::KillBalancer => write!(f, "the balancer killed"),
             FaultKind::RestartBalancer => write!(f, "the balancer restarted"),
         }

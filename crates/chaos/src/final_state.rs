@@ -1,5 +1,5 @@
-//! Checks the cluster at the end of a run: the members must be the same as before, and all nodes must have the
-//! same data.
+//! Checks the cluster at the end of a run: the members must be the same as before, and all nodes
+//! must have the same data.
 
 use std::time::{Duration, Instant};
 
@@ -31,8 +31,9 @@ fn names(members: &[Member]) -> Vec<String> {
     names
 }
 
-/// Whether the user's cluster is as large as before, and survives as many failures. Nothing more is promised there: containers
-/// can swap their data, and autopilot promotes a spare learner when another node comes or goes.
+/// Whether the user's cluster is as large as before, and survives as many failures. Nothing more is
+/// promised there: containers can swap their data, and autopilot promotes a spare learner when
+/// another node comes or goes.
 fn is_as_strong(before: &[Member], now: &[Member]) -> bool {
     let tolerance = |members: &[Member]| {
         let voters = members.iter().filter(|member| !member.is_learner).count();
@@ -99,7 +100,10 @@ async fn hashes_agree(cluster: &Cluster) -> anyhow::Result<()> {
                 )
             }
             Ok(hashes) if started.elapsed() > AGREE_WITHIN => {
-                bail!("the nodes did not reach the same revision: {}", words(&hashes))
+                bail!(
+                    "the nodes did not reach the same revision: {}",
+                    words(&hashes)
+                )
             }
             Err(error) if started.elapsed() > AGREE_WITHIN => return Err(error),
             Ok(_) | Err(_) => tokio::time::sleep(PAUSE).await,
@@ -114,8 +118,9 @@ fn agree<T: PartialEq>(hashes: &[Hash], of: impl Fn(&Hash) -> T) -> bool {
     hashes.windows(2).all(|pair| of(&pair[0]) == of(&pair[1]))
 }
 
-/// The hashes of all nodes up to a revision, or of all data if `revision` is 0. The revision in the result is the
-/// hashed one. The one in the response header can be newer, because leases still expire.
+/// The hashes of all nodes up to a revision, or of all data if `revision` is 0. The revision in the
+/// result is the hashed one. The one in the response header can be newer, because leases still
+/// expire.
 async fn hashes(cluster: &Cluster, revision: i64) -> anyhow::Result<Vec<Hash>> {
     let mut hashes = Vec::new();
     for node in cluster.nodes() {
@@ -125,8 +130,8 @@ async fn hashes(cluster: &Cluster, revision: i64) -> anyhow::Result<Vec<Hash>> {
     Ok(hashes)
 }
 
-/// Finds the first revision at which the nodes differ, and describes the keys that each node has there. They must
-/// differ at `last`.
+/// Finds the first revision at which the nodes differ, and describes the keys that each node has
+/// there. They must differ at `last`.
 async fn first_difference(cluster: &Cluster, last: i64) -> anyhow::Result<String> {
     let mut equal = 0;
     let mut differs = last;

@@ -4,7 +4,8 @@ use std::fmt;
 
 use quorate_checkers::{Check, Verdict};
 
-/// An error that says nothing about the guarantees of the cluster: a tool has failed, or somebody else has stopped a node.
+/// An error that says nothing about the guarantees of the cluster: a tool has failed, or somebody
+/// else has stopped a node.
 #[derive(Debug)]
 pub(crate) struct Obstacle(pub(crate) String);
 

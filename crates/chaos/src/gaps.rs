@@ -1,4 +1,5 @@
-//! Times without an acknowledged write: the longest one for each fault of a run, and the latest one while the load runs.
+//! Times without an acknowledged write: the longest one for each fault of a run, and the latest one
+//! while the load runs.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -7,12 +8,14 @@ use parking_lot::Mutex;
 use quorate_checkers::history::{Op, Record, Reply, Request};
 use serde::Serialize;
 
-/// The shortest gap that counts as a pause. The demo's lock holders write about every 100 ms, and replacing
-/// a killed leader takes about 200 ms.
+/// The shortest gap that counts as a pause. The demo's lock holders write about every 100 ms, and
+/// replacing a killed leader takes about 200 ms.
 const PAUSE_MIN: Duration = Duration::from_millis(150);
-/// A pause that still lasts is reported from this length on, so that a busy machine causes no flicker.
+/// A pause that still lasts is reported from this length on, so that a busy machine causes no
+/// flicker.
 const LASTING_MIN: Duration = Duration::from_millis(300);
-/// For this time, a shorter pause does not replace the latest one, which the console may not have seen yet.
+/// For this time, a shorter pause does not replace the latest one, which the console may not have
+/// seen yet.
 const KEPT_FOR: Duration = Duration::from_millis(1500);
 
 /// A time without an acknowledged write.
@@ -40,7 +43,8 @@ pub struct Pause {
     pub ended_at_unix_ms: Option<u64>,
 }
 
-/// Detects write pauses while the load runs. Clones share their state, so a pause can begin in one history and end in the next.
+/// Detects write pauses while the load runs. Clones share their state, so a pause can begin in one
+/// history and end in the next.
 #[derive(Clone, Default)]
 pub(crate) struct PauseDetector(Arc<Mutex<PauseState>>);
 
@@ -55,7 +59,8 @@ struct PauseState {
 impl PauseState {
     /// The time since the latest write, if it is at least `min`.
     fn silence(&self, now: Instant, min: Duration) -> Option<Duration> {
-        // Clients may arrive here in another order than that of their times. The difference is then zero.
+        // Clients may arrive here in another order than that of their times. The difference is then
+        // zero.
         let since = now.saturating_duration_since(self.latest?);
         (since >= min).then_some(since)
     }
@@ -82,7 +87,9 @@ impl PauseDetector {
             && !state.follows_longer_pause(now, since)
         {
             state.pause_ended = Some(now);
-            let ended_at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            let ended_at = SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .unwrap_or_default();
             state.pause = Some(Pause {
                 ms: whole_ms(since),
                 ended_at_unix_ms: Some(whole_ms(ended_at)),
@@ -129,18 +136,22 @@ fn is_acknowledged_write(record: &Record) -> bool {
 
 /// All acknowledged writes.
 pub(crate) fn acknowledged_writes(history: &[Record]) -> impl Iterator<Item = &Record> {
-    history.iter().filter(|record| is_acknowledged_write(record))
+    history
+        .iter()
+        .filter(|record| is_acknowledged_write(record))
 }
 
 /// The times at which writes were acknowledged, in order.
 pub(crate) fn acknowledgements(history: &[Record]) -> Vec<u64> {
-    let mut times: Vec<u64> = acknowledged_writes(history).map(|record| record.end_ns).collect();
+    let mut times: Vec<u64> = acknowledged_writes(history)
+        .map(|record| record.end_ns)
+        .collect();
     times.sort_unstable();
     times
 }
 
-/// The longest gap for each fault, given the start times of all faults. Acknowledgements after the end of the load
-/// are ignored, because clients are not expected to write then.
+/// The longest gap for each fault, given the start times of all faults. Acknowledgements after the
+/// end of the load are ignored, because clients are not expected to write then.
 pub(crate) fn around(begun: &[u64], acknowledged: &[u64], load_ended_ns: u64) -> Vec<Option<Gap>> {
     let ends = begun.iter().skip(1).copied().chain([load_ended_ns]);
     begun
@@ -188,7 +199,11 @@ mod tests {
             "a gap that ends later belongs to the next fault"
         );
         assert_eq!(gap(10, 20), Some((10, 20)));
-        assert_eq!(gap(300, 400), None, "nothing was acknowledged after the start");
+        assert_eq!(
+            gap(300, 400),
+            None,
+            "nothing was acknowledged after the start"
+        );
         assert_eq!(gap(0, 5), None);
     }
 

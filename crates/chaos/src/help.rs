@@ -9,10 +9,13 @@ use crate::kind::Kind;
 const EXIT_CODES: &str = "Exit code: 0 if all checks passed, 1 if a guarantee was violated, 2 if the run was inconclusive.\n\
                           `quorate chaos --help` lists the other faults.";
 
-/// Restricts the help of `quorate chaos` to one fault, if `arguments` begin with its name and ask for help.
+/// Restricts the help of `quorate chaos` to one fault, if `arguments` begin with its name and ask
+/// for help.
 #[must_use]
 pub fn with_fault_help(command: Command, arguments: &[OsString]) -> Command {
-    let wants_help = arguments.iter().any(|word| word == "--help" || word == "-h");
+    let wants_help = arguments
+        .iter()
+        .any(|word| word == "--help" || word == "-h");
     let fault = arguments
         .first()
         .and_then(|word| Kind::from_str(word.to_str()?, false).ok());

@@ -14,7 +14,8 @@ use crate::restore::Restore;
 const DOWN_MS: std::ops::RangeInclusive<u64> = 500..=1_500;
 /// Duration of most other faults: longer than an election and than the request timeout of a client.
 const LASTS_MS: std::ops::RangeInclusive<u64> = 2_000..=6_000;
-/// Time for which a web app is frozen: longer than a visitor should have to wait, and sometimes longer than its announcement lasts.
+/// Time for which a web app is frozen: longer than a visitor should have to wait, and sometimes
+/// longer than its announcement lasts.
 const FROZEN_WEB_APP_MS: std::ops::RangeInclusive<u64> = 4_000..=8_000;
 /// Duration of clock faults: long enough for leases of this workload to expire.
 const CLOCK_MS: std::ops::RangeInclusive<u64> = 6_000..=10_000;
@@ -36,7 +37,8 @@ pub(crate) enum Kind {
     KillRandom,
     /// Add two nodes as voters, and remove them again
     AddNode,
-    /// Remove a node from the cluster, and add an empty one in its place; with --compose or --demo, add a voter and remove that one
+    /// Remove a node from the cluster, and add an empty one in its place; with --compose or --demo,
+    /// add a voter and remove that one
     RemoveNode,
     /// Freeze the leader (SIGSTOP), and let it continue
     Pause,
@@ -58,9 +60,11 @@ pub(crate) enum Kind {
     Upgrade,
     /// Keep processors and disk busy with other programs, which should not cause an election
     Busy,
-    /// Kill leaders and freeze the archive's server; then destroy all nodes, and restore them from the archive
+    /// Kill leaders and freeze the archive's server; then destroy all nodes, and restore them from
+    /// the archive
     LoseCluster,
-    /// Roll back all nodes except one follower to earlier copies of their disks; one of them may lose its disk instead
+    /// Roll back all nodes except one follower to earlier copies of their disks; one of them may
+    /// lose its disk instead
     RestoreDisks,
     /// Kill a web app with SIGKILL, and restart it
     KillWebapp,
@@ -74,7 +78,8 @@ pub(crate) enum Kind {
     KillBalancer,
     /// Restart the balancer with SIGTERM, and measure for how long the site is closed
     RestartBalancer,
-    /// Inject random faults into nodes, web apps and the balancer: all kinds except upgrades, a busy machine, the loss of the cluster and restored disks
+    /// Inject random faults into nodes, web apps and the balancer: all kinds except upgrades, a
+    /// busy machine, the loss of the cluster and restored disks
     Soak,
 }
 
@@ -90,8 +95,9 @@ pub(crate) struct FaultOptions {
 }
 
 impl Kind {
-    /// All kinds that a soak uses. Upgrades need another build, and a busy machine is judged by its elections,
-    /// which other faults cause as well. A further kind would change what every seed does.
+    /// All kinds that a soak uses. Upgrades need another build, and a busy machine is judged by its
+    /// elections, which other faults cause as well. A further kind would change what every seed
+    /// does.
     const EACH: [Kind; 18] = [
         Kind::KillLeader,
         Kind::KillRandom,
@@ -125,9 +131,18 @@ impl Kind {
                 cutting: Cutting::Packets,
                 ..none
             },
-            Kind::SlowDisk | Kind::FullDisk => Abilities { disks: true, ..none },
-            Kind::Clock => Abilities { clocks: true, ..none },
-            Kind::Corrupt | Kind::Busy | Kind::LoseCluster => Abilities { files: true, ..none },
+            Kind::SlowDisk | Kind::FullDisk => Abilities {
+                disks: true,
+                ..none
+            },
+            Kind::Clock => Abilities {
+                clocks: true,
+                ..none
+            },
+            Kind::Corrupt | Kind::Busy | Kind::LoseCluster => Abilities {
+                files: true,
+                ..none
+            },
             Kind::Upgrade | Kind::RestoreDisks => Abilities {
                 files: true,
                 members: true,
@@ -152,7 +167,11 @@ impl Kind {
                 balancer: true,
                 ..none
             },
-            Kind::KillLeader | Kind::KillRandom | Kind::Pause | Kind::RollingRestart | Kind::Soak => none,
+            Kind::KillLeader
+            | Kind::KillRandom
+            | Kind::Pause
+            | Kind::RollingRestart
+            | Kind::Soak => none,
         }
     }
 
@@ -193,9 +212,13 @@ impl Kind {
             Kind::AddNode => (FaultKind::AddNode, DOWN_MS),
             Kind::RemoveNode => (FaultKind::RemoveNode(any), DOWN_MS),
             Kind::Pause => (FaultKind::Pause(leader), LASTS_MS),
-            Kind::Partition if with.cutting == Cutting::Nodes => (FaultKind::Disconnect(leader), LASTS_MS),
+            Kind::Partition if with.cutting == Cutting::Nodes => {
+                (FaultKind::Disconnect(leader), LASTS_MS)
+            }
             Kind::Partition => {
-                let shape = options.shape.unwrap_or_else(|| Shape::any(view.nodes.len(), rng));
+                let shape = options
+                    .shape
+                    .unwrap_or_else(|| Shape::any(view.nodes.len(), rng));
                 (shape.between(view, rng), LASTS_MS)
             }
             Kind::Loss => {
@@ -324,15 +347,23 @@ mod tests {
     #[test]
     fn a_soak_spares_the_only_web_app() {
         let possible = Kind::possible(Abilities { web_apps: 1, ..ALL });
-        let skipped = Vec::from_iter(Kind::EACH.into_iter().filter(|kind| !possible.contains(kind)));
-        assert_eq!(skipped, [Kind::KillWebapp, Kind::PauseWebapp, Kind::RemoveWebapp]);
+        let skipped = Vec::from_iter(
+            Kind::EACH
+                .into_iter()
+                .filter(|kind| !possible.contains(kind)),
+        );
+        assert_eq!(
+            skipped,
+            [Kind::KillWebapp, Kind::PauseWebapp, Kind::RemoveWebapp]
+        );
     }
 
     #[test]
     fn a_seed_repeats_the_choices() {
         let soak = |seed| {
             let mut rng = StdRng::seed_from_u64(seed);
-            let choices = (0..50).map(|_| Kind::Soak.decide(&view(), ALL, FaultOptions::default(), &mut rng));
+            let choices =
+                (0..50).map(|_| Kind::Soak.decide(&view(), ALL, FaultOptions::default(), &mut rng));
             choices.collect::<Vec<_>>()
         };
         assert_eq!(soak(1), soak(1));

@@ -1,7 +1,9 @@
-//! `quorate chaos`: injects faults into a real cluster under load, and checks what clients observed.
+//! `quorate chaos`: injects faults into a real cluster under load, and checks what clients
+//! observed.
 //!
-//! A run leaves only its directory behind, with the results. Its processes end with it, even if it is killed. The
-//! exit code is 0 if all checks passed, 1 if a guarantee was violated, and 2 if the run was inconclusive.
+//! A run leaves only its directory behind, with the results. Its processes end with it, even if it
+//! is killed. The exit code is 0 if all checks passed, 1 if a guarantee was violated, and 2 if the
+//! run was inconclusive.
 
 // `print!` and `eprint!` panic if their output is closed: use `outln!` and `errln!`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]

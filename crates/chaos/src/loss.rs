@@ -15,7 +15,8 @@ use crate::{
 
 /// Load on a healthy archive before the loss.
 const HEALTHY_FOR: Duration = Duration::from_secs(2);
-/// How often that time is repeated on a slow machine. If the load is still too low, the run is inconclusive.
+/// How often that time is repeated on a slow machine. If the load is still too low, the run is
+/// inconclusive.
 const LOAD_ROUNDS_MAX: usize = 15;
 
 /// The result of destroying and restoring the cluster.
@@ -27,8 +28,9 @@ pub(crate) struct Loss {
     revision: u64,
 }
 
-/// Destroys the cluster, ends the workload, and restores the cluster. Its keys are added to the history as a read at their revision, so
-/// the checkers compare them with what the lost cluster had then.
+/// Destroys the cluster, ends the workload, and restores the cluster. Its keys are added to the
+/// history as a read at their revision, so the checkers compare them with what the lost cluster had
+/// then.
 pub(crate) async fn lose(
     cluster: &mut Cluster,
     workload: Workload,
@@ -46,7 +48,8 @@ pub(crate) async fn lose(
     let at_ns = recorder.now_ns();
     outln!("{:>7.1} s  {fault}", at_ns as f64 / 1e9);
     cluster.destroy().await?;
-    // The restored cluster uses the lost revisions again, which no client may see as part of the same history.
+    // The restored cluster uses the lost revisions again, which no client may see as part of the
+    // same history.
     workload.stop().await?;
     let revision = cluster.restore().await?;
     let endpoints = cluster.endpoints().borrow().clone();
@@ -62,7 +65,8 @@ pub(crate) async fn lose(
     Ok(Loss { at_ns, revision })
 }
 
-/// Lets the clients run until they have done enough for a conclusive result, because they stop with the cluster.
+/// Lets the clients run until they have done enough for a conclusive result, because they stop with
+/// the cluster.
 async fn wait_for_load(recorder: &Recorder, start_ns: u64) {
     for _ in 0..LOAD_ROUNDS_MAX {
         tokio::time::sleep(HEALTHY_FOR).await;

@@ -98,13 +98,22 @@ impl Minio {
         ])
     }
 
-    /// Freezes it with SIGSTOP, or lets it continue. Requests that wait meanwhile are executed late.
+    /// Freezes it with SIGSTOP, or lets it continue. Requests that wait meanwhile are executed
+    /// late.
     ///
     /// # Errors
     /// If it is not running.
     pub fn set_paused(&self, is_paused: bool) -> anyhow::Result<()> {
-        let running = self.process.running.as_ref().context("MinIO is not running")?;
-        Ok(running.signal(if is_paused { Signal::STOP } else { Signal::CONT })?)
+        let running = self
+            .process
+            .running
+            .as_ref()
+            .context("MinIO is not running")?;
+        Ok(running.signal(if is_paused {
+            Signal::STOP
+        } else {
+            Signal::CONT
+        })?)
     }
 }
 

@@ -33,7 +33,10 @@ pub(crate) struct Observer {
 
 impl Observer {
     /// Starts the observer.
-    pub(crate) fn start(endpoints: watch::Receiver<Vec<Endpoint>>, recorder: &Recorder) -> Observer {
+    pub(crate) fn start(
+        endpoints: watch::Receiver<Vec<Endpoint>>,
+        recorder: &Recorder,
+    ) -> Observer {
         let stop = watch::Sender::new(false);
         let task = tokio::spawn(observe(endpoints, recorder.clone(), stop.subscribe()));
         Observer { stop, task }
@@ -71,7 +74,8 @@ async fn observe(
         let from_ns = recorder.now_ns();
         let (term, leader) = leader(&clients).await;
         let last = reigns.last();
-        if last.is_none_or(|last| last.leader != leader || (leader.is_some() && last.term != term)) {
+        if last.is_none_or(|last| last.leader != leader || (leader.is_some() && last.term != term))
+        {
             reigns.push(LeaderPeriod {
                 from_ns,
                 leader,

@@ -1,4 +1,5 @@
-//! Finds the revisions that the web apps create in a temporary cluster, so that the history must still explain all others.
+//! Finds the revisions that the web apps create in a temporary cluster, so that the history must
+//! still explain all others.
 
 use std::convert::Infallible;
 
@@ -31,7 +32,11 @@ pub(crate) async fn record(
     }
 }
 
-async fn follow(nodes: &[Endpoint], prefix: &str, writes: &mut OutsideWrites) -> anyhow::Result<()> {
+async fn follow(
+    nodes: &[Endpoint],
+    prefix: &str,
+    writes: &mut OutsideWrites,
+) -> anyhow::Result<()> {
     let is_first = writes.through == 0;
     let all_keys = WatchCreateRequest {
         key: vec![0].into(),

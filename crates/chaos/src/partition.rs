@@ -133,7 +133,9 @@ mod tests {
 
     /// The number of nodes with which a node can communicate in both directions.
     fn connected(silences: &BTreeSet<(String, String)>, nodes: usize, node: &str) -> usize {
-        let others = (1..=nodes).map(|i| format!("n{i}")).filter(|other| other != node);
+        let others = (1..=nodes)
+            .map(|i| format!("n{i}"))
+            .filter(|other| other != node);
         let silent = |from: &str, to: &str| silences.contains(&(from.to_owned(), to.to_owned()));
         others
             .filter(|other| !silent(node, other) && !silent(other, node))
@@ -157,8 +159,8 @@ mod tests {
         for seed in 0..50 {
             for nodes in 3..=7 {
                 let silences = silences(Shape::Bridge, nodes, seed);
-                let whole =
-                    (1..=nodes).filter(|i| connected(&silences, nodes, &format!("n{i}")) == nodes - 1);
+                let whole = (1..=nodes)
+                    .filter(|i| connected(&silences, nodes, &format!("n{i}")) == nodes - 1);
                 assert_eq!(whole.count(), 1, "{silences:?}");
             }
         }

@@ -1,7 +1,8 @@
 //! The fault `restore-disks`: all nodes but one follower return with earlier copies of their disks.
 //!
-//! Nothing may be lost if a member with every acknowledged write is reachable when the others start. So as many followers as the
-//! cluster can spare are killed first, and the intact one is part of every quorum until the rest is killed too.
+//! Nothing may be lost if a member with every acknowledged write is reachable when the others
+//! start. So as many followers as the cluster can spare are killed first, and the intact one is
+//! part of every quorum until the rest is killed too.
 
 use std::fmt;
 use std::time::Duration;
@@ -34,16 +35,27 @@ pub(crate) struct Restore {
 impl Restore {
     /// Chooses the roles among at least [`NODES_MIN`] nodes.
     pub(crate) fn choose(nodes: &[String], leader: &str, rng: &mut StdRng) -> Restore {
-        let mut followers: Vec<String> = nodes.iter().filter(|node| *node != leader).cloned().collect();
+        let mut followers: Vec<String> = nodes
+            .iter()
+            .filter(|node| *node != leader)
+            .cloned()
+            .collect();
         followers.shuffle(rng);
         let intact = followers.pop().unwrap_or_default();
         followers.truncate((nodes.len() - 1) / 2);
-        let mut order: Vec<String> = nodes.iter().filter(|node| **node != intact).cloned().collect();
+        let mut order: Vec<String> = nodes
+            .iter()
+            .filter(|node| **node != intact)
+            .cloned()
+            .collect();
         order.shuffle(rng);
         Restore {
             intact,
             restarts: rng.random(),
-            emptied: followers.first().filter(|_| rng.random_ratio(1, 3)).cloned(),
+            emptied: followers
+                .first()
+                .filter(|_| rng.random_ratio(1, 3))
+                .cloned(),
             killed_first: followers,
             order,
         }
@@ -57,9 +69,10 @@ impl Restore {
         }
         tokio::time::sleep(hold).await;
         self.kill(cluster, hold).await?;
-        // A running member remembers what the others have promised it as a leader or in an election. They would then exit as older
-        // copies, and leave no quorum.
-        let knows_promises = term.is_none() || cluster.term_as_follower(&self.intact).await? != term;
+        // A running member remembers what the others have promised it as a leader or in an
+        // election. They would then exit as older copies, and leave no quorum.
+        let knows_promises =
+            term.is_none() || cluster.term_as_follower(&self.intact).await? != term;
         if self.restarts || knows_promises {
             cluster.terminate(&self.intact).await?;
             cluster.start_node(&self.intact)?;
@@ -86,10 +99,15 @@ impl Restore {
         for node in &self.killed_first {
             cluster.kill(node).await?;
         }
-        // The intact follower may lack writes that were acknowledged while it was not needed for a quorum.
+        // The intact follower may lack writes that were acknowledged while it was not needed for a
+        // quorum.
         cluster.until_serving(&self.intact).await?;
         tokio::time::sleep(hold).await;
-        for node in self.order.iter().filter(|node| !self.killed_first.contains(node)) {
+        for node in self
+            .order
+            .iter()
+            .filter(|node| !self.killed_first.contains(node))
+        {
             cluster.kill(node).await?;
         }
         Ok(())
@@ -129,7 +147,9 @@ mod tests {
                 let restore = Restore::choose(&nodes, "n2", &mut StdRng::seed_from_u64(seed));
                 assert_eq!(size - restore.killed_first.len(), size / 2 + 1);
                 assert_eq!(restore.order.len(), size - 1);
-                assert!(restore.order.contains(&nodes[1]) && !restore.killed_first.contains(&nodes[1]));
+                assert!(
+                    restore.order.contains(&nodes[1]) && !restore.killed_first.contains(&nodes[1])
+                );
                 assert!(!restore.order.contains(&restore.intact));
                 assert!(!restore.killed_first.contains(&restore.intact));
             }

@@ -28,7 +28,8 @@ use crate::{
 /// Load without faults at the beginning of a run.
 const WARM_UP: Duration = Duration::from_secs(1);
 
-/// If the diagnosis is checked, a fault lasts this much longer than the status may take to report it.
+/// If the diagnosis is checked, a fault lasts this much longer than the status may take to report
+/// it.
 const BEYOND_DIAGNOSIS: Duration = Duration::from_secs(2);
 
 /// When the faults end.
@@ -83,7 +84,8 @@ pub(crate) struct Run {
     is_obstructed: bool,
 }
 
-/// Runs a schedule. If the cluster does not recover, that is a violation in the results and not an error.
+/// Runs a schedule. If the cluster does not recover, that is a violation in the results and not an
+/// error.
 ///
 /// # Errors
 /// If the run cannot continue for another reason.
@@ -133,7 +135,8 @@ pub(crate) async fn run(
     };
 
     if !run.is_obstructed {
-        run.checks.extend(final_state::check(cluster, &before).await);
+        run.checks
+            .extend(final_state::check(cluster, &before).await);
         if let Some(features) = features {
             run.checks.extend(features.finish(cluster).await?);
         }
@@ -154,8 +157,10 @@ async fn inject_under_load(
     let balancer = cluster.frontend().client_url;
     let observer = Observer::start(cluster.endpoints(), &recorder);
     let workload = Workload::start(load, &cluster.endpoints(), balancer.as_deref(), &recorder);
-    // Polling the status makes the nodes measure their requests, which would distort the figures of a busy machine.
-    let diagnoses = (schedule.kind != Kind::Busy).then(|| Diagnoses::start(cluster.endpoints(), &recorder));
+    // Polling the status makes the nodes measure their requests, which would distort the figures of
+    // a busy machine.
+    let diagnoses =
+        (schedule.kind != Kind::Busy).then(|| Diagnoses::start(cluster.endpoints(), &recorder));
     let mut no_findings = NoFindingsCheck {
         diagnoses: diagnoses.as_ref().filter(|_| schedule.checks_diagnosis),
         verdict: Ok(()),
@@ -223,9 +228,13 @@ async fn inject_under_load(
     })
 }
 
-/// Ends a run whose fault has met an [`Obstacle`]. The history still counts, but the cluster is not to blame for the state that it
-/// is left in. Returns when the clients were stopped.
-async fn give_up(cluster: &mut Cluster, workload: Workload, recorder: &Recorder) -> anyhow::Result<u64> {
+/// Ends a run whose fault has met an [`Obstacle`]. The history still counts, but the cluster is not
+/// to blame for the state that it is left in. Returns when the clients were stopped.
+async fn give_up(
+    cluster: &mut Cluster,
+    workload: Workload,
+    recorder: &Recorder,
+) -> anyhow::Result<u64> {
     if let Err(error) = cluster.undo_all().and(cluster.remove_guest().await) {
         errln!("Could not undo the fault: {error:#}");
     }
@@ -234,7 +243,8 @@ async fn give_up(cluster: &mut Cluster, workload: Workload, recorder: &Recorder)
     Ok(load_ended_ns)
 }
 
-/// Undoes all faults, and ends the workload with a read of what must not be lost. Returns when the clients were stopped.
+/// Undoes all faults, and ends the workload with a read of what must not be lost. Returns when the
+/// clients were stopped.
 async fn heal(
     cluster: &mut Cluster,
     mut workload: Workload,
@@ -272,7 +282,12 @@ async fn heal(
     ));
     let endpoints = cluster.endpoints().borrow().clone();
     let read = workload::read_sets(&endpoints, recorder).await;
-    checks.push(finding("all sets can be read at the end", 1, "cluster", read));
+    checks.push(finding(
+        "all sets can be read at the end",
+        1,
+        "cluster",
+        read,
+    ));
     workload.stop().await?;
     Ok(load_ended_ns)
 }

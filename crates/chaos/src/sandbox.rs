@@ -1,8 +1,8 @@
-//! Private network and mount namespaces for a run. Its networks and mounts are invisible outside, and disappear
-//! with its last process, even if that is killed.
+//! Private network and mount namespaces for a run. Its networks and mounts are invisible outside,
+//! and disappear with its last process, even if that is killed.
 //!
-//! A process with threads cannot enter them, so this program restarts itself with `unshare`. Root is only needed
-//! to mount disks, or if the system does not allow user namespaces.
+//! A process with threads cannot enter them, so this program restarts itself with `unshare`. Root
+//! is only needed to mount disks, or if the system does not allow user namespaces.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
@@ -14,7 +14,8 @@ use crate::{
     cluster::{clock_library, run_line},
 };
 
-/// Environment variable that is set inside the sandbox: `root` or `user`, depending on who started the run.
+/// Environment variable that is set inside the sandbox: `root` or `user`, depending on who started
+/// the run.
 const INSIDE: &str = "QUORATE_CHAOS_SANDBOX";
 
 /// The abilities that a new cluster can have on this machine, and why the others are missing.
@@ -40,11 +41,14 @@ pub(crate) fn abilities() -> (Abilities, Vec<String>) {
 }
 
 fn network() -> anyhow::Result<()> {
-    let what =
-        "cutting connections requires namespaces and the Debian packages iproute2, nftables and util-linux";
+    let what = "cutting connections requires namespaces and the Debian packages iproute2, nftables and util-linux";
     if !is_inside() {
         let mut unshare = unshare();
-        let status = unshare.arg("true").stderr(Stdio::null()).status().context(what)?;
+        let status = unshare
+            .arg("true")
+            .stderr(Stdio::null())
+            .status()
+            .context(what)?;
         ensure!(status.success(), "{what}: `unshare` is not permitted");
     }
     for tool in ["ip -V", "nft --version", "nsenter --version"] {
@@ -56,13 +60,15 @@ fn network() -> anyhow::Result<()> {
 fn disks() -> anyhow::Result<()> {
     ensure!(is_root(), "disk faults require root");
     for tool in ["ip -V", "mkfs.ext4 -V", "fsfreeze --version"] {
-        run_line(tool)
-            .context("disk faults require the Debian packages e2fsprogs, iproute2 and util-linux")?;
+        run_line(tool).context(
+            "disk faults require the Debian packages e2fsprogs, iproute2 and util-linux",
+        )?;
     }
     Ok(())
 }
 
-/// Enters the sandbox. Outside it, this does not return, because the program restarts itself inside.
+/// Enters the sandbox. Outside it, this does not return, because the program restarts itself
+/// inside.
 ///
 /// # Errors
 /// If a command fails, for example because `unshare` is not installed.
@@ -95,7 +101,11 @@ fn is_inside() -> bool {
     std::env::var_os(INSIDE).is_some()
 }
 
-/// Whether the run was started by root. In a user namespace, the effective user ID is not enough to tell.
+/// Whether the run was started by root. In a user namespace, the effective user ID is not enough to
+/// tell.
 fn is_root() -> bool {
-    std::env::var(INSIDE).map_or_else(|_| rustix::process::geteuid().is_root(), |who| who == "root")
+    std::env::var(INSIDE).map_or_else(
+        |_| rustix::process::geteuid().is_root(),
+        |who| who == "root",
+    )
 }

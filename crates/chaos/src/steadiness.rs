@@ -1,4 +1,5 @@
-//! Measures the performance and stability of a cluster on a busy machine, for comparison with another one.
+//! Measures the performance and stability of a cluster on a busy machine, for comparison with
+//! another one.
 
 use std::fmt;
 
@@ -19,7 +20,8 @@ pub(crate) struct Steadiness {
     /// Elections, although no node failed.
     #[serde(flatten)]
     pub(crate) elections: Elections,
-    /// The longest time without an acknowledged write, in milliseconds; `None` if no write was acknowledged.
+    /// The longest time without an acknowledged write, in milliseconds; `None` if no write was
+    /// acknowledged.
     pub(crate) longest_gap_ms: Option<f64>,
     /// Acknowledged writes per second.
     pub(crate) writes_per_s: f64,
@@ -32,7 +34,9 @@ pub(crate) struct Steadiness {
 impl Steadiness {
     /// The measurements of a run; `None` if the run did not keep the machine busy.
     pub(crate) fn of(whose: &str, faults: &[Injected], history: &[Record]) -> Option<Steadiness> {
-        let (fault, elections) = faults.iter().find_map(|fault| Some((fault, fault.elections?)))?;
+        let (fault, elections) = faults
+            .iter()
+            .find_map(|fault| Some((fault, fault.elections?)))?;
         let from_ns = fault.start_ns;
         let to_ns = fault.end_ns;
         let mut took: Vec<f64> = gaps::acknowledged_writes(history)
@@ -45,7 +49,8 @@ impl Steadiness {
             of: whose.to_owned(),
             seconds,
             elections,
-            longest_gap_ms: gaps::longest(&gaps::acknowledgements(history), from_ns, to_ns).map(Gap::ms),
+            longest_gap_ms: gaps::longest(&gaps::acknowledgements(history), from_ns, to_ns)
+                .map(Gap::ms),
             writes_per_s: took.len() as f64 / seconds,
             write_p50_ms: percentile(&took, 50),
             write_p99_ms: percentile(&took, 99),
@@ -69,7 +74,12 @@ impl fmt::Display for Steadiness {
             f,
             "{}, on a busy machine for {:.0} s: {}, longest time without a write: {gap}, \
              {:.0} writes/s, p50 {:.0} ms, p99 {:.0} ms",
-            self.of, self.seconds, self.elections, self.writes_per_s, self.write_p50_ms, self.write_p99_ms,
+            self.of,
+            self.seconds,
+            self.elections,
+            self.writes_per_s,
+            self.write_p50_ms,
+            self.write_p99_ms,
         )
     }
 }
@@ -128,7 +138,8 @@ mod tests {
             write(1_600, 30),
             write(2_500, 500),
         ];
-        let of = |fault: &Injected| Steadiness::of("a cluster", std::slice::from_ref(fault), &history);
+        let of =
+            |fault: &Injected| Steadiness::of("a cluster", std::slice::from_ref(fault), &history);
         let found = of(&fault).unwrap();
         assert_eq!(found.elections, elections);
         assert_eq!(found.longest_gap_ms, Some(410.0));

@@ -1,4 +1,5 @@
-//! A common form for KV operations: each request is a transaction, and each response is that of a transaction.
+//! A common form for KV operations: each request is a transaction, and each response is that of a
+//! transaction.
 
 use std::borrow::Cow;
 
@@ -71,8 +72,15 @@ impl<'a> Call<'a> {
                 lease: None,
             }),
             Request::Delete { keys } => step(CallOp::Delete(keys.into())),
-            Request::CompareAndSet { key, expected, value } => Call {
-                compares: vec![(key, expected.as_deref().map_or(Guard::Version(0), Guard::Value))],
+            Request::CompareAndSet {
+                key,
+                expected,
+                value,
+            } => Call {
+                compares: vec![(
+                    key,
+                    expected.as_deref().map_or(Guard::Version(0), Guard::Value),
+                )],
                 then: vec![put(key, value, None)],
                 otherwise: Vec::new(),
             },
@@ -99,7 +107,8 @@ impl<'a> Call<'a> {
 }
 
 impl<'a> CallResponse<'a> {
-    /// The response to a KV operation; `None` if there was none, or if its type does not match the request.
+    /// The response to a KV operation; `None` if there was none, or if its type does not match the
+    /// request.
     pub(crate) fn of(record: &'a Record) -> Option<CallResponse<'a>> {
         let one = |saw| CallResponse {
             succeeded: true,
@@ -107,11 +116,15 @@ impl<'a> CallResponse<'a> {
         };
         Some(match (&record.request, &record.answer()?.reply) {
             (Request::Read { .. }, Reply::Read(kvs)) => one(OpResponse::Kvs(kvs)),
-            (Request::SetRead { .. }, Reply::SetRead(elements)) => one(OpResponse::Elements(elements)),
+            (Request::SetRead { .. }, Reply::SetRead(elements)) => {
+                one(OpResponse::Elements(elements))
+            }
             (Request::Put { .. }, Reply::Put) | (Request::SetAdd { .. }, Reply::SetAdd) => {
                 one(OpResponse::Put)
             }
-            (Request::Delete { .. }, Reply::Delete { deleted }) => one(OpResponse::Deleted(*deleted)),
+            (Request::Delete { .. }, Reply::Delete { deleted }) => {
+                one(OpResponse::Deleted(*deleted))
+            }
             (Request::CompareAndSet { .. }, Reply::CompareAndSet { succeeded }) => CallResponse {
                 succeeded: *succeeded,
                 results: if *succeeded {

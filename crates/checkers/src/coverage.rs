@@ -1,9 +1,13 @@
-//! Checks that the run is meaningful: enough operations were answered, and some ran during every fault.
+//! Checks that the run is meaningful: enough operations were answered, and some ran during every
+//! fault.
 
 use crate::{Check, Record, Settings, Verdict};
 
 pub(crate) fn check(history: &[Record], settings: &Settings) -> Check {
-    let answered = history.iter().filter(|record| record.answer().is_some()).count() as u64;
+    let answered = history
+        .iter()
+        .filter(|record| record.answer().is_some())
+        .count() as u64;
     let few = (answered < settings.operations_min).then(|| {
         format!(
             "only {answered} operations were answered; a meaningful run needs at least {}",
@@ -11,7 +15,8 @@ pub(crate) fn check(history: &[Record], settings: &Settings) -> Check {
         )
     });
     let idle = settings.faults.iter().filter_map(|fault| {
-        let during = |record: &&Record| record.start_ns < fault.end_ns && record.end_ns > fault.start_ns;
+        let during =
+            |record: &&Record| record.start_ns < fault.end_ns && record.end_ns > fault.start_ns;
         history
             .iter()
             .find(during)
@@ -26,7 +31,9 @@ pub(crate) fn check(history: &[Record], settings: &Settings) -> Check {
         verdict: if why.is_empty() {
             Verdict::Ok
         } else {
-            Verdict::Undecided { why: why.join("\n") }
+            Verdict::Undecided {
+                why: why.join("\n"),
+            }
         },
     }
 }
@@ -77,7 +84,9 @@ mod tests {
 
     #[test]
     fn a_short_run_and_one_that_is_idle_during_a_fault_show_nothing() {
-        let Verdict::Undecided { why } = check(&[put(1, 5), put(6, 9)], &settings(3, (5, 6))).verdict else {
+        let Verdict::Undecided { why } =
+            check(&[put(1, 5), put(6, 9)], &settings(3, (5, 6))).verdict
+        else {
             panic!("accepted");
         };
         assert_eq!(

@@ -1,5 +1,5 @@
-//! Checks that no lease ends early. A lease lasts at least for its TTL, counted from when the client sent the last
-//! successful grant or renewal.
+//! Checks that no lease ends early. A lease lasts at least for its TTL, counted from when the
+//! client sent the last successful grant or renewal.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,11 @@ use crate::lives::{Life, lives};
 use crate::revisions::{Known, Replayed};
 use crate::{Check, Verdict};
 
-pub(crate) fn check(history: &[Record], known: &Known, replayed: Option<&Replayed<'_>>) -> Option<Check> {
+pub(crate) fn check(
+    history: &[Record],
+    known: &Known,
+    replayed: Option<&Replayed<'_>>,
+) -> Option<Check> {
     let mut lives = lives(history);
     let granted = lives.values().filter(|life| life.was_granted()).count() as u64;
     let verdict = |lives: &BTreeMap<i64, Life<'_>>| {

@@ -1,7 +1,8 @@
 //! Checks whether what a cluster's clients observed was allowed.
 //!
-//! A harness writes one [`Record`] for every operation of every client ([`history`]). The checkers use nothing
-//! else and share no code with the cluster: they replay the history on their own model of the store.
+//! A harness writes one [`Record`] for every operation of every client ([`history`]). The checkers
+//! use nothing else and share no code with the cluster: they replay the history on their own model
+//! of the store.
 
 mod call;
 mod coverage;
@@ -39,11 +40,20 @@ pub fn check(history: &[Record], settings: &Settings) -> Report {
 }
 
 fn run_checkers(history: &[Record], settings: &Settings, outside: &OutsideWrites) -> Report {
-    let count =
-        |wanted: fn(&Outcome) -> bool| history.iter().filter(|record| wanted(&record.outcome)).count() as u64;
+    let count = |wanted: fn(&Outcome) -> bool| {
+        history
+            .iter()
+            .filter(|record| wanted(&record.outcome))
+            .count() as u64
+    };
     let names = Names::of(history);
     let known = Known::of(history);
-    let revisions = revisions::check(history, &names, &known, settings.strangers.then_some(outside));
+    let revisions = revisions::check(
+        history,
+        &names,
+        &known,
+        settings.strangers.then_some(outside),
+    );
     let replayed = revisions.replayed.as_ref();
 
     let mut checks = vec![coverage::check(history, settings)];

@@ -10,7 +10,8 @@ const NS_PER_S: u64 = 1_000_000_000;
 /// What the history shows about one lease.
 #[derive(Default)]
 pub(crate) struct Life<'a> {
-    /// The earliest time at which the lease can expire, and the grant or renewal that determines it.
+    /// The earliest time at which the lease can expire, and the grant or renewal that determines
+    /// it.
     until: Option<(u64, &'a Record)>,
     /// The earliest time at which it could have been revoked.
     revoked_ns: Option<u64>,
@@ -23,7 +24,10 @@ pub(crate) fn lives(history: &[Record]) -> BTreeMap<i64, Life<'_>> {
     let mut lives: BTreeMap<i64, Life<'_>> = BTreeMap::new();
     for record in history {
         match (&record.request, &record.outcome) {
-            (Request::LeaseGrant { lease, .. } | Request::LeaseKeepAlive { lease }, Outcome::Ok(answer)) => {
+            (
+                Request::LeaseGrant { lease, .. } | Request::LeaseKeepAlive { lease },
+                Outcome::Ok(answer),
+            ) => {
                 if let Reply::Lease { ttl_s } = answer.reply {
                     lives.entry(*lease).or_default().heard(record, ttl_s);
                 }
@@ -55,13 +59,20 @@ impl<'a> Life<'a> {
             return;
         }
         let until_ns = record.start_ns + ttl_s * NS_PER_S;
-        if self.until.is_none_or(|(longest_ns, _)| longest_ns < until_ns) {
+        if self
+            .until
+            .is_none_or(|(longest_ns, _)| longest_ns < until_ns)
+        {
             self.until = Some((until_ns, record));
         }
     }
 
     pub(crate) fn ended(&mut self, at_ns: u64, how: impl FnOnce() -> String) {
-        if self.over.as_ref().is_none_or(|(first_ns, _)| at_ns < *first_ns) {
+        if self
+            .over
+            .as_ref()
+            .is_none_or(|(first_ns, _)| at_ns < *first_ns)
+        {
             self.over = Some((at_ns, how()));
         }
     }
@@ -70,7 +81,11 @@ impl<'a> Life<'a> {
         let (Some((until_ns, granted)), Some((over_ns, how))) = (self.until, &self.over) else {
             return Verdict::Ok;
         };
-        if over_ns >= &until_ns || self.revoked_ns.is_some_and(|revoked_ns| revoked_ns < *over_ns) {
+        if over_ns >= &until_ns
+            || self
+                .revoked_ns
+                .is_some_and(|revoked_ns| revoked_ns < *over_ns)
+        {
             return Verdict::Ok;
         }
         Verdict::Violation {

@@ -1,5 +1,5 @@
-//! Checks that a lock has one owner at a time while the owner's lease exists, and that fencing tokens increase
-//! from owner to owner.
+//! Checks that a lock has one owner at a time while the owner's lease exists, and that fencing
+//! tokens increase from owner to owner.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -45,7 +45,9 @@ pub(crate) fn check(
 }
 
 fn of(wrong: Option<String>) -> Verdict {
-    wrong.map_or(Verdict::Ok, |explanation| Verdict::Violation { explanation })
+    wrong.map_or(Verdict::Ok, |explanation| Verdict::Violation {
+        explanation,
+    })
 }
 
 /// The owners of each lock, in the order in which they received it.
@@ -81,13 +83,17 @@ fn holds(history: &[Record]) -> BTreeMap<&str, Vec<Hold<'_>>> {
     locks
 }
 
-/// For each owner's key, the periods in which it could have been released. A release with an unknown outcome can
-/// take effect at any time, even after the same owner has acquired the lock again.
+/// For each owner's key, the periods in which it could have been released. A release with an
+/// unknown outcome can take effect at any time, even after the same owner has acquired the lock
+/// again.
 fn releases(history: &[Record]) -> HashMap<&str, Vec<(u64, u64)>> {
     let mut releases: HashMap<&str, Vec<(u64, u64)>> = HashMap::new();
     for record in history {
         let key = match &record.request {
-            Request::LockRelease { key, .. } | Request::Delete { keys: Keys::Key(key) } => key,
+            Request::LockRelease { key, .. }
+            | Request::Delete {
+                keys: Keys::Key(key),
+            } => key,
             _ => continue,
         };
         match record.outcome {
@@ -95,14 +101,18 @@ fn releases(history: &[Record]) -> HashMap<&str, Vec<(u64, u64)>> {
                 .entry(key)
                 .or_default()
                 .push((record.start_ns, record.end_ns)),
-            Outcome::Unknown(_) => releases.entry(key).or_default().push((record.start_ns, u64::MAX)),
+            Outcome::Unknown(_) => releases
+                .entry(key)
+                .or_default()
+                .push((record.start_ns, u64::MAX)),
             Outcome::Failed(_) => {}
         }
     }
     releases
 }
 
-/// An owner that started to wait after another one had acquired the lock must have the larger fencing token.
+/// An owner that started to wait after another one had acquired the lock must have the larger
+/// fencing token.
 fn fencing(holds: &[Hold<'_>]) -> Option<String> {
     let mut by_start: Vec<&Hold<'_>> = holds.iter().collect();
     by_start.sort_unstable_by_key(|hold| hold.record.start_ns);
@@ -187,7 +197,9 @@ fn oldest(
             ));
         };
         let heard = known.at_most(hold.record.end_ns);
-        let (_, (older, until)) = lives.range(..hold.fencing).max_by_key(|(_, (_, until))| *until)?;
+        let (_, (older, until)) = lives
+            .range(..hold.fencing)
+            .max_by_key(|(_, (_, until))| *until)?;
         (*until > heard.min(removed - 1)).then(|| {
             format!(
                 "the older key {} still existed when the lock was granted:\n{}",

@@ -1,4 +1,5 @@
-//! Numbers all keys of a history in key order, so that keys with a common prefix have consecutive numbers.
+//! Numbers all keys of a history in key order, so that keys with a common prefix have consecutive
+//! numbers.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -63,11 +64,18 @@ impl Names {
 impl Call<'_> {
     /// All keys that are read, compared or written.
     pub(crate) fn keys(&self, names: &Names) -> Vec<Range<Id>> {
-        let compared = self.compares.iter().map(|(key, _)| names.ids(Span::Key(key)));
-        let acts = self.then.iter().chain(&self.otherwise).map(|act| match act {
-            CallOp::Read(span) | CallOp::Delete(span) => names.ids(*span),
-            CallOp::Put { key, .. } => names.ids(Span::Key(key)),
-        });
+        let compared = self
+            .compares
+            .iter()
+            .map(|(key, _)| names.ids(Span::Key(key)));
+        let acts = self
+            .then
+            .iter()
+            .chain(&self.otherwise)
+            .map(|act| match act {
+                CallOp::Read(span) | CallOp::Delete(span) => names.ids(*span),
+                CallOp::Put { key, .. } => names.ids(Span::Key(key)),
+            });
         compared.chain(acts).collect()
     }
 }

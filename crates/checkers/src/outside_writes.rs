@@ -53,7 +53,11 @@ mod tests {
             strangers: true,
             ..Settings::default()
         };
-        for (through, revisions, passes) in [(5, vec![3, 4], true), (5, vec![3], false), (3, vec![3], true)] {
+        for (through, revisions, passes) in [
+            (5, vec![3, 4], true),
+            (5, vec![3], false),
+            (3, vec![3], true),
+        ] {
             let outside = OutsideWrites {
                 after: 1,
                 through,

@@ -1,4 +1,5 @@
-//! Checks that reads on a node, including serializable ones, see every write that this node acknowledged before.
+//! Checks that reads on a node, including serializable ones, see every write that this node
+//! acknowledged before.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,10 @@ pub(crate) fn check(history: &[Record]) -> Option<Check> {
     let mut found = Vec::new();
     for records in nodes.into_values() {
         let acknowledged = acknowledged(&records);
-        for read in records.into_iter().filter(|record| is_read(&record.request)) {
+        for read in records
+            .into_iter()
+            .filter(|record| is_read(&record.request))
+        {
             let before = acknowledged.partition_point(|(end_ns, _)| *end_ns < read.start_ns);
             let Some((_, write)) = before.checked_sub(1).map(|last| acknowledged[last]) else {
                 continue;
@@ -42,7 +46,8 @@ pub(crate) fn check(history: &[Record]) -> Option<Check> {
     })
 }
 
-/// When a node acknowledged writes, in order, each with the write that had the latest revision up to then.
+/// When a node acknowledged writes, in order, each with the write that had the latest revision up
+/// to then.
 fn acknowledged<'a>(records: &[&'a Record]) -> Vec<(u64, &'a Record)> {
     let mut writes: Vec<&Record> = records
         .iter()
@@ -149,12 +154,18 @@ mod tests {
     }
 
     fn verdict(history: &[Record]) -> Verdict {
-        check(history).expect("the history has reads to check").verdict
+        check(history)
+            .expect("the history has reads to check")
+            .verdict
     }
 
     #[test]
     fn another_node_may_be_behind() {
-        let history = [put("n1", 0, 7), put("n2", 0, 3), read("n2", 5, None, saw(3))];
+        let history = [
+            put("n1", 0, 7),
+            put("n2", 0, 3),
+            read("n2", 5, None, saw(3)),
+        ];
         assert_eq!(verdict(&history), Verdict::Ok);
         assert_eq!(check(&[put(ANY, 0, 7), read(ANY, 5, None, saw(3))]), None);
         // The read and the write were concurrent.
@@ -163,9 +174,14 @@ mod tests {
 
     #[test]
     fn the_node_that_acknowledged_may_not() {
-        let behind = [put("n1", 0, 7), put("n1", 2, 6), read("n1", 5, None, saw(6))];
+        let behind = [
+            put("n1", 0, 7),
+            put("n1", 2, 6),
+            read("n1", 5, None, saw(6)),
+        ];
         assert!(matches!(verdict(&behind), Verdict::Violation { .. }));
-        let refused = Outcome::Failed("etcdserver: mvcc: required revision is a future revision".into());
+        let refused =
+            Outcome::Failed("etcdserver: mvcc: required revision is a future revision".into());
         let own = [put("n1", 0, 7), read("n1", 5, Some(7), refused.clone())];
         assert!(matches!(verdict(&own), Verdict::Violation { .. }));
         let future = [put("n1", 0, 7), read("n1", 5, Some(8), refused)];

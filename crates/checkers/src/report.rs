@@ -87,7 +87,11 @@ impl fmt::Display for Report {
                 Verdict::Violation { explanation } => ("VIOLATION", Some(explanation)),
                 Verdict::Undecided { why } => ("UNDECIDED", Some(why)),
             };
-            writeln!(f, "{word:9}  {}: {} {}", check.checker, check.checked, check.of)?;
+            writeln!(
+                f,
+                "{word:9}  {}: {} {}",
+                check.checker, check.checked, check.of
+            )?;
             for line in detail.into_iter().flat_map(|text| text.lines()) {
                 writeln!(f, "           {line}")?;
             }

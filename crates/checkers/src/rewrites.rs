@@ -1,7 +1,8 @@
 //! Checks undo, revert and import.
 //!
-//! These requests write old values again, so a value does not identify its write, as the other checkers assume. This checker
-//! instead reads all writes of some keys from the store, and requires that exactly one request explains each revision.
+//! These requests write old values again, so a value does not identify its write, as the other
+//! checkers assume. This checker instead reads all writes of some keys from the store, and requires
+//! that exactly one request explains each revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,8 +86,8 @@ impl Model<'_> {
             && self.after(rewrite, revision - 1).as_ref() == Some(self.at(revision))
     }
 
-    /// Finds one of the `unknown` requests for a revision, if necessary by reassigning the requests of other
-    /// revisions.
+    /// Finds one of the `unknown` requests for a revision, if necessary by reassigning the requests
+    /// of other revisions.
     fn assign(
         &self,
         revision: u64,
@@ -113,7 +114,8 @@ fn set(contents: &mut Contents, key: &str, value: Option<&String>) {
     };
 }
 
-/// Checks that the requests, which are all that wrote these keys, have done what they say, each in one revision. No key may have a lease.
+/// Checks that the requests, which are all that wrote these keys, have done what they say, each in
+/// one revision. No key may have a lease.
 ///
 /// # Errors
 /// The first violation.
@@ -123,8 +125,12 @@ pub fn check(requests: &[(Rewrite, Ending)], writes: &Writes) -> Result<(), Stri
     let mut unknown = Vec::new();
     for (rewrite, ending) in requests {
         let is_right = match *ending {
-            Ending::Wrote(revision) => model.explains(rewrite, revision) && unexplained.remove(&revision),
-            Ending::Needless(revision) => model.after(rewrite, revision).as_ref() == Some(model.at(revision)),
+            Ending::Wrote(revision) => {
+                model.explains(rewrite, revision) && unexplained.remove(&revision)
+            }
+            Ending::Needless(revision) => {
+                model.after(rewrite, revision).as_ref() == Some(model.at(revision))
+            }
             Ending::Refused => true,
             Ending::Unknown => {
                 unknown.push((rewrite, None));
@@ -155,13 +161,17 @@ mod tests {
 
     #[test]
     fn each_revision_needs_a_request_that_makes_it() {
-        let import = |value: &str| Rewrite::Import([("a".to_owned(), value.to_owned())].into(), false);
+        let import =
+            |value: &str| Rewrite::Import([("a".to_owned(), value.to_owned())].into(), false);
         let values = [(2, Some("1")), (3, Some("2")), (5, None)];
         let writes: Writes = values
             .map(|(revision, value)| (revision, vec![("a".to_owned(), value.map(str::to_owned))]))
             .into();
         let with = |last: &[(Rewrite, Ending)]| {
-            let first = [(import("1"), Ending::Wrote(2)), (import("2"), Ending::Unknown)];
+            let first = [
+                (import("1"), Ending::Wrote(2)),
+                (import("2"), Ending::Unknown),
+            ];
             check(&[&first, last].concat(), &writes).is_ok()
         };
         assert!(with(&[(Rewrite::Revert(1), Ending::Wrote(5))]));

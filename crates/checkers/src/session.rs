@@ -28,10 +28,12 @@ pub(crate) struct Compaction {
 
 pub(crate) fn compactions(history: &[Record]) -> Vec<Compaction> {
     let attempts = history.iter().filter_map(|record| match record.request {
-        Request::Compact { revision } if !matches!(record.outcome, Outcome::Failed(_)) => Some(Compaction {
-            revision,
-            start_ns: record.start_ns,
-        }),
+        Request::Compact { revision } if !matches!(record.outcome, Outcome::Failed(_)) => {
+            Some(Compaction {
+                revision,
+                start_ns: record.start_ns,
+            })
+        }
         _ => None,
     });
     attempts.collect()
@@ -80,7 +82,8 @@ impl<'a> Session<'a> {
         self.responses.iter().flat_map(|response| &response.events)
     }
 
-    /// The last revision whose events were all delivered. If there was none, this is the revision before `start`.
+    /// The last revision whose events were all delivered. If there was none, this is the revision
+    /// before `start`.
     pub(crate) fn delivered_through(&self) -> u64 {
         let revisions = self.responses.iter().map(|response| {
             response
@@ -95,10 +98,19 @@ impl<'a> Session<'a> {
 }
 
 /// For each watch, its keys, and the first and last revision for which it delivered all events.
-pub(crate) fn whole(history: &[Record], names: &Names) -> impl Iterator<Item = (Range<Id>, u64, u64)> {
+pub(crate) fn whole(
+    history: &[Record],
+    names: &Names,
+) -> impl Iterator<Item = (Range<Id>, u64, u64)> {
     let sessions = history
         .iter()
         .filter_map(|record| Session::of(record, names, &[]));
-    let whole = sessions.map(|session| (session.ids.clone(), session.start, session.delivered_through()));
+    let whole = sessions.map(|session| {
+        (
+            session.ids.clone(),
+            session.start,
+            session.delivered_through(),
+        )
+    });
     whole.filter(|(ids, from, to)| !ids.is_empty() && from <= to)
 }

@@ -1,4 +1,5 @@
-//! Checks sets that only grow: acknowledged elements are never lost, and every element was added by a client.
+//! Checks sets that only grow: acknowledged elements are never lost, and every element was added by
+//! a client.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -55,8 +56,9 @@ impl Set<'_> {
             return Verdict::Violation { explanation };
         }
         let last_add_ns = self.acknowledged.last().map_or(0, |(end_ns, _)| *end_ns);
-        let read_after =
-            |(read, _): &(&Record, _)| read.start_ns >= last_add_ns && !read.request.is_serializable();
+        let read_after = |(read, _): &(&Record, _)| {
+            read.start_ns >= last_add_ns && !read.request.is_serializable()
+        };
         if self.reads.iter().any(read_after) {
             Verdict::Ok
         } else {
@@ -70,7 +72,9 @@ impl Set<'_> {
         let mut there: HashMap<&str, ()> = HashMap::with_capacity(elements.len());
         for element in elements {
             if there.insert(element, ()).is_some() {
-                return Some(format!("a read returned the element {element} twice:\n{read}"));
+                return Some(format!(
+                    "a read returned the element {element} twice:\n{read}"
+                ));
             }
             match self.adds.get(element.as_str()) {
                 None => {

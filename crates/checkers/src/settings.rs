@@ -9,10 +9,12 @@ pub struct Settings {
     pub operations_min: u64,
     /// The faults of the run. If no operation ran during one of them, the run is undecided.
     pub faults: Vec<Fault>,
-    /// Whether clients outside the history also write to the cluster, to other keys. If so, they are assumed to
-    /// have created the revisions that no recorded operation created. Otherwise, such revisions are violations.
+    /// Whether clients outside the history also write to the cluster, to other keys. If so, they
+    /// are assumed to have created the revisions that no recorded operation created. Otherwise,
+    /// such revisions are violations.
     pub strangers: bool,
-    /// Whether some nodes ran an older release, which acknowledges writes before applying them locally.
+    /// Whether some nodes ran an older release, which acknowledges writes before applying them
+    /// locally.
     #[serde(default)]
     pub older_release: bool,
 }

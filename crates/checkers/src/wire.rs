@@ -1,11 +1,12 @@
-//! Converts the requests of a history to etcd's messages, and parts of responses back. It is for the harnesses that record
-//! histories, `quorate chaos` and the simulation; no checker uses it.
+//! Converts the requests of a history to etcd's messages, and parts of responses back. It is for
+//! the harnesses that record histories, `quorate chaos` and the simulation; no checker uses it.
 
 use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kv_proto::etcdserverpb::request_op::Request as WireOp;
 use kv_proto::etcdserverpb::response_op::Response as WireReply;
 use kv_proto::etcdserverpb::{
-    Compare as WireCompare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest,
+    Compare as WireCompare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseOp,
+    TxnRequest,
 };
 use kv_proto::mvccpb;
 
@@ -43,9 +44,12 @@ pub fn delete(keys: &Keys) -> DeleteRangeRequest {
     }
 }
 
-/// A transaction that writes `value` if the key has the `expected` one, or is missing if none is expected.
+/// A transaction that writes `value` if the key has the `expected` one, or is missing if none is
+/// expected.
 pub fn compare_and_set(key: &str, expected: Option<&str>, value: &str) -> TxnRequest {
-    let is = expected.map_or(Test::Version(0), |expected| Test::Value(expected.to_owned()));
+    let is = expected.map_or(Test::Version(0), |expected| {
+        Test::Value(expected.to_owned())
+    });
     txn(&Txn {
         compares: vec![Compare {
             key: key.to_owned(),
@@ -71,7 +75,10 @@ pub fn txn(txn: &Txn) -> TxnRequest {
 
 fn compare(compare: &Compare) -> WireCompare {
     let (target, union) = match &compare.is {
-        Test::Value(value) => (CompareTarget::Value, TargetUnion::Value(value.clone().into())),
+        Test::Value(value) => (
+            CompareTarget::Value,
+            TargetUnion::Value(value.clone().into()),
+        ),
         Test::Version(version) => (
             CompareTarget::Version,
             TargetUnion::Version(version.cast_signed()),
@@ -122,8 +129,8 @@ pub fn key_value(kv: mvccpb::KeyValue) -> KeyValue {
     }
 }
 
-/// Converts a key or value to text. All clients write valid UTF-8, so anything else is corruption, which the
-/// checkers detect because the text differs.
+/// Converts a key or value to text. All clients write valid UTF-8, so anything else is corruption,
+/// which the checkers detect because the text differs.
 pub fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
@@ -150,7 +157,9 @@ pub fn op_reply(response: ResponseOp) -> Option<OpReply> {
     match response.response? {
         WireReply::ResponseRange(range) => Some(OpReply::Read(key_values(range.kvs))),
         WireReply::ResponsePut(_) => Some(OpReply::Put),
-        WireReply::ResponseDeleteRange(range) => Some(OpReply::Delete(range.deleted.cast_unsigned())),
+        WireReply::ResponseDeleteRange(range) => {
+            Some(OpReply::Delete(range.deleted.cast_unsigned()))
+        }
         WireReply::ResponseTxn(_) => None,
     }
 }

@@ -1,14 +1,15 @@
 //! Alarms: known problems of a member, and what is rejected because of them. The rules are etcd's.
 //!
-//! NOSPACE rejects commands that make the store larger, so that deleting and compacting remain possible. CORRUPT
-//! rejects all changes of data. Reads are never rejected.
+//! NOSPACE rejects commands that make the store larger, so that deleting and compacting remain
+//! possible. CORRUPT rejects all changes of data. Reads are never rejected.
 
 use std::collections::BTreeMap;
 
 use crate::metadata::{MetadataEntry, MetadataKey};
 use crate::{Alarm, AlarmChange, AlarmKind, Command, Effects, Error, Op, Response, StandbyChange};
 
-/// The maximum number of raised alarms. Without a limit, clients could raise one for every possible member ID.
+/// The maximum number of raised alarms. Without a limit, clients could raise one for every possible
+/// member ID.
 pub const ALARMS_MAX: usize = 1024;
 
 /// The raised alarms.
@@ -31,12 +32,17 @@ impl Alarms {
 
     /// Restores an alarm from [`Alarms::metadata`].
     pub(crate) fn restore(&mut self, alarm: Alarm) {
-        self.0.insert((alarm.member_id, alarm.kind), alarm.by_itself);
+        self.0
+            .insert((alarm.member_id, alarm.kind), alarm.by_itself);
     }
 
-    /// Raises or clears an alarm and returns it. Raising it again has no effect, except that an alarm raised
-    /// by the member itself becomes the client's if a client raises it, too.
-    pub(crate) fn change(&mut self, change: &AlarmChange, effects: &mut Effects) -> Result<Response, Error> {
+    /// Raises or clears an alarm and returns it. Raising it again has no effect, except that an
+    /// alarm raised by the member itself becomes the client's if a client raises it, too.
+    pub(crate) fn change(
+        &mut self,
+        change: &AlarmChange,
+        effects: &mut Effects,
+    ) -> Result<Response, Error> {
         let Alarm {
             member_id,
             kind,
@@ -86,7 +92,8 @@ impl Alarms {
 }
 
 impl Command {
-    /// Whether it can make the store larger. Deleting and compacting remain possible without free space.
+    /// Whether it can make the store larger. Deleting and compacting remain possible without free
+    /// space.
     pub fn grows(&self) -> bool {
         fn any_put(ops: &[Op]) -> bool {
             ops.iter().any(|op| match op {
@@ -104,8 +111,8 @@ impl Command {
         }
     }
 
-    /// Whether it lets a client change keys, their history, or which leases exist. Expiry is not included:
-    /// leases still expire.
+    /// Whether it lets a client change keys, their history, or which leases exist. Expiry is not
+    /// included: leases still expire.
     fn changes_data(&self) -> bool {
         matches!(
             self.bare(),
@@ -124,8 +131,8 @@ impl Command {
 mod tests {
     use super::*;
     use crate::{
-        Compact, DeleteRange, KeyValue, LeaseGrant, LeaseRenew, Outcome, Put, Range, Restorer, Revision,
-        State, Txn, Values,
+        Compact, DeleteRange, KeyValue, LeaseGrant, LeaseRenew, Outcome, Put, Range, Restorer,
+        Revision, State, Txn, Values,
     };
 
     /// A store whose values are never read.
@@ -216,7 +223,11 @@ mod tests {
             key: "x".into(),
             ..Range::default()
         });
-        for command in [txn(range), delete(), Command::Compact(Compact { revision: 2 })] {
+        for command in [
+            txn(range),
+            delete(),
+            Command::Compact(Compact { revision: 2 }),
+        ] {
             apply(&mut state, command).unwrap();
         }
         change(&mut state, 7, AlarmKind::NoSpace, false, false).unwrap();
@@ -252,13 +263,20 @@ mod tests {
     #[test]
     fn an_alarm_raised_by_a_client_stays_the_client_s() {
         let mut state = State::new();
-        let raised =
-            |state: &mut State, by_itself| change(state, 7, AlarmKind::NoSpace, by_itself, true).unwrap();
+        let raised = |state: &mut State, by_itself| {
+            change(state, 7, AlarmKind::NoSpace, by_itself, true).unwrap()
+        };
         assert!(raised(&mut state, true).by_itself);
         assert!(!raised(&mut state, false).by_itself);
         assert!(!raised(&mut state, true).by_itself);
-        assert_eq!(change(&mut state, 8, AlarmKind::NoSpace, false, false), None);
-        assert_eq!(change(&mut state, 7, AlarmKind::Corrupt, false, false), None);
+        assert_eq!(
+            change(&mut state, 8, AlarmKind::NoSpace, false, false),
+            None
+        );
+        assert_eq!(
+            change(&mut state, 7, AlarmKind::Corrupt, false, false),
+            None
+        );
         assert_eq!(state.alarms().count(), 1);
     }
 
@@ -286,11 +304,14 @@ mod tests {
         change(&mut state, 3, AlarmKind::NoSpace, false, true);
         let mut restorer = Restorer::new();
         for entry in state.metadata() {
-            let read = MetadataEntry::from_bytes(&entry.key().to_bytes(), &entry.to_bytes()).unwrap();
+            let read =
+                MetadataEntry::from_bytes(&entry.key().to_bytes(), &entry.to_bytes()).unwrap();
             restorer.push_metadata(read).unwrap();
         }
         assert_eq!(
-            restorer.finish(state.revision(), state.compacted()).unwrap(),
+            restorer
+                .finish(state.revision(), state.compacted())
+                .unwrap(),
             state
         );
     }

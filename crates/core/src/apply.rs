@@ -3,22 +3,22 @@
 use crate::txn::{self, Branch};
 use crate::write::{Stop, Writer};
 use crate::{
-    AuthCommand, Caller, Command, Compact, Effects, Error, MetadataEntry, MetadataKey, Outcome, Request,
-    Response, State, Txn, Values,
+    AuthCommand, Caller, Command, Compact, Effects, Error, MetadataEntry, MetadataKey, Outcome,
+    Request, Response, State, Txn, Values,
 };
 
 impl State {
     /// Applies one committed command.
     ///
-    /// Appends the changes to `effects`. The caller must make them durable together with the applied index,
-    /// and provide the records to the next command through `view`.
+    /// Appends the changes to `effects`. The caller must make them durable together with the
+    /// applied index, and provide the records to the next command through `view`.
     ///
-    /// A command that was not validated (see [`Command::validate`]) is still applied or rejected identically
-    /// on every node.
+    /// A command that was not validated (see [`Command::validate`]) is still applied or rejected
+    /// identically on every node.
     ///
     /// # Errors
-    /// The error of `view` if a value cannot be read. Nothing has changed then, and the node must not
-    /// continue with the next command.
+    /// The error of `view` if a value cannot be read. Nothing has changed then, and the node must
+    /// not continue with the next command.
     pub fn apply<V: Values>(
         &mut self,
         view: &V,
@@ -41,10 +41,14 @@ impl State {
             Command::As { .. } => unreachable!("the command was split from its caller"),
             Command::Compact(compact) => self.compact(compact).map_err(Stop::Refused),
             Command::Txn(txn) => self.write(view, effects, |writer| writer.txn(txn)),
-            Command::DeleteRange(delete) => self.write(view, effects, |writer| writer.delete_range(delete)),
+            Command::DeleteRange(delete) => {
+                self.write(view, effects, |writer| writer.delete_range(delete))
+            }
             Command::Put(put) => self.write(view, effects, |writer| writer.single_put(put)),
             Command::LeaseGrant(grant) => self.lease_grant(grant, effects).map_err(Stop::Refused),
-            Command::LeaseRevoke(revoke) => self.lease_revoke(view, revoke, effects).map_err(Stop::Refused),
+            Command::LeaseRevoke(revoke) => self
+                .lease_revoke(view, revoke, effects)
+                .map_err(Stop::Refused),
             Command::LeaseRenew(renew) => Ok(self.lease_renew(renew, effects)),
             Command::LeaseExpire(expire) => Ok(self.lease_expire(view, expire, effects)),
             Command::Alarm(change) => self.alarms.change(change, effects).map_err(Stop::Refused),
@@ -122,7 +126,11 @@ impl State {
     }
 
     /// Changes users or roles, or enables or disables authentication.
-    fn change_auth(&mut self, command: &AuthCommand, effects: &mut Effects) -> Result<Response, Error> {
+    fn change_auth(
+        &mut self,
+        command: &AuthCommand,
+        effects: &mut Effects,
+    ) -> Result<Response, Error> {
         for changed in self.auth.change(command)? {
             match self.auth.entry(&changed) {
                 Some(entry) => effects.set(&MetadataEntry::Auth(entry)),

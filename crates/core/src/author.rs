@@ -1,8 +1,8 @@
 //! Who wrote a revision, and when.
 //!
-//! The node that receives a request logs its time and the client's address with the command, see [`Command::sent`]. An author
-//! depends on nothing but that entry and the state before it, so all nodes agree on it. The [`State`] does not keep authors: like
-//! values, they stay on disk.
+//! The node that receives a request logs its time and the client's address with the command, see
+//! [`Command::sent`]. An author depends on nothing but that entry and the state before it, so all
+//! nodes agree on it. The [`State`] does not keep authors: like values, they stay on disk.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,17 @@ use bincode::Options;
 use compact_str::CompactString;
 use serde::{Deserialize, Serialize};
 
-use crate::{Caller, Command, NESTING_MAX, Op, Outcome, Response, State, Txn, nesting::decode_limited};
+use crate::{
+    Caller, Command, NESTING_MAX, Op, Outcome, Response, State, Txn, nesting::decode_limited,
+};
 
 /// An author keeps this many bytes of a user's name.
 const NAME_BYTES_MAX: usize = 256;
 /// The maximum size of encoded authors.
 const ENCODED_BYTES_MAX: u64 = 64 << 20;
 
-/// Who wrote a revision. Every write has one on every node, so names of a usual length need no allocation.
+/// Who wrote a revision. Every write has one on every node, so names of a usual length need no
+/// allocation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Author {
@@ -51,7 +54,8 @@ pub struct Origin<'a> {
 pub struct Authorship {
     /// The revision.
     pub revision: i64,
-    /// When its request arrived, in milliseconds since 1970. Concurrent requests can get their revisions in another order.
+    /// When its request arrived, in milliseconds since 1970. Concurrent requests can get their
+    /// revisions in another order.
     pub unix_ms: u64,
     /// Who sent it.
     pub author: Author,
@@ -61,7 +65,8 @@ pub struct Authorship {
 #[derive(Serialize, Deserialize)]
 struct Encoded<A> {
     authors: Vec<A>,
-    /// For each revision: how much its number and its time differ from those before, and the position of its author.
+    /// For each revision: how much its number and its time differ from those before, and the
+    /// position of its author.
     steps: Vec<(i64, i64, usize)>,
 }
 
@@ -94,7 +99,8 @@ impl Authorship {
         encoded.expect("a group of authors is small")
     }
 
-    /// Decodes the result of [`Authorship::encode`]. `None` if it is invalid, or the revisions are not in order.
+    /// Decodes the result of [`Authorship::encode`]. `None` if it is invalid, or the revisions are
+    /// not in order.
     pub fn decode(bytes: &[u8]) -> Option<Vec<Authorship>> {
         let Encoded::<Author> { authors, steps } = decode_limited(bytes, ENCODED_BYTES_MAX).ok()?;
         let is_short = |author: &Author| match author {
@@ -125,11 +131,12 @@ impl Authorship {
 }
 
 impl Command {
-    /// Like [`Command::by`]. A command that can change keys, leases or users also gets the time and the address of its request.
+    /// Like [`Command::by`]. A command that can change keys, leases or users also gets the time and
+    /// the address of its request.
     ///
-    /// The time and address travel as a second caller inside the first, with the address as the name and the
-    /// time as the revision. Releases without authors ignore an inner caller, so a cluster can be upgraded,
-    /// and rolled back, with such entries in its log.
+    /// The time and address travel as a second caller inside the first, with the address as the
+    /// name and the time as the revision. Releases without authors ignore an inner caller, so a
+    /// cluster can be upgraded, and rolled back, with such entries in its log.
     pub fn sent(self, caller: Caller, unix_ms: u64, address: String) -> Command {
         let can_have_origin = match &self {
             Command::Put(_) | Command::DeleteRange(_) | Command::Auth(_) => true,
@@ -199,7 +206,8 @@ fn depth(txn: &Txn) -> usize {
 pub struct Attribution<'a> {
     command: &'a Command,
     revision: i64,
-    /// The expiring leases that have keys, in order. A lease without keys expires without a revision.
+    /// The expiring leases that have keys, in order. A lease without keys expires without a
+    /// revision.
     leases: Vec<i64>,
 }
 
@@ -235,7 +243,9 @@ impl Attribution<'_> {
             author,
         };
         if let Ok(Response::LeaseExpire { expired }) = &outcome.result {
-            let with_keys = expired.iter().filter(|id| self.leases.binary_search(id).is_ok());
+            let with_keys = expired
+                .iter()
+                .filter(|id| self.leases.binary_search(id).is_ok());
             return out.extend(
                 revisions
                     .zip(with_keys.map(|&lease| Author::Expiry { lease }))
@@ -246,17 +256,24 @@ impl Attribution<'_> {
             user: shortened(user),
             address: shortened(address),
         };
-        out.extend(revisions.next().map(|revision| match self.command.split().0 {
-            Caller::Node => of((revision, Author::Node)),
-            Caller::Anonymous => of((revision, client(""))),
-            Caller::User { name, .. } => of((revision, client(name))),
-        }));
+        out.extend(
+            revisions
+                .next()
+                .map(|revision| match self.command.split().0 {
+                    Caller::Node => of((revision, Author::Node)),
+                    Caller::Anonymous => of((revision, client(""))),
+                    Caller::User { name, .. } => of((revision, client(name))),
+                }),
+        );
     }
 }
 
 fn shortened(text: &str) -> CompactString {
     let fits = |end: &usize| text.is_char_boundary(*end);
-    text[..(0..=text.len().min(NAME_BYTES_MAX)).rfind(fits).unwrap_or(0)].into()
+    text[..(0..=text.len().min(NAME_BYTES_MAX))
+        .rfind(fits)
+        .unwrap_or(0)]
+        .into()
 }
 
 #[cfg(test)]
@@ -279,7 +296,9 @@ mod tests {
     fn authors_of(state: &mut State, command: &Command) -> Vec<(i64, u64, Author)> {
         let attribution = state.attribute(command);
         let mut out = Vec::new();
-        let outcome = state.apply(&Nothing, command, &mut Effects::default()).unwrap();
+        let outcome = state
+            .apply(&Nothing, command, &mut Effects::default())
+            .unwrap();
         if let Some(origin) = command.origin() {
             attribution.finish(origin, &outcome, &mut out);
         }
@@ -306,24 +325,35 @@ mod tests {
     #[test]
     fn only_a_write_with_an_origin_has_an_author() {
         let mut state = State::new();
-        let mut send =
-            |command: Command, caller| authors_of(&mut state, &command.sent(caller, 7, "10.0.0.1".into()));
+        let mut send = |command: Command, caller| {
+            authors_of(&mut state, &command.sent(caller, 7, "10.0.0.1".into()))
+        };
         let user = |name: String| Caller::User { name, revision: 1 };
         assert_eq!(send(put("a", 0), Caller::Anonymous), [(2, 7, client(""))]);
-        assert_eq!(send(put("a", 0), user("ada".into())), [(3, 7, client("ada"))]);
+        assert_eq!(
+            send(put("a", 0), user("ada".into())),
+            [(3, 7, client("ada"))]
+        );
         assert_eq!(send(put("a", 0), Caller::Node), [(4, 7, Author::Node)]);
         let long = send(put("a", 0), user("€".repeat(100)));
         assert_eq!(long, [(5, 7, client(&"€".repeat(85)))]);
         assert_eq!(send(put("no such lease", 9), Caller::Anonymous), []);
         assert_eq!(send(Command::Txn(Txn::default()), Caller::Anonymous), []);
-        assert_eq!(authors_of(&mut state, &put("a", 0).by(user("ada".into()))), []);
+        assert_eq!(
+            authors_of(&mut state, &put("a", 0).by(user("ada".into()))),
+            []
+        );
     }
 
     #[test]
     fn each_expired_lease_with_keys_is_the_author_of_its_revision() {
         let mut state = State::new();
         for (id, ttl_s) in [(1, 5), (2, 5), (3, 500), (4, 5)] {
-            let grant = LeaseGrant { id, ttl_s, now_ms: 0 };
+            let grant = LeaseGrant {
+                id,
+                ttl_s,
+                now_ms: 0,
+            };
             authors_of(&mut state, &Command::LeaseGrant(grant));
         }
         for (key, lease) in [("a", 1), ("c", 3), ("d", 4)] {

@@ -1,10 +1,11 @@
-//! Per-subtree statistics of the key index: the number of keys, now and at recent revisions, and whether there is garbage to
-//! sweep.
+//! Per-subtree statistics of the key index: the number of keys, now and at recent revisions, and
+//! whether there is garbage to sweep.
 //!
-//! Every page of a list reports how many keys are left, at the revision of the first page. So the current number of keys
-//! is not enough, and visiting whatever has changed since would make a list quadratic again on a busy cluster. Instead, a
-//! subtree remembers the revisions of its latest creations and deletions, and takes those back that came after the read.
-//! Updates leave no trace. For a revision that it no longer remembers, its children are asked, and in the end the keys.
+//! Every page of a list reports how many keys are left, at the revision of the first page. So the
+//! current number of keys is not enough, and visiting whatever has changed since would make a list
+//! quadratic again on a busy cluster. Instead, a subtree remembers the revisions of its latest
+//! creations and deletions, and takes those back that came after the read. Updates leave no trace.
+//! For a revision that it no longer remembers, its children are asked, and in the end the keys.
 
 use std::ops::Add;
 
@@ -13,10 +14,11 @@ use thin_vec::ThinVec;
 use crate::history::{History, Point};
 use crate::key_map::Summary;
 
-/// A subtree remembers up to one creation or deletion for this many keys, which is a byte per key on each level of the tree.
+/// A subtree remembers up to one creation or deletion for this many keys, which is a byte per key
+/// on each level of the tree.
 const KEYS_PER_CHANGE: usize = 8;
-/// Bounds on the number of changes that a subtree remembers. The upper one limits the time that a write
-/// spends discarding old ones.
+/// Bounds on the number of changes that a subtree remembers. The upper one limits the time that a
+/// write spends discarding old ones.
 const CHANGES_MIN: usize = 256;
 const CHANGES_MAX: usize = 1 << 18;
 
@@ -127,7 +129,8 @@ impl Census {
         }
         revisions.resize(revisions.len() + count, change.revision);
         if self.created.len() + self.deleted.len() > room {
-            let longer = std::cmp::max_by_key(&self.created, &self.deleted, |revisions| revisions.len());
+            let longer =
+                std::cmp::max_by_key(&self.created, &self.deleted, |revisions| revisions.len());
             self.forget_through(longer[longer.len() / 4]);
         }
     }

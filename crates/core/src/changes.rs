@@ -1,7 +1,8 @@
 //! The stream of changes, which archives store and standbys follow.
 //!
-//! Keys have their history in the store. Leases, users and roles have none, so their changes are noted as [`MetadataStep`]s when they are
-//! applied. Whoever reads the stream folds those into [`SharedMetadata`], and takes the records as they are.
+//! Keys have their history in the store. Leases, users and roles have none, so their changes are
+//! noted as [`MetadataStep`]s when they are applied. Whoever reads the stream folds those into
+//! [`SharedMetadata`], and takes the records as they are.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +11,16 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AuthMetadata, Authorship, Command, Copied, LeaseTerm, MetadataChange, MetadataEntry, MetadataKey, Record,
-    Revision, Secret, Source, State, UnreadableMetadata, clock_steps::Stamp, copy::UNKNOWN_TTL_S,
-    nesting::decode_limited,
+    AuthMetadata, Authorship, Command, Copied, LeaseTerm, MetadataChange, MetadataEntry,
+    MetadataKey, Record, Revision, Secret, Source, State, UnreadableMetadata, clock_steps::Stamp,
+    copy::UNKNOWN_TTL_S, nesting::decode_limited,
 };
 
 /// Stands for the secret of tokens, which never leaves its cluster.
 const SOME_SECRET: Secret = Secret([0; 32]);
-/// The maximum size of encoded changes. One revision can delete all keys, and the quota can be raised at will, so only the memory of a
-/// node has limited what is in archives. A tighter limit could make one unreadable.
+/// The maximum size of encoded changes. One revision can delete all keys, and the quota can be
+/// raised at will, so only the memory of a node has limited what is in archives. A tighter limit
+/// could make one unreadable.
 const CHANGES_BYTES_MAX: u64 = 1 << 40;
 
 /// A place in the stream of a cluster.
@@ -26,7 +28,8 @@ const CHANGES_BYTES_MAX: u64 = 1 << 40;
 pub struct Position {
     /// The last revision before it.
     pub revision: i64,
-    /// The entry of the log up to which leases, users and roles are known. With 0, the stream sends all of them.
+    /// The entry of the log up to which leases, users and roles are known. With 0, the stream sends
+    /// all of them.
     pub index: u64,
 }
 
@@ -51,7 +54,9 @@ fn shared(mut entry: MetadataEntry) -> Option<MetadataEntry> {
             settings.secret = settings.secret.and(Some(SOME_SECRET))
         }
         MetadataEntry::Auth(_) => {}
-        MetadataEntry::Clock { .. } | MetadataEntry::Alarm(_) | MetadataEntry::Source(_) => return None,
+        MetadataEntry::Clock { .. } | MetadataEntry::Alarm(_) | MetadataEntry::Source(_) => {
+            return None;
+        }
     }
     Some(entry)
 }
@@ -59,7 +64,9 @@ fn shared(mut entry: MetadataEntry) -> Option<MetadataEntry> {
 impl MetadataStep {
     /// The step of a command that has made these changes, if they matter to another cluster.
     pub fn of(at: Position, command: &Command, changes: &[MetadataChange]) -> Option<MetadataStep> {
-        if changes.is_empty() || matches!(command.bare(), Command::LeaseRenew(_) | Command::Alarm(_)) {
+        if changes.is_empty()
+            || matches!(command.bare(), Command::LeaseRenew(_) | Command::Alarm(_))
+        {
             return None;
         }
         let entries = changes.iter().filter_map(|MetadataChange { key, value }| {
@@ -85,7 +92,11 @@ impl MetadataStep {
             at,
             unix_ms: 0,
             is_complete: true,
-            entries: entries.into_iter().filter_map(shared).map(encoded).collect(),
+            entries: entries
+                .into_iter()
+                .filter_map(shared)
+                .map(encoded)
+                .collect(),
         }
     }
 
@@ -108,11 +119,13 @@ pub struct Changes {
     pub from: Position,
     /// Where the changes end.
     pub to: Position,
-    /// The time of the revision of `from`, if it is known. It tells two histories with the same numbers apart.
+    /// The time of the revision of `from`, if it is known. It tells two histories with the same
+    /// numbers apart.
     pub from_ms: Option<u64>,
     /// When the changes were read, in milliseconds since 1970.
     pub read_ms: u64,
-    /// The cluster's revision when the changes were read. If `to` has reached it, the reader has caught up.
+    /// The cluster's revision when the changes were read. If `to` has reached it, the reader has
+    /// caught up.
     pub newest: i64,
     /// The cluster's compacted revision when the changes were read.
     pub compacted: i64,
@@ -157,7 +170,10 @@ impl Changes {
 
     /// The time of one of their revisions, or of the one before them.
     pub fn time_of(&self, revision: i64) -> Option<u64> {
-        match self.authors.binary_search_by_key(&revision, |one| one.revision) {
+        match self
+            .authors
+            .binary_search_by_key(&revision, |one| one.revision)
+        {
             Ok(at) => Some(self.authors[at].unix_ms),
             Err(_) => self.from_ms.filter(|_| revision == self.from.revision),
         }
@@ -175,7 +191,8 @@ impl Changes {
             .retain(|step| step.at.index > known.index && step.at.revision >= known.revision);
     }
 
-    /// Removes what came after a revision, or after a time in milliseconds since 1970. Returns whether there was anything.
+    /// Removes what came after a revision, or after a time in milliseconds since 1970. Returns
+    /// whether there was anything.
     pub fn end_at(&mut self, revision: i64, unix_ms: u64) -> bool {
         // A revision without a time may be as late as the changes themselves.
         let is_late = |main: &i64| self.time_of(*main).unwrap_or(self.read_ms) > unix_ms;
@@ -196,7 +213,8 @@ impl Changes {
         is_cut
     }
 
-    /// The changes as a standby in this state applies them. It gets `secret` if they enable authentication.
+    /// The changes as a standby in this state applies them. It gets `secret` if they enable
+    /// authentication.
     ///
     /// # Errors
     /// If they contain invalid metadata.
@@ -209,7 +227,8 @@ impl Changes {
         let auth = own.auth(secret);
         own.apply(&self)?;
         let leases_after = own.leases();
-        // A standby adds the lease of each key that it copies, even one that has begun and ended within these changes.
+        // A standby adds the lease of each key that it copies, even one that has begun and ended
+        // within these changes.
         let has_ended = |(_, record): &(_, Record)| matches!(record, Record::Put(kv) if kv.lease != 0 && !leases_after.contains_key(&kv.lease));
         let needs_leases = leases_after != leases || self.records.iter().any(has_ended);
         let copied = Copied {
@@ -229,7 +248,12 @@ pub fn stamps(changes: &Changes) -> Vec<Stamp> {
     let mut stamps: Vec<Stamp> = steps
         .map(|step| (step.at.revision.saturating_add(1), step.unix_ms))
         .collect();
-    stamps.extend(changes.authors.iter().map(|one| (one.revision, one.unix_ms)));
+    stamps.extend(
+        changes
+            .authors
+            .iter()
+            .map(|one| (one.revision, one.unix_ms)),
+    );
     stamps.sort_by_key(|(revision, _)| *revision);
     stamps
 }
@@ -252,7 +276,11 @@ impl SharedMetadata {
     /// Selects the shared entries from the metadata of a [`State`] or a backup.
     pub fn of(entries: impl IntoIterator<Item = MetadataEntry>) -> SharedMetadata {
         let entries = entries.into_iter().filter_map(shared);
-        SharedMetadata(entries.map(|entry| (entry.key().to_bytes(), entry)).collect())
+        SharedMetadata(
+            entries
+                .map(|entry| (entry.key().to_bytes(), entry))
+                .collect(),
+        )
     }
 
     /// Follows changes. A lease that only a key names is added, so that the key still expires.
@@ -283,7 +311,9 @@ impl SharedMetadata {
         }
         for (key, value) in &step.entries {
             match value {
-                Some(value) => self.0.insert(key.clone(), MetadataEntry::from_bytes(key, value)?),
+                Some(value) => self
+                    .0
+                    .insert(key.clone(), MetadataEntry::from_bytes(key, value)?),
                 None => self.0.remove(key),
             };
         }
@@ -304,7 +334,8 @@ impl SharedMetadata {
         leases.collect()
     }
 
-    /// Settings, users and roles, for [`Copied::auth`], with this secret if authentication is enabled.
+    /// Settings, users and roles, for [`Copied::auth`], with this secret if authentication is
+    /// enabled.
     pub fn auth(&self, secret: Secret) -> Vec<AuthMetadata> {
         let auth = self.0.values().filter_map(|entry| match entry.clone() {
             MetadataEntry::Auth(AuthMetadata::Settings(mut settings)) => {
@@ -340,7 +371,10 @@ impl Parts {
 
     /// Adds a record. Returns the part before it, if that is complete.
     pub fn add(&mut self, at: Revision, record: Record) -> Option<Vec<(Revision, Record)>> {
-        let is_new = self.records.last().is_some_and(|(last, _)| last.main < at.main);
+        let is_new = self
+            .records
+            .last()
+            .is_some_and(|(last, _)| last.main < at.main);
         let part = (is_new && self.bytes >= Parts::BYTES).then(|| std::mem::take(self).records);
         self.bytes += match &record {
             Record::Put(kv) => kv.key.len() + kv.value.len(),

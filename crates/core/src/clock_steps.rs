@@ -1,13 +1,15 @@
 //! Interprets the timestamps of revisions after a clock has stepped back.
 //!
-//! A revision keeps the time that its leader's clock showed. Forcing that past the previous one would let one fast clock spoil all later
-//! times, and would hide that anything was wrong. Instead, readers note each step back. From the steps follow *settled* times, which never
-//! go back, and the revisions whose times are in doubt: either the clock before a step was fast, or the one after it was slow. Only a
-//! time that is still in the future tells which.
+//! A revision keeps the time that its leader's clock showed. Forcing that past the previous one
+//! would let one fast clock spoil all later times, and would hide that anything was wrong. Instead,
+//! readers note each step back. From the steps follow *settled* times, which never go back, and the
+//! revisions whose times are in doubt: either the clock before a step was fast, or the one after it
+//! was slow. Only a time that is still in the future tells which.
 
 use serde::{Deserialize, Serialize};
 
-/// Concurrent requests can get their revisions in another order than their times, by much less than this.
+/// Concurrent requests can get their revisions in another order than their times, by much less than
+/// this.
 const DISORDER_MS: u64 = 1_000;
 /// A time that is this far ahead of the reader's clock is wrong.
 const AHEAD_MS: u64 = 60_000;
@@ -82,7 +84,8 @@ impl ClockSteps {
 
     /// The time of a revision, moved just so far that times do not go back at a step.
     pub fn settle(&self, (revision, unix_ms): Stamp, now_ms: u64) -> u64 {
-        // A lease or a user can change between two revisions, and so on either side of a step at the later one.
+        // A lease or a user can change between two revisions, and so on either side of a step at
+        // the later one.
         let is_before = |step: &ClockStep| {
             revision < step.revision
                 || (revision == step.revision && unix_ms > now_ms.saturating_add(AHEAD_MS))
@@ -99,8 +102,14 @@ impl ClockSteps {
         others.fold(lowered, |time, step| time.max(step.from_ms))
     }
 
-    /// The step because of which a time may not lie between these neighbours, as their settled times say.
-    pub fn doubt(&self, unix_ms: u64, neighbours: [Option<Stamp>; 2], now_ms: u64) -> Option<ClockStep> {
+    /// The step because of which a time may not lie between these neighbours, as their settled
+    /// times say.
+    pub fn doubt(
+        &self,
+        unix_ms: u64,
+        neighbours: [Option<Stamp>; 2],
+        now_ms: u64,
+    ) -> Option<ClockStep> {
         self.steps.iter().copied().find(|step| {
             let was_shown_twice =
                 !step.was_correction(now_ms) && (step.to_ms..=step.from_ms).contains(&unix_ms);
@@ -124,8 +133,19 @@ mod tests {
 
     /// A revision every 10 s, of which those in `wrong` are off by `error_ms`.
     fn stamps(wrong: std::ops::Range<i64>, error_ms: i64) -> Vec<Stamp> {
-        let error = |revision| if wrong.contains(&revision) { error_ms } else { 0 };
-        let stamp = |revision| (revision, true_ms(revision).saturating_add_signed(error(revision)));
+        let error = |revision| {
+            if wrong.contains(&revision) {
+                error_ms
+            } else {
+                0
+            }
+        };
+        let stamp = |revision| {
+            (
+                revision,
+                true_ms(revision).saturating_add_signed(error(revision)),
+            )
+        };
         (1..=1000).map(stamp).collect()
     }
 
@@ -178,7 +198,11 @@ mod tests {
                     "{error_ms}"
                 );
             }
-            assert_eq!(find(&stamps, true_ms(905), true_ms(1001)), None, "{error_ms}");
+            assert_eq!(
+                find(&stamps, true_ms(905), true_ms(1001)),
+                None,
+                "{error_ms}"
+            );
         }
     }
 
@@ -186,7 +210,10 @@ mod tests {
     fn a_clock_that_keeps_stepping_takes_bounded_memory() {
         let mut clock = ClockSteps::default();
         for revision in 0..1000 {
-            clock.observe((revision, true_ms(revision) + revision.unsigned_abs() % 2 * 60_000));
+            clock.observe((
+                revision,
+                true_ms(revision) + revision.unsigned_abs() % 2 * 60_000,
+            ));
         }
         assert_eq!(clock.steps.len(), STEPS_MAX);
         assert!(clock.doubt(true_ms(3), [None; 2], true_ms(2000)).is_some());

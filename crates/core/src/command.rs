@@ -1,8 +1,8 @@
 //! Requests: the commands in the log, and reads.
 //!
-//! The types mirror etcd v3's messages field by field, without what matters only to the API (serializable
-//! reads, headers). [`Command::validate`] checks whether a command is well formed, and
-//! [`crate::State::apply`] executes it.
+//! The types mirror etcd v3's messages field by field, without what matters only to the API
+//! (serializable reads, headers). [`Command::validate`] checks whether a command is well formed,
+//! and [`crate::State::apply`] executes it.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,8 @@ pub enum Command {
     Put(Put),
     /// Deletes a key or a range of keys.
     DeleteRange(DeleteRange),
-    /// Runs one of two lists of operations, depending on comparisons. All writes get the same revision.
+    /// Runs one of two lists of operations, depending on comparisons. All writes get the same
+    /// revision.
     Txn(Txn),
     /// Discards the history below a revision.
     Compact(Compact),
@@ -223,8 +224,8 @@ pub struct Txn {
 }
 
 impl Txn {
-    /// Whether neither branch contains a write, at any depth. Such a transaction does not need the log:
-    /// [`crate::State::read_txn`] executes it.
+    /// Whether neither branch contains a write, at any depth. Such a transaction does not need the
+    /// log: [`crate::State::read_txn`] executes it.
     pub fn is_read_only(&self) -> bool {
         self.success.iter().chain(&self.failure).all(|op| match op {
             Op::Range(_) => true,
@@ -324,8 +325,8 @@ pub struct LeaseRenew {
     pub now_ms: u64,
 }
 
-/// Ends those of the given leases that have expired, like a [`LeaseRevoke`] for each. Without IDs it only
-/// advances the cluster clock.
+/// Ends those of the given leases that have expired, like a [`LeaseRevoke`] for each. Without IDs
+/// it only advances the cluster clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseExpire {
     /// The lease IDs. Leases that do not exist or were renewed are skipped.
@@ -350,8 +351,8 @@ pub struct Alarm {
     pub member_id: u64,
     /// The kind of problem.
     pub kind: AlarmKind,
-    /// Whether the member raised the alarm automatically and also clears it. Otherwise it stays until a
-    /// client clears it.
+    /// Whether the member raised the alarm automatically and also clears it. Otherwise it stays
+    /// until a client clears it.
     pub by_itself: bool,
 }
 

@@ -1,22 +1,24 @@
 //! Applies the changes of a standby.
 //!
-//! A standby accepts no writes but copies, which keep their revisions. So a client cannot tell the clusters apart after
-//! the promotion. Leases do not expire in the meantime, because the other cluster decides when they end.
+//! A standby accepts no writes but copies, which keep their revisions. So a client cannot tell the
+//! clusters apart after the promotion. Leases do not expire in the meantime, because the other
+//! cluster decides when they end.
 //!
-//! `quorate migrate` makes etcd reject writes with its own alarm CORRUPT, which is an entry of etcd's log: every write is
-//! either before it, and copied, or rejected. A standby that passed writes on to etcd would avoid the pause, but two places
-//! would then decide on a write.
+//! `quorate migrate` makes etcd reject writes with its own alarm CORRUPT, which is an entry of
+//! etcd's log: every write is either before it, and copied, or rejected. A standby that passed
+//! writes on to etcd would avoid the pause, but two places would then decide on a write.
 
 use crate::auth::AuthRestorer;
 use crate::history::NUMBER_MAX;
 use crate::metadata::{MetadataEntry, MetadataKey};
 use crate::restore;
 use crate::{
-    AuthMetadata, Command, Copied, Effects, Error, Record, Response, Revision, Source, StandbyChange,
-    StandbyError, State,
+    AuthMetadata, Command, Copied, Effects, Error, Record, Response, Revision, Source,
+    StandbyChange, StandbyError, State,
 };
 
-/// The TTL of a lease that is only known from a key, in seconds. The last copy before the promotion corrects it.
+/// The TTL of a lease that is only known from a key, in seconds. The last copy before the promotion
+/// corrects it.
 pub(crate) const UNKNOWN_TTL_S: i64 = 60;
 
 impl State {
@@ -80,11 +82,16 @@ impl State {
             }
             // `Abandon` may be retried too.
             StandbyChange::Abandon { .. } if source.cutover == 0 => {}
-            StandbyChange::Abandon { id } | StandbyChange::Promote { id, .. } if !is_current(id) => {
+            StandbyChange::Abandon { id } | StandbyChange::Promote { id, .. }
+                if !is_current(id) =>
+            {
                 return Err(StandbyError::OtherCutover.into());
             }
             StandbyChange::Abandon { .. } => {
-                let source = Source { cutover: 0, ..source };
+                let source = Source {
+                    cutover: 0,
+                    ..source
+                };
                 self.set_source(Some(source), effects);
             }
             StandbyChange::Promote { revision, .. } if *revision != self.revision => {
@@ -103,8 +110,11 @@ impl State {
             (None, false) if self.is_unused() => 0,
             // The command was addressed to a standby, but this cluster has since been promoted.
             (None, false) => return Err(StandbyError::NotStandby.into()),
-            (Some(source), _) if source.has_diverged() => return Err(StandbyError::OtherCutover.into()),
-            // Only one successor gets its confirmation, and none while this cluster is taking over itself.
+            (Some(source), _) if source.has_diverged() => {
+                return Err(StandbyError::OtherCutover.into());
+            }
+            // Only one successor gets its confirmation, and none while this cluster is taking over
+            // itself.
             (Some(source), true) if source.cluster_id != to.cluster_id || source.cutover != 0 => {
                 return Err(StandbyError::OtherCutover.into());
             }
@@ -123,13 +133,20 @@ impl State {
     }
 
     fn copy(&mut self, copied: &Copied, effects: &mut Effects) -> Result<(), Error> {
-        let known = copied.records.partition_point(|(at, _)| at.main <= self.revision);
+        let known = copied
+            .records
+            .partition_point(|(at, _)| at.main <= self.revision);
         let records = &copied.records[known..];
         let has_no_id = copied
             .leases
             .as_ref()
             .is_some_and(|leases| leases.contains_key(&0));
-        let mut auth = copied.auth.iter().flatten().cloned().map(MetadataEntry::Auth);
+        let mut auth = copied
+            .auth
+            .iter()
+            .flatten()
+            .cloned()
+            .map(MetadataEntry::Auth);
         if !is_valid(self.revision, records)
             || copied.revision > NUMBER_MAX
             || has_no_id
@@ -144,7 +161,8 @@ impl State {
             {
                 self.leases.set(kv.lease, UNKNOWN_TTL_S, effects);
             }
-            let (key, point) = restore::point(*at, record.head()).expect("the records were checked");
+            let (key, point) =
+                restore::point(*at, record.head()).expect("the records were checked");
             self.index.restore(key, point);
             self.leases.follow(record);
             effects.records.push((*at, record.clone()));
@@ -196,6 +214,9 @@ fn is_valid(revision: i64, records: &[(Revision, Record)]) -> bool {
             Record::Put(kv) => kv.mod_revision == at.main,
             Record::Delete { .. } => true,
         };
-        follows && is_consistent && !record.key().is_empty() && restore::point(*at, record.head()).is_ok()
+        follows
+            && is_consistent
+            && !record.key().is_empty()
+            && restore::point(*at, record.head()).is_ok()
     })
 }

@@ -3,17 +3,20 @@
 use crate::metadata::{MetadataChange, MetadataEntry, MetadataKey};
 use crate::{Record, Revision};
 
-/// The changes made by [`crate::State::apply`]. The store makes them durable together with the applied index.
+/// The changes made by [`crate::State::apply`]. The store makes them durable together with the
+/// applied index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Effects {
     /// The written records, in the order of their revisions.
     pub records: Vec<(Revision, Record)>,
-    /// The changed metadata entries, in the order of the changes. If a key occurs twice, the later change wins.
+    /// The changed metadata entries, in the order of the changes. If a key occurs twice, the later
+    /// change wins.
     pub metadata: Vec<MetadataChange>,
 }
 
 impl Effects {
-    /// Sets a metadata entry. Only call this once the command can no longer fail, because it is not rolled back.
+    /// Sets a metadata entry. Only call this once the command can no longer fail, because it is not
+    /// rolled back.
     pub(crate) fn set(&mut self, entry: &MetadataEntry) {
         self.metadata.push(MetadataChange {
             key: entry.key().to_bytes(),

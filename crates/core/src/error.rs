@@ -1,4 +1,5 @@
-//! Errors of the data model. They are the same on every node. Errors that etcd has as well have exactly its text.
+//! Errors of the data model. They are the same on every node. Errors that etcd has as well have
+//! exactly its text.
 //!
 //! Faults of a node, such as an unreadable value, are not included. They are the error type of
 //! [`crate::Values`] and stop the node.

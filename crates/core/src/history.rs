@@ -1,17 +1,17 @@
 //! The history of a key: its writes in the order of their revisions.
 //!
-//! A store can hold a million keys, and most of them are written only once. So the latest write is stored
-//! inline, and only keys with more writes have a list of older ones.
+//! A store can hold a million keys, and most of them are written only once. So the latest write is
+//! stored inline, and only keys with more writes have a list of older ones.
 //!
-//! The state of a key at a revision is its last write at or below that revision. If that is a deletion, or if
-//! there is none, the key did not exist.
+//! The state of a key at a revision is its last write at or below that revision. If that is a
+//! deletion, or if there is none, the key did not exist.
 
 use thin_vec::ThinVec;
 
 use crate::Revision;
 
-/// The largest revision and version that is accepted. No cluster ever reaches it, and counting up from it
-/// cannot overflow.
+/// The largest revision and version that is accepted. No cluster ever reaches it, and counting up
+/// from it cannot overflow.
 pub(crate) const NUMBER_MAX: i64 = i64::MAX / 2;
 
 /// One write of a key, in 32 bytes.
@@ -202,10 +202,13 @@ impl History {
     /// Whether the write at `revision` exists and is still needed, see [`History::sweep`].
     pub(crate) fn keeps(&self, revision: Revision, compacted: i64) -> bool {
         let i = self.count_while(|at| at < revision);
-        self.point(i).is_some_and(|point| point.revision() == revision) && i >= self.first_kept(compacted)
+        self.point(i)
+            .is_some_and(|point| point.revision() == revision)
+            && i >= self.first_kept(compacted)
     }
 
-    /// The needed writes at or below the revision `main`, newest first, each with the needed put that it replaced.
+    /// The needed writes at or below the revision `main`, newest first, each with the needed put
+    /// that it replaced.
     pub(crate) fn kept_through(
         &self,
         main: i64,
@@ -220,23 +223,32 @@ impl History {
 
     /// The position of the first write that is needed after a compaction.
     ///
-    /// All writes from the compacted revision on are needed, because a watch can start there, and so is the
-    /// write that a read at the compacted revision sees.
+    /// All writes from the compacted revision on are needed, because a watch can start there, and
+    /// so is the write that a read at the compacted revision sees.
     fn first_kept(&self, compacted: i64) -> usize {
         let from = self.count_while(|at| at.main < compacted);
-        // A read at the compacted revision sees the last write below it, unless there is one at that revision.
-        let superseded = self.point(from).is_some_and(|point| point.main == compacted);
+        // A read at the compacted revision sees the last write below it, unless there is one at
+        // that revision.
+        let superseded = self
+            .point(from)
+            .is_some_and(|point| point.main == compacted);
         match from.checked_sub(1) {
-            Some(last) if !superseded && self.point(last).is_some_and(|point| !point.is_deletion()) => last,
+            Some(last)
+                if !superseded && self.point(last).is_some_and(|point| !point.is_deletion()) =>
+            {
+                last
+            }
             _ => from,
         }
     }
 
-    /// Removes writes that are no longer needed and passes them to `dropped`, oldest first. Returns false if
-    /// none are left: the caller must then remove the key.
+    /// Removes writes that are no longer needed and passes them to `dropped`, oldest first. Returns
+    /// false if none are left: the caller must then remove the key.
     pub(crate) fn sweep(&mut self, compacted: i64, mut dropped: impl FnMut(&Point)) -> bool {
         let first = self.first_kept(compacted);
-        (0..first).filter_map(|i| self.point(i)).for_each(&mut dropped);
+        (0..first)
+            .filter_map(|i| self.point(i))
+            .for_each(&mut dropped);
         if first == self.len() {
             return false;
         }

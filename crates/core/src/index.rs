@@ -60,13 +60,19 @@ impl Index {
         self.keys.get(key)
     }
 
-    /// Calls `visit` for every key from `first` on, whether it exists or not, in key order, until it returns false.
-    pub(crate) fn visit_all(&self, first: &[u8], visit: impl FnMut(KeyParts<'_>, &History) -> bool) {
+    /// Calls `visit` for every key from `first` on, whether it exists or not, in key order, until
+    /// it returns false.
+    pub(crate) fn visit_all(
+        &self,
+        first: &[u8],
+        visit: impl FnMut(KeyParts<'_>, &History) -> bool,
+    ) {
         self.keys.visit(KeyRange::From(first), |_| true, visit);
     }
 
-    /// Calls `visit` for every key of the range that exists at the revision `at`, in key order, until it returns false.
-    /// `visit` receives the write that a read at that revision sees, and whether that is the latest one.
+    /// Calls `visit` for every key of the range that exists at the revision `at`, in key order,
+    /// until it returns false. `visit` receives the write that a read at that revision sees, and
+    /// whether that is the latest one.
     pub(crate) fn visit(
         &self,
         range: KeyRange<'_>,
@@ -129,8 +135,8 @@ impl Index {
         point
     }
 
-    /// Deletes the existing keys of the range, at consecutive sub-revisions from `at` on. Calls `deleted` for
-    /// each, in key order.
+    /// Deletes the existing keys of the range, at consecutive sub-revisions from `at` on. Calls
+    /// `deleted` for each, in key order.
     pub(crate) fn delete(
         &mut self,
         range: KeyRange<'_>,
@@ -171,13 +177,15 @@ impl Index {
         self.keys.remove(key);
     }
 
-    /// Adds a write from the store, see [`crate::Restorer`]. Writes must be added in the order of their revisions.
+    /// Adds a write from the store, see [`crate::Restorer`]. Writes must be added in the order of
+    /// their revisions.
     pub(crate) fn restore(&mut self, key: &[u8], point: Point) {
         self.write(key, |_| point);
     }
 
-    /// Removes unreachable writes from up to `max_keys` keys, starting at `from`. Passes them to `dropped`,
-    /// ordered by key, then by revision. Returns the key to continue with. Subtrees without such writes do not count.
+    /// Removes unreachable writes from up to `max_keys` keys, starting at `from`. Passes them to
+    /// `dropped`, ordered by key, then by revision. Returns the key to continue with. Subtrees
+    /// without such writes do not count.
     pub(crate) fn sweep(
         &mut self,
         from: &[u8],
@@ -190,23 +198,24 @@ impl Index {
         let mut keys = 0;
         let mut bytes = 0;
         let has_garbage = |census: &Census| census.may_have_garbage(compacted);
-        self.keys.tidy(KeyRange::From(from), has_garbage, |key, history| {
-            if keys == max_keys {
-                next = Some(key.to_vec().into());
-                return false;
-            }
-            keys += 1;
-            let left = track(&mut self.memory_bytes, key.len(), history, |history| {
-                history.sweep(compacted, |point| {
-                    bytes += point.bytes();
-                    dropped(point.revision());
-                })
+        self.keys
+            .tidy(KeyRange::From(from), has_garbage, |key, history| {
+                if keys == max_keys {
+                    next = Some(key.to_vec().into());
+                    return false;
+                }
+                keys += 1;
+                let left = track(&mut self.memory_bytes, key.len(), history, |history| {
+                    history.sweep(compacted, |point| {
+                        bytes += point.bytes();
+                        dropped(point.revision());
+                    })
+                });
+                if !left {
+                    gone.push(key.to_vec());
+                }
+                true
             });
-            if !left {
-                gone.push(key.to_vec());
-            }
-            true
-        });
         for key in gone {
             self.remove(&key);
         }

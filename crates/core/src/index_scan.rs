@@ -18,8 +18,9 @@ pub struct KeyWrite {
 }
 
 impl State {
-    /// Calls `visit` with the uncompacted writes of up to `max_keys` keys of a range, including deleted keys. A key's writes come
-    /// newest first, starting at revision `through`, until `visit` returns false. Returns the key to continue with.
+    /// Calls `visit` with the uncompacted writes of up to `max_keys` keys of a range, including
+    /// deleted keys. A key's writes come newest first, starting at revision `through`, until
+    /// `visit` returns false. Returns the key to continue with.
     pub fn visit_writes(
         &self,
         keys: KeyRange<'_>,
@@ -41,8 +42,8 @@ impl State {
         })
     }
 
-    /// Examines up to `max_keys` keys, and calls `visit` with each existing key and the size in bytes of key and value. Returns
-    /// the key to continue with.
+    /// Examines up to `max_keys` keys, and calls `visit` with each existing key and the size in
+    /// bytes of key and value. Returns the key to continue with.
     pub fn visit_sizes(
         &self,
         from: &[u8],
@@ -104,14 +105,17 @@ impl<'a> Trail<'a> {
         Trail(state.index.get(key))
     }
 
-    /// Calls `visit` with up to `max_keys` keys of a range, including deleted ones. Returns the key to continue with.
+    /// Calls `visit` with up to `max_keys` keys of a range, including deleted ones. Returns the key
+    /// to continue with.
     pub fn visit(
         state: &State,
         keys: KeyRange<'_>,
         max_keys: usize,
         mut visit: impl FnMut(&[u8], Trail<'_>),
     ) -> Option<Bytes> {
-        state.visit_slice(keys, max_keys, |key, history| visit(key, Trail(Some(history))))
+        state.visit_slice(keys, max_keys, |key, history| {
+            visit(key, Trail(Some(history)))
+        })
     }
 
     /// What a read at this revision sees.

@@ -7,8 +7,8 @@ use crate::DeleteRange;
 
 /// A set of keys and ranges of keys.
 ///
-/// Deletions of all keys from a given one on are ignored, because etcd's check ignores them, and rejecting
-/// what etcd accepts would break its clients. Empty ranges are ignored as well.
+/// Deletions of all keys from a given one on are ignored, because etcd's check ignores them, and
+/// rejecting what etcd accepts would break its clients. Empty ranges are ignored as well.
 #[derive(Debug, Default)]
 pub(crate) struct Intervals<'a> {
     keys: BTreeSet<&'a [u8]>,
@@ -34,7 +34,8 @@ impl<'a> Intervals<'a> {
     }
 
     fn insert_span(&mut self, mut start: &'a [u8], mut end: &'a [u8]) {
-        // Spans are disjoint, so those that touch the new one are the last few that start at or before its end.
+        // Spans are disjoint, so those that touch the new one are the last few that start at or
+        // before its end.
         while let Some((&from, &to)) = self.spans.range(..=end).next_back() {
             if to < start {
                 break;

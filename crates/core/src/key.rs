@@ -4,12 +4,16 @@ use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-/// A key in 24 bytes. Keys of up to 22 bytes are stored inline. Clones of a longer key share its bytes.
+/// A key in 24 bytes. Keys of up to 22 bytes are stored inline. Clones of a longer key share its
+/// bytes.
 ///
 /// An inline key saves an allocation, and a cache miss for each comparison.
 #[derive(Clone)]
 pub(crate) enum Key {
-    Inline { len: u8, bytes: [u8; Key::INLINE_BYTES] },
+    Inline {
+        len: u8,
+        bytes: [u8; Key::INLINE_BYTES],
+    },
     Shared(Arc<[u8]>),
 }
 

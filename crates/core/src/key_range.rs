@@ -6,8 +6,8 @@ use bytes::Bytes;
 ///
 /// - If `range_end` is empty: only `key`.
 /// - If `range_end` is a single zero byte: `key` and all greater keys.
-/// - Otherwise: from `key` (inclusive) to `range_end` (exclusive). The range is empty unless `range_end` is
-///   greater.
+/// - Otherwise: from `key` (inclusive) to `range_end` (exclusive). The range is empty unless
+///   `range_end` is greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyRange<'a> {
     /// Only this key.
@@ -42,8 +42,8 @@ impl<'a> KeyRange<'a> {
     }
 }
 
-/// The `range_end` that selects all keys with a prefix, as in etcd: the first key after them, or a zero byte if there is
-/// none.
+/// The `range_end` that selects all keys with a prefix, as in etcd: the first key after them, or a
+/// zero byte if there is none.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
     match prefix.iter().rposition(|byte| *byte < 0xff) {
         None => Bytes::from_static(&[0]),

@@ -1,7 +1,7 @@
 //! Answers a read of keys without values from the index.
 //!
-//! The index has everything but the lease of a write. That is known for the latest write of a key, so only the records of
-//! superseded writes have to be fetched.
+//! The index has everything but the lease of a write. That is known for the latest write of a key,
+//! so only the records of superseded writes have to be fetched.
 
 use std::{collections::VecDeque, ops::RangeInclusive};
 
@@ -65,32 +65,43 @@ impl KeyCursor {
 }
 
 impl KeyLookup<'_> {
-    /// Fills the slice of the cursor. `committed` goes from the compacted revision to the current one.
+    /// Fills the slice of the cursor. `committed` goes from the compacted revision to the current
+    /// one.
     pub(crate) fn run(&mut self, index: &Index, leases: &Leases, committed: RangeInclusive<i64>) {
-        let Some((first, end)) = self.cursor.rest.take().filter(|_| self.at >= *committed.start()) else {
+        let Some((first, end)) = self
+            .cursor
+            .rest
+            .take()
+            .filter(|_| self.at >= *committed.start())
+        else {
             return;
         };
         let wanted = &self.wanted[..self.wanted.len().min(SLICE_KEYS)];
         let mut keys = Vec::new();
         let mut found = Vec::with_capacity(wanted.len());
-        index.visit(KeyRange::new(&first, &end), self.at, |key, point, is_latest| {
-            // The others did not pass the filters.
-            if point.revision() == wanted[found.len()] {
-                let start = keys.len();
-                key.append_to(&mut keys);
-                // Leases follow the writes of a transaction only when it ends.
-                let is_lease_known = is_latest && point.main() <= *committed.end();
-                found.push((
-                    start..keys.len(),
-                    *point,
-                    is_lease_known.then(|| leases.of(&keys[start..])),
-                ));
-            }
-            found.len() < wanted.len() && keys.len() < SLICE_BYTES
-        });
+        index.visit(
+            KeyRange::new(&first, &end),
+            self.at,
+            |key, point, is_latest| {
+                // The others did not pass the filters.
+                if point.revision() == wanted[found.len()] {
+                    let start = keys.len();
+                    key.append_to(&mut keys);
+                    // Leases follow the writes of a transaction only when it ends.
+                    let is_lease_known = is_latest && point.main() <= *committed.end();
+                    found.push((
+                        start..keys.len(),
+                        *point,
+                        is_lease_known.then(|| leases.of(&keys[start..])),
+                    ));
+                }
+                found.len() < wanted.len() && keys.len() < SLICE_BYTES
+            },
+        );
         if found.len() < self.wanted.len() {
-            let next =
-                |(last, ..): &(std::ops::Range<usize>, _, _)| [&keys[last.clone()], &[0]].concat().into();
+            let next = |(last, ..): &(std::ops::Range<usize>, _, _)| {
+                [&keys[last.clone()], &[0]].concat().into()
+            };
             self.cursor.rest = found.last().map(next).map(|next| (next, end));
         }
         let keys = Bytes::from(keys);

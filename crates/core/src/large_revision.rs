@@ -1,7 +1,8 @@
 //! A revision that is too large for an entry of the log, as a standby applies it.
 //!
-//! Only deletions make a revision much larger than its request: those of a range, or of a lease. The standby has the same keys as its source
-//! had before that revision, so the entry names them by their places among those. That takes at most about a byte for each key of the store.
+//! Only deletions make a revision much larger than its request: those of a range, or of a lease.
+//! The standby has the same keys as its source had before that revision, so the entry names them by
+//! their places among those. That takes at most about a byte for each key of the store.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -25,11 +26,13 @@ enum Piece {
     Deletions(Bytes, Vec<u64>),
 }
 
-/// Rather than pass so many keys, a new piece begins. So the work grows with the records, and not with the store.
+/// Rather than pass so many keys, a new piece begins. So the work grows with the records, and not
+/// with the store.
 const PASSED_MAX: u64 = 250;
 
 impl LargeRevision {
-    /// Packs the records of a revision, for the state before it. The deletion of a key that the state lacks stays a record.
+    /// Packs the records of a revision, for the state before it. The deletion of a key that the
+    /// state lacks stays a record.
     ///
     /// # Panics
     /// If there are no records.
@@ -52,14 +55,20 @@ impl LargeRevision {
         }
     }
 
-    /// The copy that it stands for. In another state than it was packed for, that copy is invalid, and changes nothing.
+    /// The copy that it stands for. In another state than it was packed for, that copy is invalid,
+    /// and changes nothing.
     pub fn unpack(&self, state: &State) -> Copied {
         let mut records = Vec::new();
         for (first, piece) in &self.pieces {
-            let places = (*first..i64::MAX).map(|sub| Revision { main: self.main, sub });
+            let places = (*first..i64::MAX).map(|sub| Revision {
+                main: self.main,
+                sub,
+            });
             match piece {
                 Piece::Record(record) => records.extend(places.zip([record.clone()])),
-                Piece::Deletions(from, runs) => records.extend(places.zip(deletions(state, from, runs))),
+                Piece::Deletions(from, runs) => {
+                    records.extend(places.zip(deletions(state, from, runs)))
+                }
             }
         }
         Copied {
@@ -80,9 +89,10 @@ fn runs_of(state: &State, records: &[(Revision, Record)]) -> (usize, Vec<u64>) {
     let mut count = 0;
     let mut passed = 0;
     let mut runs = vec![0];
-    state
-        .index
-        .visit(KeyRange::From(first.key()), state.revision(), |parts, _, _| {
+    state.index.visit(
+        KeyRange::From(first.key()),
+        state.revision(),
+        |parts, _, _| {
             let Some((at, Record::Delete { key })) = records.get(count) else {
                 return false;
             };
@@ -99,7 +109,8 @@ fn runs_of(state: &State, records: &[(Revision, Record)]) -> (usize, Vec<u64>) {
             *runs.last_mut().expect("it begins with one") += 1;
             count += 1;
             true
-        });
+        },
+    );
     (count, runs)
 }
 
@@ -151,7 +162,9 @@ mod tests {
                 key,
                 ..Put::default()
             });
-            state.apply(&Nothing, &put, &mut Effects::default()).unwrap();
+            state
+                .apply(&Nothing, &put, &mut Effects::default())
+                .unwrap();
         }
         state
     }

@@ -1,21 +1,21 @@
 //! Leases: keys that exist only as long as a client renews them.
 //!
-//! Time is the cluster clock: milliseconds that advance only through timestamps in commands, so that all
-//! nodes agree. A lease ends when the clock has reached its expiry *and* a [`crate::LeaseExpire`] command
-//! that names it is applied. A renewal that precedes that command in the log keeps it alive. Which keys are
-//! attached to a lease is stored in the records of the keys.
+//! Time is the cluster clock: milliseconds that advance only through timestamps in commands, so
+//! that all nodes agree. A lease ends when the clock has reached its expiry *and* a
+//! [`crate::LeaseExpire`] command that names it is applied. A renewal that precedes that command in
+//! the log keeps it alive. Which keys are attached to a lease is stored in the records of the keys.
 
 use crate::key::Key;
 use crate::metadata::MetadataEntry;
 use crate::write::Writer;
 use crate::{
-    Effects, Error, LeaseExpire, LeaseGrant, LeaseKeys, LeaseRenew, LeaseRevoke, LeaseTerm, Response, State,
-    Values,
+    Effects, Error, LeaseExpire, LeaseGrant, LeaseKeys, LeaseRenew, LeaseRevoke, LeaseTerm,
+    Response, State, Values,
 };
 
 impl State {
-    /// The cluster clock: the latest timestamp of a command, in milliseconds. It has no meaning outside the
-    /// cluster.
+    /// The cluster clock: the latest timestamp of a command, in milliseconds. It has no meaning
+    /// outside the cluster.
     pub fn clock_ms(&self) -> u64 {
         self.leases.clock_ms()
     }
@@ -35,13 +35,14 @@ impl State {
         self.leases.ids()
     }
 
-    /// The expiry of each lease, on the cluster clock in milliseconds, and its ID. The next one to expire comes first.
+    /// The expiry of each lease, on the cluster clock in milliseconds, and its ID. The next one to
+    /// expire comes first.
     pub fn lease_ends(&self) -> impl Iterator<Item = (u64, i64)> {
         self.leases.ends()
     }
 
-    /// etcd checks the TTL before it checks whether the ID is taken. [`crate::Command::validate`] has already
-    /// checked the TTL.
+    /// etcd checks the TTL before it checks whether the ID is taken. [`crate::Command::validate`]
+    /// has already checked the TTL.
     pub(crate) fn lease_grant(
         &mut self,
         grant: &LeaseGrant,
@@ -91,7 +92,8 @@ impl State {
         let mut expired = Vec::new();
         for &id in &expire.ids {
             let lease = self.lease(id);
-            let has_expired = lease.is_some_and(|lease| lease.expires_at_ms <= self.leases.clock_ms());
+            let has_expired =
+                lease.is_some_and(|lease| lease.expires_at_ms <= self.leases.clock_ms());
             planted!("lease-ended-by-stale-list" => let has_expired = lease.is_some());
             if has_expired {
                 self.end_lease(view, id, effects);

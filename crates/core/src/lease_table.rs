@@ -1,4 +1,5 @@
-//! The table of leases: their terms, their keys, and the order in which they expire. `lease` has the commands.
+//! The table of leases: their terms, their keys, and the order in which they expire. `lease` has
+//! the commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -34,7 +35,11 @@ impl Lease {
     }
 
     fn bytes_for(&self, further: &Key) -> u64 {
-        let set = if self.keys.is_empty() { LEASE_SET_BYTES } else { 0 };
+        let set = if self.keys.is_empty() {
+            LEASE_SET_BYTES
+        } else {
+            0
+        };
         set + footprint::of_attachment(further.as_slice())
     }
 }
@@ -71,7 +76,10 @@ impl Leases {
     }
 
     pub(crate) fn keys(&self, id: i64) -> impl Iterator<Item = &Key> {
-        self.by_id.get(&id).into_iter().flat_map(|lease| &lease.keys)
+        self.by_id
+            .get(&id)
+            .into_iter()
+            .flat_map(|lease| &lease.keys)
     }
 
     /// The lease of a key; 0 for none.
@@ -80,7 +88,10 @@ impl Leases {
     }
 
     /// The attached keys from `first` on, in order, each with its lease.
-    pub(crate) fn attached_from(&self, first: &[u8]) -> impl Iterator<Item = (&[u8], i64)> + use<'_> {
+    pub(crate) fn attached_from(
+        &self,
+        first: &[u8],
+    ) -> impl Iterator<Item = (&[u8], i64)> + use<'_> {
         let attached = self
             .attached
             .range::<[u8], _>((Bound::Included(first), Bound::Unbounded));
@@ -113,7 +124,10 @@ impl Leases {
     }
 
     pub(crate) fn remove(&mut self, id: i64, effects: &mut Effects) {
-        let lease = self.by_id.remove(&id).expect("only existing leases are removed");
+        let lease = self
+            .by_id
+            .remove(&id)
+            .expect("only existing leases are removed");
         assert!(lease.keys.is_empty(), "lease {id} still has keys");
         self.by_end.remove(&(lease.term.expires_at_ms, id));
         effects.remove(&MetadataKey::Lease(id));
@@ -133,11 +147,14 @@ impl Leases {
         effects.set(&MetadataEntry::Lease { id, term });
     }
 
-    /// Sets the TTLs of these leases, and removes all others without keys. Some bugs of etcd have left keys behind whose
-    /// lease is gone, which it then keeps forever. So their lease must not end here, either.
+    /// Sets the TTLs of these leases, and removes all others without keys. Some bugs of etcd have
+    /// left keys behind whose lease is gone, which it then keeps forever. So their lease must not
+    /// end here, either.
     pub(crate) fn replace(&mut self, ttls_s: &BTreeMap<i64, i64>, effects: &mut Effects) {
         let others = self.by_id.iter().filter(|(id, _)| !ttls_s.contains_key(id));
-        let others: Vec<(i64, bool)> = others.map(|(id, lease)| (*id, lease.keys.is_empty())).collect();
+        let others: Vec<(i64, bool)> = others
+            .map(|(id, lease)| (*id, lease.keys.is_empty()))
+            .collect();
         for (id, is_over) in others {
             if is_over {
                 self.remove(id, effects);
@@ -146,7 +163,11 @@ impl Leases {
             }
         }
         for (&id, &ttl_s) in ttls_s {
-            if self.by_id.get(&id).is_none_or(|lease| lease.term.ttl_s != ttl_s) {
+            if self
+                .by_id
+                .get(&id)
+                .is_none_or(|lease| lease.term.ttl_s != ttl_s)
+            {
                 self.set(id, ttl_s, effects);
             }
         }
@@ -195,10 +216,10 @@ impl Leases {
 
     pub(crate) fn metadata(&self) -> impl Iterator<Item = MetadataEntry> {
         let clock = (self.clock_ms > 0).then_some(MetadataEntry::Clock { ms: self.clock_ms });
-        let leases = self
-            .by_id
-            .iter()
-            .map(|(&id, lease)| MetadataEntry::Lease { id, term: lease.term });
+        let leases = self.by_id.iter().map(|(&id, lease)| MetadataEntry::Lease {
+            id,
+            term: lease.term,
+        });
         clock.into_iter().chain(leases)
     }
 
@@ -212,7 +233,10 @@ impl Leases {
     }
 
     /// Restores which keys are attached to which lease, once all leases are restored.
-    pub(crate) fn restore_attached(&mut self, attached: BTreeMap<Key, i64>) -> Result<(), RestoreError> {
+    pub(crate) fn restore_attached(
+        &mut self,
+        attached: BTreeMap<Key, i64>,
+    ) -> Result<(), RestoreError> {
         for (key, id) in &attached {
             let lease = self.by_id.get_mut(id);
             let lease = lease.ok_or(RestoreError::UnknownLease { lease: *id })?;

@@ -41,7 +41,8 @@ impl State {
     /// Lists a level. Takes one lookup for each entry, however many keys there are below it.
     ///
     /// # Errors
-    /// [`Error::FutureRevision`] if the revision does not exist yet, [`Error::Compacted`] if it was compacted.
+    /// [`Error::FutureRevision`] if the revision does not exist yet, [`Error::Compacted`] if it was
+    /// compacted.
     pub fn level(&self, request: &LevelRequest<'_>) -> Result<Level, Error> {
         if request.revision > self.revision() {
             return Err(Error::FutureRevision);
@@ -113,7 +114,11 @@ mod tests {
     /// A state with keys, some of which are deleted again.
     fn state(keys: &BTreeMap<Vec<u8>, bool>) -> State {
         let mut state = State::new();
-        let mut run = |command| state.apply(&Nothing, &command, &mut Effects::default()).unwrap();
+        let mut run = |command| {
+            state
+                .apply(&Nothing, &command, &mut Effects::default())
+                .unwrap()
+        };
         for key in keys.keys() {
             run(Command::Put(Put {
                 key: key.clone().into(),

@@ -1,19 +1,20 @@
 //! Quorate's replicated state machine: etcd's data model, without I/O.
 //!
-//! [`State`] holds what is needed in memory: the current and the compacted revision, an index of the
-//! revisions at which each key was written, and replicated metadata such as leases and users
+//! [`State`] holds what is needed in memory: the current and the compacted revision, an index of
+//! the revisions at which each key was written, and replicated metadata such as leases and users
 //! ([`MetadataEntry`]). The [`KeyValue`]s themselves stay on disk.
 //!
-//! [`State::apply`] executes a [`Command`] from the log: it changes the state, appends the records and
-//! metadata to store to [`Effects`], and returns the [`Outcome`] for the client. [`State::plan`] decides
-//! which revisions a read has to fetch.
+//! [`State::apply`] executes a [`Command`] from the log: it changes the state, appends the records
+//! and metadata to store to [`Effects`], and returns the [`Outcome`] for the client.
+//! [`State::plan`] decides which revisions a read has to fetch.
 //!
-//! The state machine is deterministic: the same commands in the same order produce the same records and
-//! outcomes on every node. That is why this crate has no clock, randomness, hash maps, I/O or logging, and no
-//! dependency that provides them.
+//! The state machine is deterministic: the same commands in the same order produce the same records
+//! and outcomes on every node. That is why this crate has no clock, randomness, hash maps, I/O or
+//! logging, and no dependency that provides them.
 //!
-//! The caller is responsible for storing records and metadata ([`Values`] reads records back), for the
-//! timestamps in commands, for watches (which follow the records), for checking passwords and tokens, and for the API.
+//! The caller is responsible for storing records and metadata ([`Values`] reads records back), for
+//! the timestamps in commands, for watches (which follow the records), for checking passwords and
+//! tokens, and for the API.
 //!
 //! ```
 //! use kv_core::{Command, Effects, KeyValue, Put, Range, Record, Revision, State, Values};
@@ -100,8 +101,9 @@ pub use auth::{
 pub use author::{Attribution, Author, Authorship, Origin};
 pub use changes::{Changes, MetadataStep, Parts, Position, SharedMetadata};
 pub use command::{
-    Alarm, AlarmChange, AlarmKind, Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange,
-    LeaseExpire, LeaseGrant, LeaseRenew, LeaseRevoke, Op, Put, Range, SortOrder, SortTarget, Txn,
+    Alarm, AlarmChange, AlarmKind, Command, Compact, Compare, CompareResult, CompareTarget,
+    DeleteRange, LeaseExpire, LeaseGrant, LeaseRenew, LeaseRevoke, Op, Put, Range, SortOrder,
+    SortTarget, Txn,
 };
 pub use effects::Effects;
 pub use error::Error;
@@ -139,8 +141,9 @@ pub mod internals {
     pub use crate::selector::{Selector, separator};
     pub use crate::unswept::Unswept;
 
-    /// Whether the secret for tokens may have been derived from a backup. Every import sets [`crate::Settings::valid_from`]. So does
-    /// disabling authentication, and the two cannot be told apart later.
+    /// Whether the secret for tokens may have been derived from a backup. Every import sets
+    /// [`crate::Settings::valid_from`]. So does disabling authentication, and the two cannot be
+    /// told apart later.
     pub fn may_have_imported_secret(auth: &crate::Auth) -> bool {
         auth.is_enabled() && auth.valid_from() > 0
     }

@@ -1,8 +1,9 @@
 //! The identity of a history, and its ancestry.
 //!
-//! A *history* is one sequence of revisions. A standby has that of its primary, and continues it after a planned promotion. A restore or a
-//! forced promotion begins a new one, because the old one may continue elsewhere. Cluster IDs cannot tell histories apart: they follow from the
-//! flags, so a cluster that starts again with empty disks has the same one.
+//! A *history* is one sequence of revisions. A standby has that of its primary, and continues it
+//! after a planned promotion. A restore or a forced promotion begins a new one, because the old one
+//! may continue elsewhere. Cluster IDs cannot tell histories apart: they follow from the flags, so
+//! a cluster that starts again with empty disks has the same one.
 
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +39,8 @@ pub struct Fork {
     pub is_forced: bool,
 }
 
-/// The time during which one cluster is the primary of a history. A fence names it, so that a late one cannot stop a later primary.
+/// The time during which one cluster is the primary of a history. A fence names it, so that a late
+/// one cannot stop a later primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrimaryTerm {
     /// [`Lineage::id`].
@@ -79,9 +81,15 @@ impl Lineage {
         }
     }
 
-    /// Marks this history as a fork of `parent` after `revision`. `None` means that the parent is unknown.
+    /// Marks this history as a fork of `parent` after `revision`. `None` means that the parent is
+    /// unknown.
     #[must_use]
-    pub fn forked_from(mut self, parent: Option<&Lineage>, revision: i64, is_forced: bool) -> Lineage {
+    pub fn forked_from(
+        mut self,
+        parent: Option<&Lineage>,
+        revision: i64,
+        is_forced: bool,
+    ) -> Lineage {
         let fork = Fork {
             id: parent.map_or(UNKNOWN, |parent| parent.id),
             revision,
@@ -94,7 +102,10 @@ impl Lineage {
                 revision: earlier.revision.min(revision),
                 ..*earlier
             });
-        self.ancestors = std::iter::once(fork).chain(earlier).take(ANCESTORS_MAX).collect();
+        self.ancestors = std::iter::once(fork)
+            .chain(earlier)
+            .take(ANCESTORS_MAX)
+            .collect();
         self
     }
 
@@ -106,7 +117,8 @@ impl Lineage {
         }
     }
 
-    /// The last revision that it has in common with another history, if that is itself or an ancestor.
+    /// The last revision that it has in common with another history, if that is itself or an
+    /// ancestor.
     pub fn shares_through(&self, id: u64) -> Option<i64> {
         let fork = self.ancestors.iter().find(|fork| fork.id == id);
         (id == self.id)
@@ -114,12 +126,14 @@ impl Lineage {
             .or(fork.map(|fork| fork.revision))
     }
 
-    /// Whether it may descend from the other, or from an ancestor of that. A history that was founded empty descends from none.
+    /// Whether it may descend from the other, or from an ancestor of that. A history that was
+    /// founded empty descends from none.
     pub fn may_continue(&self, other: &Lineage) -> bool {
         meet(&self.ids(|_| true), &other.ids(|_| true))
     }
 
-    /// Whether it began with a forced promotion that was meant to replace the other, or a common ancestor. A restore replaces nothing.
+    /// Whether it began with a forced promotion that was meant to replace the other, or a common
+    /// ancestor. A restore replaces nothing.
     pub fn replaces(&self, other: &Lineage) -> bool {
         let own = self.ids(|fork| fork.is_forced);
         own.len() > 1 && meet(&own, &other.ids(|fork| fork.is_forced))
@@ -133,8 +147,8 @@ impl Lineage {
             .collect()
     }
 
-    /// Whether it got its ID when it already had data from elsewhere, such as a standby that was promoted while it ran 0.1.2. Other
-    /// clusters may then know the same history by another ID.
+    /// Whether it got its ID when it already had data from elsewhere, such as a standby that was
+    /// promoted while it ran 0.1.2. Other clusters may then know the same history by another ID.
     pub fn may_be_renamed(&self) -> bool {
         matches!(
             self.ancestors[..],
@@ -174,7 +188,11 @@ mod tests {
                 && !empty.may_continue(&from_file)
                 && from_file.may_continue(&empty)
         );
-        assert!(Lineage::founded(6, 9).forked_from(None, 9, true).replaces(&east));
+        assert!(
+            Lineage::founded(6, 9)
+                .forked_from(None, 9, true)
+                .replaces(&east)
+        );
     }
 
     #[test]
@@ -187,7 +205,12 @@ mod tests {
 
     #[test]
     fn only_the_nearest_ancestors_are_kept() {
-        let last = (2..100).fold(Lineage::founded(1, 1), |parent, id| fork(id, &parent, 1, false));
-        assert_eq!((last.ancestors.len(), last.ancestors[0].id), (ANCESTORS_MAX, 98));
+        let last = (2..100).fold(Lineage::founded(1, 1), |parent, id| {
+            fork(id, &parent, 1, false)
+        });
+        assert_eq!(
+            (last.ancestors.len(), last.ancestors[0].id),
+            (ANCESTORS_MAX, 98)
+        );
     }
 }

@@ -4,14 +4,18 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::{Authorship, Caller, Command, Origin, StandbyChange, State, large_revision::LargeRevision};
+use crate::{
+    Authorship, Caller, Command, Origin, StandbyChange, State, large_revision::LargeRevision,
+};
 
-/// A command in the log. [`Command`] is released and cannot grow, so a new command is a variant here.
+/// A command in the log. [`Command`] is released and cannot grow, so a new command is a variant
+/// here.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LogCommand<'a> {
     /// Any [`Command`]. Its authors are unknown unless it has a [`Command::origin`].
     Plain(Command),
-    /// A client's write of keys. Inside the command, its origin would cost three allocations on every node.
+    /// A client's write of keys. Inside the command, its origin would cost three allocations on
+    /// every node.
     Write {
         /// The write, with its caller.
         command: Command,
@@ -32,7 +36,8 @@ pub enum LogCommand<'a> {
         /// The revision's author.
         authors: Vec<Authorship>,
     },
-    /// A change of the cluster's configuration. The node keeps that beside its members, so only the command inside reaches a store.
+    /// A change of the cluster's configuration. The node keeps that beside its members, so only the
+    /// command inside reaches a store.
     Amend(Amendment),
 }
 
@@ -51,7 +56,9 @@ impl LogCommand<'_> {
     /// The [`Command`] inside, if the variant has one.
     pub fn command(&self) -> Option<&Command> {
         match self {
-            Self::Plain(command) | Self::Write { command, .. } | Self::Copy { command, .. } => Some(command),
+            Self::Plain(command) | Self::Write { command, .. } | Self::Copy { command, .. } => {
+                Some(command)
+            }
             Self::CopyLarge { .. } => None,
             Self::Amend(amendment) => amendment.command.as_ref(),
         }
@@ -66,9 +73,9 @@ impl LogCommand<'_> {
             Self::Plain(command) | Self::Write { command, .. } | Self::Copy { command, .. } => {
                 Cow::Borrowed(command)
             }
-            Self::CopyLarge { revision, .. } => {
-                Cow::Owned(Command::Standby(StandbyChange::Copy(revision.unpack(state))).by(Caller::Node))
-            }
+            Self::CopyLarge { revision, .. } => Cow::Owned(
+                Command::Standby(StandbyChange::Copy(revision.unpack(state))).by(Caller::Node),
+            ),
             Self::Amend(_) => panic!("an amendment has reached a store"),
         }
     }

@@ -1,11 +1,12 @@
 //! Replicated metadata: state other than keys and values, such as leases, users and alarms.
 //!
-//! A metadata entry has a key and a current value, without history. Entries change only through commands, are stored
-//! together with the applied index, are part of snapshots, and are restored with [`crate::Restorer::push_metadata`]. The
-//! store does not interpret them.
+//! A metadata entry has a key and a current value, without history. Entries change only through
+//! commands, are stored together with the applied index, are part of snapshots, and are restored
+//! with [`crate::Restorer::push_metadata`]. The store does not interpret them.
 //!
-//! To add a kind of entry, append a variant to [`MetadataKey`] and [`MetadataEntry`] (their numbers are on disk), list it
-//! in [`crate::State::metadata`], and restore it in [`crate::Restorer::push_metadata`].
+//! To add a kind of entry, append a variant to [`MetadataKey`] and [`MetadataEntry`] (their numbers
+//! are on disk), list it in [`crate::State::metadata`], and restore it in
+//! [`crate::Restorer::push_metadata`].
 
 use bincode::Options;
 use bytes::Bytes;
@@ -95,7 +96,8 @@ pub struct LeaseTerm {
 }
 
 impl LeaseTerm {
-    /// The minimum TTL in seconds, as in etcd with its default election timeout. Shorter TTLs are raised.
+    /// The minimum TTL in seconds, as in etcd with its default election timeout. Shorter TTLs are
+    /// raised.
     pub const TTL_S_MIN: i64 = 2;
     /// The maximum TTL in seconds, as in etcd. Requests for longer ones are rejected.
     pub const TTL_S_MAX: i64 = 9_000_000_000;
@@ -145,7 +147,8 @@ impl MetadataEntry {
             .into()
     }
 
-    /// Decodes an entry from the results of [`MetadataKey::to_bytes`] and [`MetadataEntry::to_bytes`].
+    /// Decodes an entry from the results of [`MetadataKey::to_bytes`] and
+    /// [`MetadataEntry::to_bytes`].
     ///
     /// # Errors
     /// [`UnreadableMetadata`] if they are invalid or do not belong together.

@@ -1,20 +1,22 @@
-//! Limits what is decoded: its length, and how deeply commands, operations and responses can be nested.
+//! Limits what is decoded: its length, and how deeply commands, operations and responses can be
+//! nested.
 //!
-//! serde decodes nested values recursively. Without a limit, a few megabytes of a damaged log or of a message
-//! from a peer could overflow the stack, which aborts the process. So all fields that can nest are decoded
-//! with [`one_deeper`], which returns an error at the limit.
+//! serde decodes nested values recursively. Without a limit, a few megabytes of a damaged log or of
+//! a message from a peer could overflow the stack, which aborts the process. So all fields that can
+//! nest are decoded with [`one_deeper`], which returns an error at the limit.
 
 use std::cell::Cell;
 
 use bincode::Options;
 use serde::{Deserialize, Deserializer, de::Error};
 
-/// The maximum nesting that can be decoded. Each transaction within the outermost one counts as a level, and
-/// so does the caller.
+/// The maximum nesting that can be decoded. Each transaction within the outermost one counts as a
+/// level, and so does the caller.
 pub const NESTING_MAX: usize = 64;
 
 thread_local! {
-    /// The current depth of the value that this thread is decoding. Decoding never switches threads.
+    /// The current depth of the value that this thread is decoding. Decoding never switches
+    /// threads.
     static DEPTH: Cell<usize> = const { Cell::new(0) };
 }
 
@@ -38,10 +40,12 @@ impl Drop for DepthGuard {
     }
 }
 
-/// Decodes all of `bytes`, unless they are more than `bytes_max`. bincode ignores its own limit when it reads from a slice.
+/// Decodes all of `bytes`, unless they are more than `bytes_max`. bincode ignores its own limit
+/// when it reads from a slice.
 ///
-/// The length also bounds the memory: a string is only copied if the slice has all of it, serde reserves at most 1 MiB for a list
-/// before it has seen the items, and each item takes at least a byte.
+/// The length also bounds the memory: a string is only copied if the slice has all of it, serde
+/// reserves at most 1 MiB for a list before it has seen the items, and each item takes at least a
+/// byte.
 #[expect(clippy::disallowed_methods, reason = "the length is checked first")]
 pub(crate) fn decode_limited<'de, T: Deserialize<'de>>(
     bytes: &'de [u8],
@@ -84,14 +88,18 @@ mod tests {
         bincode::DefaultOptions::new().with_limit(FRAME_BYTES)
     }
 
-    /// Decodes on a thread with the smallest stack that a node uses. Returns the text of the error, if any.
+    /// Decodes on a thread with the smallest stack that a node uses. Returns the text of the error,
+    /// if any.
     fn decoded<T: DeserializeOwned + Send + 'static>(bytes: Vec<u8>) -> Result<T, String> {
         let decode = move || decode_limited(&bytes, FRAME_BYTES).map_err(|error| error.to_string());
-        let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(decode);
+        let thread = std::thread::Builder::new()
+            .stack_size(STACK_BYTES)
+            .spawn(decode);
         thread.unwrap().join().expect("no panic")
     }
 
-    /// Repeats `before`, the bytes that precede a nested value, `levels` times, then adds the innermost value.
+    /// Repeats `before`, the bytes that precede a nested value, `levels` times, then adds the
+    /// innermost value.
     fn nested(before: &[u8], levels: usize, innermost: &[u8]) -> Vec<u8> {
         [&before.repeat(levels)[..], innermost].concat()
     }
@@ -117,7 +125,10 @@ mod tests {
         let bytes = options().serialize("text").unwrap();
         for limit in 0..10 {
             let written = options().with_limit(limit).serialize("text");
-            assert_eq!(decode_limited::<String>(&bytes, limit).is_ok(), written.is_ok());
+            assert_eq!(
+                decode_limited::<String>(&bytes, limit).is_ok(),
+                written.is_ok()
+            );
         }
     }
 

@@ -40,12 +40,12 @@ impl Auth {
     ///
     /// While authentication is disabled, all requests are allowed. Otherwise etcd's rules apply:
     ///
-    /// - Putting or deleting keys requires permission to write them, and also to read them if the response
-    ///   contains their previous values.
+    /// - Putting or deleting keys requires permission to write them, and also to read them if the
+    ///   response contains their previous values.
     /// - Comparing keys requires permission to read them.
     /// - A transaction requires permission for both of its branches.
-    /// - Attaching a key to a lease, renewing a lease and revoking it require permission to write all keys of
-    ///   the lease.
+    /// - Attaching a key to a lease, renewing a lease and revoking it require permission to write
+    ///   all keys of the lease.
     ///
     /// # Errors
     /// [`AuthError::UserEmpty`] for an anonymous caller, [`AuthError::OldRevision`] if the caller's
@@ -89,7 +89,8 @@ impl Auth {
 struct Check<'a, L> {
     access: &'a Access,
     leases: &'a L,
-    /// The leases whose keys have been checked. A transaction can attach very many keys to the same one.
+    /// The leases whose keys have been checked. A transaction can attach very many keys to the same
+    /// one.
     writable: RefCell<BTreeSet<i64>>,
 }
 
@@ -113,11 +114,14 @@ impl<L: LeaseKeys> Check<'_, L> {
             Command::Txn(txn) => self.txn(txn),
             Command::LeaseRevoke(revoke) => self.writes_lease(revoke.id),
             Command::LeaseRenew(renew) => renew.ids.iter().all(|&id| self.writes_lease(id)),
-            // Compacting requires the role `root` as well, but the node that receives the request checks
-            // that. A log from an earlier release can contain compactions by other users, and all nodes must
-            // apply them alike.
+            // Compacting requires the role `root` as well, but the node that receives the request
+            // checks that. A log from an earlier release can contain compactions by other users,
+            // and all nodes must apply them alike.
             Command::LeaseGrant(_) | Command::Compact(_) => true,
-            Command::LeaseExpire(_) | Command::Auth(_) | Command::Alarm(_) | Command::Standby(_) => false,
+            Command::LeaseExpire(_)
+            | Command::Auth(_)
+            | Command::Alarm(_)
+            | Command::Standby(_) => false,
             Command::As { .. } => self.command(command.bare()),
         }
     }

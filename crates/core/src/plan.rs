@@ -1,11 +1,12 @@
 //! Plans a read: which revisions of which keys it returns, decided from the index alone.
 //!
-//! A plan is made under the lock of the state and needs no I/O. The values are fetched afterwards without a lock,
-//! because a revision never changes. Limits, filters and sorting use the index, so only the values that are returned
-//! are read, except when sorting by value.
+//! A plan is made under the lock of the state and needs no I/O. The values are fetched afterwards
+//! without a lock, because a revision never changes. Limits, filters and sorting use the index, so
+//! only the values that are returned are read, except when sorting by value.
 //!
-//! A read of keys without values can be finished from the index, too. It returns to the index for that, a slice at a time:
-//! with a copy of all keys, a plan would keep the lock for longer, and be large before anybody has agreed to its size.
+//! A read of keys without values can be finished from the index, too. It returns to the index for
+//! that, a slice at a time: with a copy of all keys, a plan would keep the lock for longer, and be
+//! large before anybody has agreed to its size.
 
 use std::cmp::Reverse;
 
@@ -75,7 +76,8 @@ impl Plan {
         if by_value.is_none() {
             found.truncate(limit);
         }
-        let cursor = (range.keys_only && is_in_key_order(range)).then(|| Box::new(KeyCursor::new(range)));
+        let cursor =
+            (range.keys_only && is_in_key_order(range)).then(|| Box::new(KeyCursor::new(range)));
         let bytes = match cursor {
             Some(_) => key_bytes as u64,
             None => found.iter().map(Point::bytes).sum(),
@@ -100,14 +102,15 @@ impl Plan {
         &self.revisions
     }
 
-    /// How much memory the pairs of [`Plan::revisions`] take once they are read. Unless [`Plan::is_in_index`], the values
-    /// count even if only keys are returned.
+    /// How much memory the pairs of [`Plan::revisions`] take once they are read. Unless
+    /// [`Plan::is_in_index`], the values count even if only keys are returned.
     pub fn memory_bytes(&self) -> usize {
         self.memory_bytes
     }
 
-    /// Whether this is a read of keys without values, in the order of the keys. [`Plan::finish_with`] and
-    /// [`Plan::next_piece_with`] then only fetch the keys that have been written again since [`Plan::revision`].
+    /// Whether this is a read of keys without values, in the order of the keys.
+    /// [`Plan::finish_with`] and [`Plan::next_piece_with`] then only fetch the keys that have been
+    /// written again since [`Plan::revision`].
     pub fn is_in_index(&self) -> bool {
         self.cursor.is_some()
     }
@@ -127,22 +130,27 @@ impl Plan {
         self.revision
     }
 
-    /// Fetches the next key-value pairs, for a response that is sent in pieces: about `bytes_max` bytes, but
-    /// at least one pair. Returns an empty list at the end.
+    /// Fetches the next key-value pairs, for a response that is sent in pieces: about `bytes_max`
+    /// bytes, but at least one pair. Returns an empty list at the end.
     ///
     /// # Errors
     /// The error of `values` if a value cannot be read.
     ///
     /// # Panics
     /// If the read sorts by value, which needs all values at once.
-    pub fn next_piece<V: Values>(&mut self, values: &V, bytes_max: usize) -> Result<Vec<KeyValue>, V::Error> {
+    pub fn next_piece<V: Values>(
+        &mut self,
+        values: &V,
+        bytes_max: usize,
+    ) -> Result<Vec<KeyValue>, V::Error> {
         // The cursor would fall behind.
         self.cursor = None;
         self.next_piece_with(|_| {}, values, bytes_max)
     }
 
-    /// Like [`Plan::next_piece`], with the index in place of the values if [`Plan::is_in_index`]. `look_up` passes its
-    /// argument to [`crate::State::look_up`] of the state that made the plan, which may have advanced since.
+    /// Like [`Plan::next_piece`], with the index in place of the values if [`Plan::is_in_index`].
+    /// `look_up` passes its argument to [`crate::State::look_up`] of the state that made the plan,
+    /// which may have advanced since.
     ///
     /// # Errors
     /// As [`Plan::next_piece`].
@@ -251,10 +259,11 @@ fn is_in_key_order(range: &Range) -> bool {
     range.sort_target == SortTarget::Key && range.sort_order != SortOrder::Descend
 }
 
-/// How many keys to collect. If the result is in key order, one more than the limit is enough to know whether
-/// there are more.
+/// How many keys to collect. If the result is in key order, one more than the limit is enough to
+/// know whether there are more.
 ///
-/// Like etcd, this also applies the limit before sorting if there is a sort target without an order, and no filter.
+/// Like etcd, this also applies the limit before sorting if there is a sort target without an
+/// order, and no filter.
 fn fetch_bound(range: &Range, limit: usize) -> usize {
     let cut_first = range.sort_order == SortOrder::None && !has_filter(range);
     if is_in_key_order(range) || cut_first {
@@ -272,14 +281,19 @@ fn has_filter(range: &Range) -> bool {
 }
 
 fn passes(range: &Range, point: &Point) -> bool {
-    let within =
-        |revision: i64, min: i64, max: i64| (min == 0 || revision >= min) && (max == 0 || revision <= max);
+    let within = |revision: i64, min: i64, max: i64| {
+        (min == 0 || revision >= min) && (max == 0 || revision <= max)
+    };
     within(point.main(), range.min_mod_revision, range.max_mod_revision)
-        && within(point.create, range.min_create_revision, range.max_create_revision)
+        && within(
+            point.create,
+            range.min_create_revision,
+            range.max_create_revision,
+        )
 }
 
-/// Sorts keys as requested. They must be in key order. Keys with the same attribute stay in key order, in
-/// both directions; etcd leaves their order undefined.
+/// Sorts keys as requested. They must be in key order. Keys with the same attribute stay in key
+/// order, in both directions; etcd leaves their order undefined.
 fn sort(range: &Range, limit: usize, found: &mut [Point]) -> Option<ByValue> {
     let descending = range.sort_order == SortOrder::Descend;
     let by = |found: &mut [Point], attribute: fn(&Point) -> i64| {

@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 /// Identifies a write by its transaction and its position within the transaction.
 ///
 /// Revisions are ordered like the writes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Revision {
     /// The revision of the transaction, which is the one that clients see. The first is 2.
     pub main: i64,

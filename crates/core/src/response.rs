@@ -34,8 +34,8 @@ pub enum Response {
     Txn {
         /// Whether all conditions held.
         succeeded: bool,
-        /// One response for each operation of the branch taken, with the revision for its header. That is 0
-        /// for nested transactions, because etcd omits it there.
+        /// One response for each operation of the branch taken, with the revision for its header.
+        /// That is 0 for nested transactions, because etcd omits it there.
         #[serde(deserialize_with = "nesting::one_deeper")]
         responses: Vec<(i64, Response)>,
     },
@@ -78,6 +78,7 @@ pub struct RangeResult {
     pub kvs: Vec<KeyValue>,
     /// Whether there are more keys than the limit allowed.
     pub more: bool,
-    /// The number of keys in the range at that revision, regardless of the limit and the revision filters.
+    /// The number of keys in the range at that revision, regardless of the limit and the revision
+    /// filters.
     pub count: i64,
 }

@@ -12,10 +12,11 @@ use crate::metadata::{MetadataEntry, MetadataKey};
 use crate::saved_keys::Decoder;
 use crate::{RecordHead, RestoreError, Revision, SavedKeysError, Source, State};
 
-/// Builds a [`State`] from records, in the order of their revisions, and metadata entries, in the order of their keys.
+/// Builds a [`State`] from records, in the order of their revisions, and metadata entries, in the
+/// order of their keys.
 ///
-/// The records may include some that a sweep had yet to delete. No read can reach them, and the sweep starts
-/// over after a restart.
+/// The records may include some that a sweep had yet to delete. No read can reach them, and the
+/// sweep starts over after a restart.
 ///
 /// Saved keys ([`Restorer::push_saved`]) can take the place of the records up to some revision.
 #[derive(Debug)]
@@ -57,10 +58,11 @@ impl Restorer {
         }
     }
 
-    /// Adds the next slice of [`State::save_keys`]. All slices come before the records, which must then be all those above
-    /// the revision through which the keys were saved.
+    /// Adds the next slice of [`State::save_keys`]. All slices come before the records, which must
+    /// then be all those above the revision through which the keys were saved.
     ///
-    /// Calls `keep` once for every write, and leaves out those for which it returns false: the ones that were swept since.
+    /// Calls `keep` once for every write, and leaves out those for which it returns false: the ones
+    /// that were swept since.
     ///
     /// # Errors
     /// If the slice is invalid or out of order. Some of its keys may have been added.
@@ -76,7 +78,8 @@ impl Restorer {
                 continue;
             };
             self.last = self.last.max(history.latest().revision());
-            // A deleted key has a lease if it was written again before its slice was saved. That record follows.
+            // A deleted key has a lease if it was written again before its slice was saved. That
+            // record follows.
             if saved.lease != 0 && history.live().is_some() {
                 self.attached.insert(saved.key.into(), saved.lease);
             }
@@ -97,7 +100,10 @@ impl Restorer {
     /// If the record is out of order or invalid.
     pub fn push(&mut self, at: Revision, head: RecordHead<'_>) -> Result<(), RestoreError> {
         if at <= self.last {
-            return Err(RestoreError::OutOfOrder { last: self.last, at });
+            return Err(RestoreError::OutOfOrder {
+                last: self.last,
+                at,
+            });
         }
         let lease = match head {
             RecordHead::Put { lease, .. } => lease,
@@ -119,8 +125,8 @@ impl Restorer {
         }
     }
 
-    /// Adds the next metadata entry, see [`State::metadata`]. Entries can be added before, after or between
-    /// the records.
+    /// Adds the next metadata entry, see [`State::metadata`]. Entries can be added before, after or
+    /// between the records.
     ///
     /// # Errors
     /// If the metadata entry is out of order.
@@ -149,7 +155,10 @@ impl Restorer {
         let possible = (State::FIRST_REVISION..=NUMBER_MAX).contains(&revision)
             && (State::NEVER_COMPACTED..=revision).contains(&compacted);
         if !possible {
-            return Err(RestoreError::ImpossibleNumbers { revision, compacted });
+            return Err(RestoreError::ImpossibleNumbers {
+                revision,
+                compacted,
+            });
         }
         if self.last.main > revision {
             return Err(RestoreError::AboveRevision {
@@ -212,8 +221,8 @@ fn is_sub(sub: i64) -> bool {
 }
 
 impl State {
-    /// Builds a state without metadata from records, in the order of their revisions, and the stored revision
-    /// and compacted revision; see [`Restorer`].
+    /// Builds a state without metadata from records, in the order of their revisions, and the
+    /// stored revision and compacted revision; see [`Restorer`].
     ///
     /// # Errors
     /// If the records or revisions are invalid.
@@ -291,7 +300,10 @@ mod tests {
             let numbers = restore(revision, compacted, &[]);
             assert_eq!(
                 numbers,
-                Err(RestoreError::ImpossibleNumbers { revision, compacted })
+                Err(RestoreError::ImpossibleNumbers {
+                    revision,
+                    compacted
+                })
             );
         }
     }

@@ -1,4 +1,5 @@
-//! A cluster's role in standby replication. [`Source`] stores the role as sentinel values, which only this module decodes.
+//! A cluster's role in standby replication. [`Source`] stores the role as sentinel values, which
+//! only this module decodes.
 
 use crate::{ERA_REVISIONS, Source, State};
 
@@ -28,7 +29,8 @@ pub enum Role {
     Primary,
     /// A new standby that has not reached its source yet.
     Unidentified,
-    /// The standby has copied part of a full backup, so its data is not a state that the source ever had.
+    /// The standby has copied part of a full backup, so its data is not a state that the source
+    /// ever had.
     Seeding {
         /// The ID of the source.
         of: u64,
@@ -54,7 +56,8 @@ pub enum Role {
         /// The ID of the successor.
         by: u64,
     },
-    /// A former primary that was replaced by force. It may have writes that its successor lacks, so it cannot follow.
+    /// A former primary that was replaced by force. It may have writes that its successor lacks, so
+    /// it cannot follow.
     Diverged {
         /// The ID of the successor.
         by: u64,

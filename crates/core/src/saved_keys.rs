@@ -1,7 +1,7 @@
 //! Saves the index of keys in slices, so that a start need not read every record.
 //!
-//! A slice is a sequence of keys in ascending order. It is stored on disk, so this layout never changes. Numbers are
-//! unsigned LEB128.
+//! A slice is a sequence of keys in ascending order. It is stored on disk, so this layout never
+//! changes. Numbers are unsigned LEB128.
 //!
 //! | a key | |
 //! | --- | --- |
@@ -53,11 +53,13 @@ pub enum SavedKeysError {
 }
 
 impl State {
-    /// Encodes up to `max_keys` keys, starting at `cursor`, or fewer if they take more than 256 KiB. Each has its unswept
-    /// writes up to the revision `through`, and its current lease. Keys without such writes count, but are left out.
+    /// Encodes up to `max_keys` keys, starting at `cursor`, or fewer if they take more than
+    /// 256 KiB. Each has its unswept writes up to the revision `through`, and its current lease.
+    /// Keys without such writes count, but are left out.
     ///
-    /// Start with `None` and continue with [`SavedKeys::next`]. Writes between the slices are possible, but no sweep.
-    /// Because of the leases, restoring the slices needs all records that were written until the last slice was saved.
+    /// Start with `None` and continue with [`SavedKeys::next`]. Writes between the slices are
+    /// possible, but no sweep. Because of the leases, restoring the slices needs all records that
+    /// were written until the last slice was saved.
     ///
     /// # Panics
     /// If `max_keys` is 0.
@@ -199,7 +201,9 @@ fn point(bytes: &mut &[u8], key_bytes: usize, previous: Revision) -> Result<Poin
         main: previous.main + number(bytes)?,
         sub: number(bytes)?,
     };
-    if !(State::FIRST_REVISION + 1..=NUMBER_MAX).contains(&at.main) || u32::try_from(at.sub).is_err() {
+    if !(State::FIRST_REVISION + 1..=NUMBER_MAX).contains(&at.main)
+        || u32::try_from(at.sub).is_err()
+    {
         return Err(SavedKeysError::Malformed);
     }
     if at <= previous {

@@ -18,7 +18,8 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// A longer pattern is refused, because matching takes the product of its length and that of a key.
+    /// A longer pattern is refused, because matching takes the product of its length and that of a
+    /// key.
     pub const GLOB_BYTES_MAX: usize = 256;
 
     /// Whether all keys of its range are in the set.
@@ -31,7 +32,9 @@ impl Selector {
         if self.is_range() && !self.is_prefix {
             return (self.text.clone(), Bytes::new());
         }
-        let start = self.text.slice_ref(self.literals().next().unwrap_or_default());
+        let start = self
+            .text
+            .slice_ref(self.literals().next().unwrap_or_default());
         let end = prefix_end(&start);
         if start.is_empty() {
             (Bytes::from_static(&[0]), end)
@@ -54,10 +57,16 @@ impl Selector {
             }
         }
         // The first occurrence of a literal leaves most room for the others.
-        literals.filter(|literal| !literal.is_empty()).all(|literal| {
-            let found = rest.windows(literal.len()).position(|window| window == literal);
-            found.inspect(|at| rest = &rest[at + literal.len()..]).is_some()
-        })
+        literals
+            .filter(|literal| !literal.is_empty())
+            .all(|literal| {
+                let found = rest
+                    .windows(literal.len())
+                    .position(|window| window == literal);
+                found
+                    .inspect(|at| rest = &rest[at + literal.len()..])
+                    .is_some()
+            })
     }
 
     fn literals(&self) -> impl DoubleEndedIterator<Item = &[u8]> {
@@ -65,7 +74,8 @@ impl Selector {
     }
 }
 
-/// The shortest beginning of `next` that is greater than `last`, which must be less than `next`. Keys can be too long for a URL.
+/// The shortest beginning of `next` that is greater than `last`, which must be less than `next`.
+/// Keys can be too long for a URL.
 pub fn separator(last: &[u8], next: &[u8]) -> Bytes {
     let same = last.iter().zip(next).take_while(|(a, b)| a == b).count();
     Bytes::copy_from_slice(&next[..=same])

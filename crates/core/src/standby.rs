@@ -1,5 +1,5 @@
-//! Standbys: clusters that copy another one, until they are promoted and take over. [`crate::State`] applies these
-//! changes in `copy.rs`.
+//! Standbys: clusters that copy another one, until they are promoted and take over.
+//! [`crate::State`] applies these changes in `copy.rs`.
 
 use std::collections::BTreeMap;
 
@@ -13,20 +13,23 @@ use crate::{AuthMetadata, Record, Revision, nesting::decode_limited};
 pub struct Source {
     /// The source's cluster ID.
     pub cluster_id: u64,
-    /// The revision of the backup with which the copy begins. Before it is reached, keys are missing. Negative in a cluster that has
-    /// accepted writes until it was fenced, see [`Source::fenced`].
+    /// The revision of the backup with which the copy begins. Before it is reached, keys are
+    /// missing. Negative in a cluster that has accepted writes until it was fenced, see
+    /// [`Source::fenced`].
     pub backup_revision: i64,
     /// The cutover in progress; 0 for none. Only this one can promote the standby.
     pub cutover: u64,
 }
 
-/// A forced promotion skips to the next multiple of this revision. So clients read everything again, and of two clusters that both accept
-/// writes, the revision alone tells which has replaced the other: the one in the later era.
+/// A forced promotion skips to the next multiple of this revision. So clients read everything
+/// again, and of two clusters that both accept writes, the revision alone tells which has replaced
+/// the other: the one in the later era.
 pub const ERA_REVISIONS: i64 = 1_000_000_000_000;
 
 /// The `backup_revision` of a cluster that has diverged.
 const DIVERGED: i64 = -1;
-/// The `backup_revision` of a fenced cluster whose successor is known to have taken over. Lower than the encoding of any token.
+/// The `backup_revision` of a fenced cluster whose successor is known to have taken over. Lower
+/// than the encoding of any token.
 const SUCCEEDED: i64 = DIVERGED - 2 - u32::MAX as i64;
 /// The `cutover` of a [`StandbyChange::Begin`] that is a redirection.
 const REDIRECTED: u64 = u64::MAX;
@@ -35,8 +38,9 @@ impl Source {
     /// The ID of a cutover that goes ahead even if the source does not stop its writes.
     pub const FORCED: u64 = u64::MAX - 1;
 
-    /// The source of a cluster that stops its writes so that `successor` can take over, and can then follow it. `token` names the
-    /// attempt: the successor waits until the stream of changes shows this source, because then it has the last write.
+    /// The source of a cluster that stops its writes so that `successor` can take over, and can
+    /// then follow it. `token` names the attempt: the successor waits until the stream of changes
+    /// shows this source, because then it has the last write.
     pub fn fenced(successor: u64, token: u32) -> Source {
         Source {
             cluster_id: successor,
@@ -54,7 +58,8 @@ impl Source {
         }
     }
 
-    /// The source of a cluster that `successor` has replaced by force. It may have writes that the successor lacks, so it cannot follow.
+    /// The source of a cluster that `successor` has replaced by force. It may have writes that the
+    /// successor lacks, so it cannot follow.
     pub fn diverged(successor: u64) -> Source {
         Source {
             cluster_id: successor,
@@ -68,7 +73,8 @@ impl Source {
         self.backup_revision < 0
     }
 
-    /// Whether it is [`Source::fenced`]. Such a cluster may have writes that its successor still lacks.
+    /// Whether it is [`Source::fenced`]. Such a cluster may have writes that its successor still
+    /// lacks.
     pub fn awaits_successor(&self) -> bool {
         (SUCCEEDED + 1..DIVERGED).contains(&self.backup_revision)
     }
@@ -108,14 +114,15 @@ pub enum StandbyChange {
 /// A part of the source's data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copied {
-    /// Complete revisions, in order. Those that the standby already has are skipped, so a copy can be repeated.
+    /// Complete revisions, in order. Those that the standby already has are skipped, so a copy can
+    /// be repeated.
     pub records: Vec<(Revision, Record)>,
     /// The revision of the source after them.
     pub revision: i64,
     /// The compacted revision of the source, see [`crate::State::compacted`].
     pub compacted: i64,
-    /// The TTLs of all leases by ID, if this copy contains them. Other leases are removed if they have no keys, and never
-    /// end otherwise.
+    /// The TTLs of all leases by ID, if this copy contains them. Other leases are removed if they
+    /// have no keys, and never end otherwise.
     pub leases: Option<BTreeMap<i64, i64>>,
     /// Settings, users and roles, if this copy contains them. They replace the existing ones.
     pub auth: Option<Vec<AuthMetadata>>,
@@ -144,12 +151,13 @@ fn options() -> impl Options {
 }
 
 impl StandbyChange {
-    /// The maximum size of an encoded change. Together with its caller, it must fit into an entry of the log. The deletion of
-    /// half a million keys fits in.
+    /// The maximum size of an encoded change. Together with its caller, it must fit into an entry
+    /// of the log. The deletion of half a million keys fits in.
     pub const BYTES_MAX: u64 = 31 << 20;
 
-    /// Replaces the source of a standby, or gives one to an empty cluster. With a fenced source, it makes any cluster a standby.
-    /// Earlier releases take it for a [`StandbyChange::Begin`], so all members must run this one.
+    /// Replaces the source of a standby, or gives one to an empty cluster. With a fenced source, it
+    /// makes any cluster a standby. Earlier releases take it for a [`StandbyChange::Begin`], so all
+    /// members must run this one.
     pub fn redirect(to: Source) -> StandbyChange {
         StandbyChange::Begin(Source {
             cutover: REDIRECTED,
@@ -160,12 +168,15 @@ impl StandbyChange {
     /// The source that [`StandbyChange::redirect`] was given.
     pub fn redirection(&self) -> Option<Source> {
         match self {
-            StandbyChange::Begin(to) if to.cutover == REDIRECTED => Some(Source { cutover: 0, ..*to }),
+            StandbyChange::Begin(to) if to.cutover == REDIRECTED => {
+                Some(Source { cutover: 0, ..*to })
+            }
             _ => None,
         }
     }
 
-    /// Encodes the change for a request to a node. `None` if it exceeds [`StandbyChange::BYTES_MAX`].
+    /// Encodes the change for a request to a node. `None` if it exceeds
+    /// [`StandbyChange::BYTES_MAX`].
     pub fn to_bytes(&self) -> Option<Vec<u8>> {
         options().serialize(self).ok()
     }

@@ -28,8 +28,8 @@ impl Default for State {
 impl State {
     /// The revision of an empty store.
     pub const FIRST_REVISION: i64 = 1;
-    /// The compacted revision before the first compaction. It is below 0, so that one compaction at revision
-    /// 0 is accepted, as in etcd.
+    /// The compacted revision before the first compaction. It is below 0, so that one compaction at
+    /// revision 0 is accepted, as in etcd.
     pub const NEVER_COMPACTED: i64 = -1;
 
     /// An empty store.
@@ -60,9 +60,9 @@ impl State {
         self.index.live()
     }
 
-    /// The size of the keys and values of all unswept records in bytes, including superseded ones. To free
-    /// that space, the store must be compacted and swept. Nodes sweep at different times, so the size can
-    /// differ between them.
+    /// The size of the keys and values of all unswept records in bytes, including superseded ones.
+    /// To free that space, the store must be compacted and swept. Nodes sweep at different times,
+    /// so the size can differ between them.
     pub fn live_bytes(&self) -> u64 {
         self.index.bytes()
     }
@@ -89,7 +89,8 @@ impl State {
     /// Plans a read, using only the index. The caller then fetches the values without a lock.
     ///
     /// # Errors
-    /// [`Error::FutureRevision`] if the revision does not exist yet, [`Error::Compacted`] if it was compacted.
+    /// [`Error::FutureRevision`] if the revision does not exist yet, [`Error::Compacted`] if it was
+    /// compacted.
     pub fn plan(&self, range: &Range) -> Result<Plan, Error> {
         self.plan_at(range, self.revision)
     }
@@ -111,24 +112,29 @@ impl State {
         Ok(Plan::new(&self.index, range, at, current))
     }
 
-    /// Looks up the next keys of a read without values, see [`Plan::next_piece_with`]. Takes about 0.1 ms at most, unless the
-    /// read has a filter.
+    /// Looks up the next keys of a read without values, see [`Plan::next_piece_with`]. Takes about
+    /// 0.1 ms at most, unless the read has a filter.
     pub fn look_up(&self, lookup: &mut KeyLookup<'_>) {
         lookup.run(&self.index, &self.leases, self.compacted..=self.revision);
     }
 
     /// Fetches the values of a plan that this state has just made.
-    pub(crate) fn finish<V: Values>(&self, plan: Plan, values: &V) -> Result<RangeResult, V::Error> {
+    pub(crate) fn finish<V: Values>(
+        &self,
+        plan: Plan,
+        values: &V,
+    ) -> Result<RangeResult, V::Error> {
         plan.finish_with(|lookup| self.look_up(lookup), values)
     }
 
-    /// The revision of the put that `key` held just before the write at `before`. `None` if the key did not
-    /// exist then, or if that put was swept. Watches use it for the previous value.
+    /// The revision of the put that `key` held just before the write at `before`. `None` if the key
+    /// did not exist then, or if that put was swept. Watches use it for the previous value.
     pub fn previous(&self, key: &[u8], before: Revision) -> Option<Revision> {
         Some(self.index.get(key)?.before(before)?.revision())
     }
 
-    /// The revision of the latest put or deletion of a key; `None` if it has none that is not swept.
+    /// The revision of the latest put or deletion of a key; `None` if it has none that is not
+    /// swept.
     pub fn last_write(&self, key: &[u8]) -> Option<i64> {
         Some(self.index.get(key)?.latest().main())
     }
@@ -139,9 +145,9 @@ impl State {
         live.map(|point| point.create)
     }
 
-    /// Whether the record of `key` at `at` exists and is still needed. Needed are all records from the
-    /// compacted revision on, and the put that a read at the compacted revision sees. The others are garbage
-    /// for [`State::sweep`].
+    /// Whether the record of `key` at `at` exists and is still needed. Needed are all records from
+    /// the compacted revision on, and the put that a read at the compacted revision sees. The
+    /// others are garbage for [`State::sweep`].
     pub fn kept(&self, at: Revision, key: &[u8]) -> bool {
         self.index
             .get(key)

@@ -1,14 +1,15 @@
-//! Evaluates a transaction before it writes: which branches run, and whether all of their operations are allowed.
+//! Evaluates a transaction before it writes: which branches run, and whether all of their
+//! operations are allowed.
 //!
-//! All comparisons, including those of nested transactions, see the state before the outermost transaction, so all
-//! branches are chosen first. Then puts are checked, then reads, as in etcd.
+//! All comparisons, including those of nested transactions, see the state before the outermost
+//! transaction, so all branches are chosen first. Then puts are checked, then reads, as in etcd.
 
 use std::cmp::Ordering;
 
 use crate::history::Point;
 use crate::{
-    Compare, CompareResult, CompareTarget, DeleteRange, Error, KeyRange, KeyValue, Op, Put, Range, Response,
-    Revision, State, Txn, Values,
+    Compare, CompareResult, CompareTarget, DeleteRange, Error, KeyRange, KeyValue, Op, Put, Range,
+    Response, Revision, State, Txn, Values,
 };
 
 /// The branch that a transaction takes, including its nested transactions.
@@ -27,7 +28,11 @@ pub(crate) enum TxnStep<'a> {
 
 impl<'a> Branch<'a> {
     /// Chooses the branches by evaluating all comparisons against the current state.
-    pub(crate) fn decide<V: Values>(state: &State, values: &V, txn: &'a Txn) -> Result<Branch<'a>, V::Error> {
+    pub(crate) fn decide<V: Values>(
+        state: &State,
+        values: &V,
+        txn: &'a Txn,
+    ) -> Result<Branch<'a>, V::Error> {
         let mut succeeded = true;
         for compare in &txn.compare {
             succeeded = holds(state, values, compare)?;
@@ -35,7 +40,11 @@ impl<'a> Branch<'a> {
                 break;
             }
         }
-        let ops = if succeeded { &txn.success } else { &txn.failure };
+        let ops = if succeeded {
+            &txn.success
+        } else {
+            &txn.failure
+        };
         let mut steps = Vec::with_capacity(ops.len());
         for op in ops {
             steps.push(match op {
@@ -65,9 +74,9 @@ impl<'a> Branch<'a> {
         Ok(())
     }
 
-    /// Rejects reads at revisions that do not exist yet or were compacted. Unlike outside a transaction,
-    /// negative revisions count as compacted, as in etcd. The exception is -1 in a store that was never
-    /// compacted, see [`State::NEVER_COMPACTED`].
+    /// Rejects reads at revisions that do not exist yet or were compacted. Unlike outside a
+    /// transaction, negative revisions count as compacted, as in etcd. The exception is -1 in a
+    /// store that was never compacted, see [`State::NEVER_COMPACTED`].
     pub(crate) fn check_ranges(&self, state: &State) -> Result<(), Error> {
         for step in &self.steps {
             match step {
@@ -75,7 +84,9 @@ impl<'a> Branch<'a> {
                 TxnStep::Range(range) if range.revision > state.revision => {
                     return Err(Error::FutureRevision);
                 }
-                TxnStep::Range(range) if range.revision < state.compacted => return Err(Error::Compacted),
+                TxnStep::Range(range) if range.revision < state.compacted => {
+                    return Err(Error::Compacted);
+                }
                 TxnStep::Txn(inner) => inner.check_ranges(state)?,
                 TxnStep::Range(_) | TxnStep::Put(_) | TxnStep::DeleteRange(_) => {}
             }
@@ -85,7 +96,11 @@ impl<'a> Branch<'a> {
 }
 
 /// Executes a read-only transaction whose ranges were checked.
-pub(crate) fn read<V: Values>(state: &State, values: &V, branch: &Branch<'_>) -> Result<Response, V::Error> {
+pub(crate) fn read<V: Values>(
+    state: &State,
+    values: &V,
+    branch: &Branch<'_>,
+) -> Result<Response, V::Error> {
     let mut responses = Vec::with_capacity(branch.steps.len());
     for step in &branch.steps {
         responses.push(match step {
@@ -93,10 +108,15 @@ pub(crate) fn read<V: Values>(state: &State, values: &V, branch: &Branch<'_>) ->
                 let plan = state
                     .plan(range)
                     .expect("the revision was checked against the same state");
-                (plan.header_revision, Response::Range(state.finish(plan, values)?))
+                (
+                    plan.header_revision,
+                    Response::Range(state.finish(plan, values)?),
+                )
             }
             TxnStep::Txn(inner) => (0, read(state, values, inner)?),
-            TxnStep::Put(_) | TxnStep::DeleteRange(_) => unreachable!("the transaction is read-only"),
+            TxnStep::Put(_) | TxnStep::DeleteRange(_) => {
+                unreachable!("the transaction is read-only")
+            }
         });
     }
     Ok(Response::Txn {
@@ -122,7 +142,8 @@ impl Values for NoValues {
     }
 }
 
-/// Whether the comparison holds for every key of its range. An empty range is treated like a missing key.
+/// Whether the comparison holds for every key of its range. An empty range is treated like a
+/// missing key.
 fn holds<V: Values>(state: &State, values: &V, compare: &Compare) -> Result<bool, V::Error> {
     let mut any = false;
     let mut answer = Ok(true);
@@ -135,7 +156,11 @@ fn holds<V: Values>(state: &State, values: &V, compare: &Compare) -> Result<bool
             matches!(answer, Ok(true))
         },
     );
-    if any { answer } else { Ok(missing_holds(compare)) }
+    if any {
+        answer
+    } else {
+        Ok(missing_holds(compare))
+    }
 }
 
 fn key_holds<V: Values>(values: &V, compare: &Compare, point: &Point) -> Result<bool, V::Error> {
@@ -149,7 +174,8 @@ fn key_holds<V: Values>(values: &V, compare: &Compare, point: &Point) -> Result<
     Ok(is(ordering, compare.result))
 }
 
-/// The numeric attributes of a missing key are 0. It has no value, not even an empty one, so comparing the value fails.
+/// The numeric attributes of a missing key are 0. It has no value, not even an empty one, so
+/// comparing the value fails.
 fn missing_holds(compare: &Compare) -> bool {
     match compare.target {
         CompareTarget::Version(attribute)

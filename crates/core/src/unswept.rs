@@ -1,5 +1,5 @@
-//! Lists the records that a store must contain according to the key index. The repair of a damaged block checks replacement
-//! records against this list.
+//! Lists the records that a store must contain according to the key index. The repair of a damaged
+//! block checks replacement records against this list.
 
 use bytes::Bytes;
 
@@ -18,7 +18,8 @@ pub struct Unswept {
 }
 
 impl Unswept {
-    /// Adds to `found` the writes at `wanted` revisions of up to `max_keys` keys. Returns the key to continue with.
+    /// Adds to `found` the writes at `wanted` revisions of up to `max_keys` keys. Returns the key
+    /// to continue with.
     pub fn collect(
         state: &State,
         from: &[u8],

@@ -1,21 +1,22 @@
 //! Validates requests without the state, before they are proposed.
 //!
-//! The checks, their order and their errors follow etcd 3.5, because clients and their tests see the first error.
+//! The checks, their order and their errors follow etcd 3.5, because clients and their tests see
+//! the first error.
 
 use std::collections::BTreeSet;
 
 use crate::intervals::Intervals;
 use crate::{Command, DeleteRange, Error, LeaseGrant, LeaseTerm, NESTING_MAX, Op, Put, Range, Txn};
 
-/// How deeply transactions can be nested within the outermost one. The caller takes up one of the levels that
-/// can be decoded.
+/// How deeply transactions can be nested within the outermost one. The caller takes up one of the
+/// levels that can be decoded.
 const INNER_MAX: usize = NESTING_MAX - 1;
 
 /// Limits of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The maximum length of each list of a transaction: `compare`, `success` and `failure`. A nested
-    /// transaction may use what the longest of these lists has left.
+    /// The maximum length of each list of a transaction: `compare`, `success` and `failure`. A
+    /// nested transaction may use what the longest of these lists has left.
     pub max_txn_ops: usize,
 }
 
@@ -50,8 +51,9 @@ impl Command {
 }
 
 impl Range {
-    /// Checks whether the read is well formed. (Sort options are checked when a request is converted to a
-    /// [`Range`], which cannot hold invalid ones. As in etcd, an empty key must be reported first.)
+    /// Checks whether the read is well formed. (Sort options are checked when a request is
+    /// converted to a [`Range`], which cannot hold invalid ones. As in etcd, an empty key must be
+    /// reported first.)
     ///
     /// # Errors
     /// [`Error::EmptyKey`].
@@ -102,7 +104,11 @@ impl Txn {
     }
 
     fn check_ops(&self, max_ops: usize, max_depth: usize) -> Result<(), Error> {
-        let ops = self.compare.len().max(self.success.len()).max(self.failure.len());
+        let ops = self
+            .compare
+            .len()
+            .max(self.success.len())
+            .max(self.failure.len());
         let left = max_ops.checked_sub(ops).ok_or(Error::TooManyOps)?;
         for compare in &self.compare {
             not_empty(&compare.key)?;
@@ -164,9 +170,9 @@ impl<'a> Written<'a> {
     }
 }
 
-/// Rejects a list that puts a key twice, or puts a key that it deletes. Keys covered by its own deletions, and by
-/// those of nested transactions, must be put neither by the list itself nor by a later nested transaction. (As in
-/// etcd, a nested put before a nested deletion is not detected.)
+/// Rejects a list that puts a key twice, or puts a key that it deletes. Keys covered by its own
+/// deletions, and by those of nested transactions, must be put neither by the list itself nor by a
+/// later nested transaction. (As in etcd, a nested put before a nested deletion is not detected.)
 fn written(ops: &[Op]) -> Result<Written<'_>, Error> {
     let mut written = Written::default();
     for op in ops {

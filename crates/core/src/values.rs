@@ -7,7 +7,8 @@ pub trait Values {
     /// Why a value could not be read. This is a fault of the node, never a response to a client.
     type Error;
 
-    /// Returns the content of the [`crate::Record::Put`] at `at`. It is only called for puts that have not been swept.
+    /// Returns the content of the [`crate::Record::Put`] at `at`. It is only called for puts that
+    /// have not been swept.
     ///
     /// # Errors
     /// If the value cannot be read.

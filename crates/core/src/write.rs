@@ -4,8 +4,8 @@ use crate::index::Index;
 use crate::key::Key;
 use crate::txn::{Branch, TxnStep};
 use crate::{
-    DeleteRange, Effects, Error, KeyRange, KeyValue, Put, Range, Record, Response, Revision, State, Txn,
-    Values,
+    DeleteRange, Effects, Error, KeyRange, KeyValue, Put, Range, Record, Response, Revision, State,
+    Txn, Values,
 };
 
 /// Why a command was aborted.
@@ -42,7 +42,9 @@ impl<V: Values> Values for Overlay<'_, V> {
 
     fn get(&self, at: Revision) -> Result<KeyValue, V::Error> {
         // Sub-revisions are consecutive from 0, so they are also positions in `own`.
-        let own = usize::try_from(at.sub).ok().and_then(|place| self.own.get(place));
+        let own = usize::try_from(at.sub)
+            .ok()
+            .and_then(|place| self.own.get(place));
         match own {
             Some((revision, Record::Put(kv))) if *revision == at => Ok(kv.clone()),
             _ => self.view.get(at),
@@ -117,7 +119,8 @@ impl<'a, V: Values> Writer<'a, V> {
         }
     }
 
-    /// Executes a put outside a transaction. Here etcd checks the lease before the key, and in a transaction after it.
+    /// Executes a put outside a transaction. Here etcd checks the lease before the key, and in a
+    /// transaction after it.
     pub(crate) fn single_put(&mut self, put: &Put) -> Result<Response, Stop<V::Error>> {
         self.state.check_lease(put)?;
         self.put(put)
@@ -157,7 +160,10 @@ impl<'a, V: Values> Writer<'a, V> {
         })
     }
 
-    pub(crate) fn delete_range(&mut self, delete: &DeleteRange) -> Result<Response, Stop<V::Error>> {
+    pub(crate) fn delete_range(
+        &mut self,
+        delete: &DeleteRange,
+    ) -> Result<Response, Stop<V::Error>> {
         let prev_kvs = if delete.prev_kv {
             self.read_for_delete(delete)?
         } else {
@@ -175,7 +181,8 @@ impl<'a, V: Values> Writer<'a, V> {
             };
             self.effects.records.push((at, Record::Delete { key }));
         });
-        let deleted = i64::try_from(self.effects.records.len() - before).expect("a length fits into an i64");
+        let deleted =
+            i64::try_from(self.effects.records.len() - before).expect("a length fits into an i64");
         Ok(Response::DeleteRange { deleted, prev_kvs })
     }
 
@@ -216,7 +223,11 @@ impl<'a, V: Values> Writer<'a, V> {
             let response = match step {
                 TxnStep::Range(range) => {
                     let plan = self.state.plan_at(range, self.visible())?;
-                    Response::Range(self.state.finish(plan, &self.overlay()).map_err(Stop::Fault)?)
+                    Response::Range(
+                        self.state
+                            .finish(plan, &self.overlay())
+                            .map_err(Stop::Fault)?,
+                    )
                 }
                 TxnStep::Put(put) => self.put(put)?,
                 TxnStep::DeleteRange(delete) => self.delete_range(delete)?,

@@ -1,5 +1,6 @@
-//! Compares the estimate that the quota uses with the memory that a process really takes. It is a program of its own with a single
-//! test, so that nothing else allocates meanwhile. `--nocapture` shows the figures.
+//! Compares the estimate that the quota uses with the memory that a process really takes. It is a
+//! program of its own with a single test, so that nothing else allocates meanwhile. `--nocapture`
+//! shows the figures.
 
 #![cfg(target_os = "linux")]
 // The rules for the state machine forbid files and output.
@@ -31,7 +32,9 @@ impl Values for Unread {
 
 fn resident_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/smaps_rollup").unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("Anonymous:"));
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("Anonymous:"));
     line.unwrap()
         .trim_end_matches("kB")
         .trim()
@@ -45,7 +48,10 @@ fn ordered(number: i64, bytes: usize) -> Bytes {
 }
 
 fn scattered(number: i64, bytes: usize) -> Bytes {
-    ordered(number.wrapping_pow(3).wrapping_mul(0x5851_f42d_4c95_7f2d), bytes)
+    ordered(
+        number.wrapping_pow(3).wrapping_mul(0x5851_f42d_4c95_7f2d),
+        bytes,
+    )
 }
 
 fn put(key: Bytes, lease: i64) -> Command {
@@ -84,7 +90,9 @@ const LOADS: [(&str, Load); 8] = [
     }),
     ("keys of one lease", |n| vec![put(ordered(n, 40), 1)]),
     ("leases", |n| vec![grant(n)]),
-    ("leases with a key", |n| vec![grant(n), put(ordered(n, 8), n)]),
+    ("leases with a key", |n| {
+        vec![grant(n), put(ordered(n, 8), n)]
+    }),
 ];
 
 /// The state, and its number of items.

@@ -1,6 +1,8 @@
-//! Reads user-supplied files and values, with a size limit, and decodes the text encodings that common editors use.
+//! Reads user-supplied files and values, with a size limit, and decodes the text encodings that
+//! common editors use.
 //!
-//! No error contains a part of the input, which may be a secret. Callers add the name of the file or flag.
+//! No error contains a part of the input, which may be a secret. Callers add the name of the file
+//! or flag.
 
 use std::{
     fs::File,
@@ -13,7 +15,8 @@ const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 /// Reads a file, which may also be a pipe or a device.
 ///
 /// # Errors
-/// [`ErrorKind::FileTooLarge`] as soon as more than `bytes_max` have been read, and those of the operating system.
+/// [`ErrorKind::FileTooLarge`] as soon as more than `bytes_max` have been read, and those of the
+/// operating system.
 pub fn read(path: impl AsRef<Path>, bytes_max: usize) -> io::Result<Vec<u8>> {
     read_from(File::open(path)?, bytes_max)
 }
@@ -42,8 +45,8 @@ pub fn read_text(path: impl AsRef<Path>, bytes_max: usize) -> io::Result<String>
     decode(&read(path, bytes_max)?)
 }
 
-/// Decodes UTF-8, or UTF-16 that begins with a byte order mark, as Windows PowerShell writes it. The mark is removed. Line ends
-/// stay as they are: [`str::lines`] knows both kinds.
+/// Decodes UTF-8, or UTF-16 that begins with a byte order mark, as Windows PowerShell writes it.
+/// The mark is removed. Line ends stay as they are: [`str::lines`] knows both kinds.
 ///
 /// # Errors
 /// [`ErrorKind::InvalidData`] for any other encoding.
@@ -56,11 +59,15 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
 }
 
 fn decode_utf8(bytes: &[u8]) -> io::Result<String> {
-    std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-        let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-        let why = format!("line {line} is not UTF-8: save the text as UTF-8");
-        io::Error::new(ErrorKind::InvalidData, why)
-    })
+    std::str::from_utf8(bytes)
+        .map(str::to_owned)
+        .map_err(|error| {
+            let line = bytes[..error.valid_up_to()]
+                .split(|byte| *byte == b'\n')
+                .count();
+            let why = format!("line {line} is not UTF-8: save the text as UTF-8");
+            io::Error::new(ErrorKind::InvalidData, why)
+        })
 }
 
 fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<String> {
@@ -75,7 +82,8 @@ fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<String> {
 /// Reads the next line, and removes its LF or CRLF. `None` at the end of the input.
 ///
 /// # Errors
-/// [`ErrorKind::FileTooLarge`] as soon as the line is longer than `bytes_max`, and those of the reader.
+/// [`ErrorKind::FileTooLarge`] as soon as the line is longer than `bytes_max`, and those of the
+/// reader.
 pub fn read_line(input: &mut impl BufRead, bytes_max: usize) -> io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
     let with_end = (bytes_max as u64).saturating_add(2);
@@ -107,8 +115,8 @@ fn too_large(what: &str, bytes_max: usize) -> io::Error {
 /// Quotes that a shell would have removed, and those that word processors make of them.
 const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
 
-/// A value without the spaces, line ends and quotes around it, and without a comment after the quotes. `docker --env-file`, for
-/// example, passes them all on.
+/// A value without the spaces, line ends and quotes around it, and without a comment after the
+/// quotes. `docker --env-file`, for example, passes them all on.
 #[must_use]
 pub fn clean(written: &str) -> &str {
     let is_invisible = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}');
@@ -142,7 +150,10 @@ mod tests {
     #[test]
     fn other_encodings_are_named_without_their_contents() {
         let latin1 = decode(b"a\nsecr\xe9t").unwrap_err();
-        assert_eq!(latin1.to_string(), "line 2 is not UTF-8: save the text as UTF-8");
+        assert_eq!(
+            latin1.to_string(),
+            "line 2 is not UTF-8: save the text as UTF-8"
+        );
         assert_eq!(
             decode(b"\xff\xfea\0b").unwrap_err().kind(),
             ErrorKind::InvalidData
@@ -155,7 +166,10 @@ mod tests {
         let file = read_from(io::repeat(0), 1 << 20).unwrap_err();
         assert_eq!(file.to_string(), "it is larger than the limit of 1 MiB");
         let line = read_line(&mut io::BufReader::new(io::repeat(0)), 100).unwrap_err();
-        assert_eq!(line.to_string(), "a line is longer than the limit of 100 bytes");
+        assert_eq!(
+            line.to_string(),
+            "a line is longer than the limit of 100 bytes"
+        );
     }
 
     #[test]

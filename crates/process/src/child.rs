@@ -13,15 +13,15 @@ use tokio::process::{Child, ChildStdin, Command};
 
 pub use rustix::process::Signal;
 
-/// The environment variable that makes a child stop when its standard input is closed. That happens however
-/// its parent ends.
+/// The environment variable that makes a child stop when its standard input is closed. That happens
+/// however its parent ends.
 pub const EXIT_WITH_PARENT: &str = "QUORATE_EXIT_WITH_PARENT";
-/// The only `QUORATE_` variable that children inherit. Others could give the nodes of a cluster settings that
-/// do not fit together.
+/// The only `QUORATE_` variable that children inherit. Others could give the nodes of a cluster
+/// settings that do not fit together.
 const SHARED: &str = "QUORATE_LOG_LEVEL";
 
-/// A [`Program::prefix`] for other programs than ours, which do not exit when their standard input is closed. With it, the kernel kills
-/// them when the thread that has started them ends.
+/// A [`Program::prefix`] for other programs than ours, which do not exit when their standard input
+/// is closed. With it, the kernel kills them when the thread that has started them ends.
 pub const ENDS_WITH_US: [&str; 3] = ["setpriv", "--pdeathsig", "KILL"];
 
 /// The flags that give a node its place in a cluster. etcd has the same ones.
@@ -37,7 +37,8 @@ pub struct NodeFlags<'a> {
     pub peer_url: &'a str,
     /// The name and the peer URL of every member, including this one.
     pub members: &'a [(String, String)],
-    /// Whether it has been added to a running cluster, instead of founding one with the other members.
+    /// Whether it has been added to a running cluster, instead of founding one with the other
+    /// members.
     pub is_added: bool,
 }
 
@@ -61,7 +62,11 @@ impl NodeFlags<'_> {
             ["--initial-cluster", &members.join(",")],
             ["--initial-cluster-state", state],
         ];
-        flags.as_flattened().iter().map(ToString::to_string).collect()
+        flags
+            .as_flattened()
+            .iter()
+            .map(ToString::to_string)
+            .collect()
     }
 }
 
@@ -79,14 +84,18 @@ pub struct Program {
 }
 
 impl Program {
-    /// Starts the program, with its output going to `log`. It gets its own process group, so that Ctrl-C in a
-    /// terminal reaches only the parent. It is killed when the [`Running`] is dropped. Must be called inside
-    /// a tokio runtime.
+    /// Starts the program, with its output going to `log`. It gets its own process group, so that
+    /// Ctrl-C in a terminal reaches only the parent. It is killed when the [`Running`] is dropped.
+    /// Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// If the program cannot be run.
     pub fn start(&self, log: File) -> io::Result<Running> {
-        let mut words = self.prefix.iter().map(PathBuf::from).chain([self.binary.clone()]);
+        let mut words = self
+            .prefix
+            .iter()
+            .map(PathBuf::from)
+            .chain([self.binary.clone()]);
         let mut command = Command::new(words.next().unwrap_or_default());
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
@@ -201,7 +210,8 @@ impl Restartable {
     }
 }
 
-/// The process group of a child that was started with `process_group(0)`. All its processes are killed when this is dropped.
+/// The process group of a child that was started with `process_group(0)`. All its processes are
+/// killed when this is dropped.
 #[derive(Debug)]
 pub struct Group(Option<Pid>);
 
@@ -227,7 +237,8 @@ impl Drop for Group {
     }
 }
 
-/// Asks a child to end, and with `group` also the rest of the group that it was started in with `process_group(0)`.
+/// Asks a child to end, and with `group` also the rest of the group that it was started in with
+/// `process_group(0)`.
 pub fn terminate(child: &Child, group: bool) {
     // Without an ID, it has ended, and been waited for.
     if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
@@ -264,7 +275,10 @@ impl Running {
         // After `wait` or `ended` has reaped the process, its ID may belong to another one.
         match self.child.id() {
             Some(_) => Ok(kill_process_group(self.pid, signal)?),
-            None => Err(io::Error::new(io::ErrorKind::NotFound, "the process has ended")),
+            None => Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                "the process has ended",
+            )),
         }
     }
 

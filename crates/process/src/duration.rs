@@ -40,12 +40,15 @@ pub fn with_days(text: &str) -> Option<Duration> {
         return parse(text);
     };
     let rest = if rest.is_empty() { "0" } else { rest };
-    let is_number = days.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    let is_number = days
+        .bytes()
+        .all(|byte| byte.is_ascii_digit() || byte == b'.');
     let days = parse(&format!("{days}h")).filter(|_| is_number)?;
     days.checked_mul(24)?.checked_add(parse(rest)?)
 }
 
-/// Parses a TTL such as `30s`, `7d` or `30` into seconds, rounded up so that nothing expires early; `None` if it is invalid or zero.
+/// Parses a TTL such as `30s`, `7d` or `30` into seconds, rounded up so that nothing expires early;
+/// `None` if it is invalid or zero.
 pub fn parse_ttl_s(text: &str) -> Option<i64> {
     let seconds = match crate::numbers::ungrouped(text).parse() {
         Ok(seconds) => seconds,
@@ -92,14 +95,28 @@ mod tests {
         ] {
             assert_eq!(parse(text), Some(Duration::from_millis(ms)), "{text}");
         }
-        for text in ["", "5", "m", "5d", "-5m", "5 m", "1h30", "99999999999999999999s"] {
+        for text in [
+            "",
+            "5",
+            "m",
+            "5d",
+            "-5m",
+            "5 m",
+            "1h30",
+            "99999999999999999999s",
+        ] {
             assert_eq!(parse(text), None, "{text}");
         }
     }
 
     #[test]
     fn a_ttl_is_whole_seconds_and_may_have_days() {
-        for (text, seconds) in [("30", 30), ("1500ms", 2), ("7d", 604_800), ("1d12h", 129_600)] {
+        for (text, seconds) in [
+            ("30", 30),
+            ("1500ms", 2),
+            ("7d", 604_800),
+            ("1d12h", 129_600),
+        ] {
             assert_eq!(parse_ttl_s(text), Some(seconds), "{text}");
         }
         for text in ["", "0", "0d", "-5", "d", "1w"] {

@@ -1,4 +1,5 @@
-//! Collects the fields of a log event with their types, for the JSON logs of the servers and the examples.
+//! Collects the fields of a log event with their types, for the JSON logs of the servers and the
+//! examples.
 
 use std::fmt::Debug;
 
@@ -7,7 +8,8 @@ use tracing::{
     field::{Field, Visit},
 };
 
-/// The names and values of an event's fields, in order. `V` is a JSON value, such as `serde_json::Value`.
+/// The names and values of an event's fields, in order. `V` is a JSON value, such as
+/// `serde_json::Value`.
 pub fn event_fields<V>(event: &Event<'_>) -> Vec<(&'static str, V)>
 where
     V: From<String> + From<bool> + From<i64> + From<u64> + From<f64>,

@@ -61,17 +61,18 @@ pub mod internals {
     pub use crate::threads::{InvalidThreads, configured_threads, runtime};
 }
 
-/// The allocator of every program. It is defined here because the crates of the programs are compiled without
-/// optimization.
+/// The allocator of every program. It is defined here because the crates of the programs are
+/// compiled without optimization.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// How long to wait for remaining tasks when a program ends, so that an unresponsive disk or name server
-/// cannot block it.
+/// How long to wait for remaining tasks when a program ends, so that an unresponsive disk or name
+/// server cannot block it.
 const LAST_TASKS: Duration = Duration::from_secs(1);
 
-/// Runs a program on a new runtime, by default with as many threads as `TOKIO_WORKER_THREADS` says, or else one per core. Without worker
-/// threads, everything runs on the thread that calls this. A panic ends the process.
+/// Runs a program on a new runtime, by default with as many threads as `TOKIO_WORKER_THREADS` says,
+/// or else one per core. Without worker threads, everything runs on the thread that calls this. A
+/// panic ends the process.
 ///
 /// # Errors
 /// If the runtime cannot be created, for example because the variable is invalid.
@@ -83,8 +84,8 @@ pub fn run<T>(worker_threads: Option<usize>, program: impl Future<Output = T>) -
     Ok(outcome)
 }
 
-/// Like `tokio::spawn`, for tasks that are rarely started. tokio's code for a task is large, and this compiles it once instead of for
-/// each type of task.
+/// Like `tokio::spawn`, for tasks that are rarely started. tokio's code for a task is large, and
+/// this compiles it once instead of for each type of task.
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     fn spawn_boxed(task: Pin<Box<dyn Future<Output = ()> + Send>>) -> JoinHandle<()> {
         tokio::spawn(task)
@@ -92,22 +93,24 @@ pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> 
     spawn_boxed(Box::pin(task))
 }
 
-/// Starts logging to standard error. Lines that cannot be written, for example because the disk is full, are dropped.
+/// Starts logging to standard error. Lines that cannot be written, for example because the disk is
+/// full, are dropped.
 pub fn log(filter: Targets) {
     tracing_subscriber::fmt()
         .with_max_level(LevelFilter::TRACE)
         .fmt_fields(plain::LogFields)
         .with_writer(io::stderr)
         .with_ansi(io::stderr().is_terminal())
-        // Otherwise a failed write would be reported to standard error, with a panic if that fails, too.
+        // Otherwise a failed write would be reported to standard error, with a panic if that fails,
+        // too.
         .log_internal_errors(false)
         .finish()
         .with(filter)
         .init();
 }
 
-/// The log filter for programs that have no flag for it: the value of `RUST_LOG`, such as `debug` or
-/// `kv_node=debug,info`, or else `default`.
+/// The log filter for programs that have no flag for it: the value of `RUST_LOG`, such as `debug`
+/// or `kv_node=debug,info`, or else `default`.
 pub fn log_filter_of_env(default: LevelFilter) -> Targets {
     let mut warn = |warning| errln!("warning: RUST_LOG: {warning}");
     let written = std::env::var("RUST_LOG").unwrap_or_default();

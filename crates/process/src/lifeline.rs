@@ -1,7 +1,9 @@
-//! Decides when a server stops: on SIGTERM or SIGINT and, as a child of `quorate demo`, when the parent has ended.
+//! Decides when a server stops: on SIGTERM or SIGINT and, as a child of `quorate demo`, when the
+//! parent has ended.
 //!
-//! The parent holds the other end of the child's standard input and never writes to it. However the parent
-//! ends, even by SIGKILL, the kernel closes that end, and the child reads the end of its input.
+//! The parent holds the other end of the child's standard input and never writes to it. However the
+//! parent ends, even by SIGKILL, the kernel closes that end, and the child reads the end of its
+//! input.
 
 use std::io::Read;
 use std::time::Duration;
@@ -36,8 +38,8 @@ pub fn shutdown() -> std::io::Result<impl Future<Output = ()> + Send + 'static> 
     })
 }
 
-/// Completes at the end of standard input. A separate thread waits for it, because a read of standard input
-/// cannot be cancelled, and would keep the runtime from stopping.
+/// Completes at the end of standard input. A separate thread waits for it, because a read of
+/// standard input cannot be cancelled, and would keep the runtime from stopping.
 fn parent_gone() -> oneshot::Receiver<()> {
     let (gone, receiver) = oneshot::channel();
     std::thread::spawn(move || {

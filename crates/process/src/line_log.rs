@@ -1,7 +1,8 @@
 //! A file with a line for each request, such as an access log or an audit log.
 //!
-//! A thread of its own writes the lines, so requests never wait for the disk. If it cannot keep up, lines are dropped, and a warning
-//! reports their number. A file that is moved away or removed is created again, so rotating it needs no signal.
+//! A thread of its own writes the lines, so requests never wait for the disk. If it cannot keep up,
+//! lines are dropped, and a warning reports their number. A file that is moved away or removed is
+//! created again, so rotating it needs no signal.
 
 use std::{
     fmt,
@@ -42,8 +43,8 @@ impl fmt::Debug for LineLog {
 }
 
 impl LineLog {
-    /// Appends to a file, or to standard output if that is `-`. `name` is for warnings. `on_loss` gets the number of lines that were
-    /// dropped, or could not be written.
+    /// Appends to a file, or to standard output if that is `-`. `name` is for warnings. `on_loss`
+    /// gets the number of lines that were dropped, or could not be written.
     ///
     /// # Errors
     /// If the file cannot be opened.
@@ -88,7 +89,11 @@ impl Shared {
         let mut is_failing = false;
         while let Some((batch, lines)) = self.queue.take_batch() {
             // A failed write may have ended within a line.
-            let ended = if is_failing { output.write(b"\n") } else { Ok(()) };
+            let ended = if is_failing {
+                output.write(b"\n")
+            } else {
+                Ok(())
+            };
             let written = ended.and_then(|()| output.write(&batch));
             if let Err(error) = &written {
                 (self.on_loss)(batch.iter().filter(|byte| **byte == b'\n').count() as u64);
@@ -98,7 +103,10 @@ impl Shared {
             }
             is_failing = written.is_err();
             if lines > 0 {
-                tracing::warn!(lines, "lines dropped from the {name}: writing it is too slow");
+                tracing::warn!(
+                    lines,
+                    "lines dropped from the {name}: writing it is too slow"
+                );
             }
             std::thread::sleep(PAUSE);
         }
@@ -198,8 +206,12 @@ mod tests {
         opening.join().unwrap().read_to_end(&mut written).unwrap();
         closing.join().unwrap();
         assert_eq!(written.len(), (lines - lost) * line.len());
-        // One batch was being written and one was waiting. Small batches before them fit into the pipe, which has 16 pages.
+        // One batch was being written and one was waiting. Small batches before them fit into the
+        // pipe, which has 16 pages.
         let pipe_bytes_max = 16 * (64 << 10);
-        assert!(written.len() <= 2 * WAITING_BYTES_MAX + pipe_bytes_max, "{lost}");
+        assert!(
+            written.len() <= 2 * WAITING_BYTES_MAX + pipe_bytes_max,
+            "{lost}"
+        );
     }
 }

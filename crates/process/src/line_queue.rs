@@ -1,8 +1,10 @@
-//! A bounded queue of log lines for a writer thread, so that a stalled disk or pipe cannot block a server.
+//! A bounded queue of log lines for a writer thread, so that a stalled disk or pipe cannot block a
+//! server.
 //!
-//! A server's own log is written line by line ([`LineQueue::start`]), and callers wait briefly for their line. As long as the output
-//! works, a line is therefore written before its effects are visible, and before the process ends. Access and audit logs are written
-//! in batches (`line_log`), and their callers never wait.
+//! A server's own log is written line by line ([`LineQueue::start`]), and callers wait briefly for
+//! their line. As long as the output works, a line is therefore written before its effects are
+//! visible, and before the process ends. Access and audit logs are written in batches (`line_log`),
+//! and their callers never wait.
 
 use std::{
     collections::VecDeque,
@@ -45,7 +47,8 @@ impl LineQueue {
         })
     }
 
-    /// Starts a thread that passes each line to `write`. Once it has caught up, `report` gets the number of dropped lines.
+    /// Starts a thread that passes each line to `write`. Once it has caught up, `report` gets the
+    /// number of dropped lines.
     ///
     /// # Errors
     /// If the thread cannot be started.
@@ -64,11 +67,14 @@ impl LineQueue {
                 }
             }
         };
-        std::thread::Builder::new().name("log".to_owned()).spawn(work)?;
+        std::thread::Builder::new()
+            .name("log".to_owned())
+            .spawn(work)?;
         Ok(queue)
     }
 
-    /// Adds a line, and waits for it as [`LineQueue::flush`] does. Returns false if the queue is full and the line was dropped.
+    /// Adds a line, and waits for it as [`LineQueue::flush`] does. Returns false if the queue is
+    /// full and the line was dropped.
     pub fn push(&self, line: &[u8], timeout: Duration) -> bool {
         let mut state = self.state.lock();
         if state.bytes.len() >= self.bytes_max {
@@ -84,7 +90,8 @@ impl LineQueue {
         true
     }
 
-    /// Waits until all lines so far are written, or the oldest has waited for `timeout`. A stalled output costs that time only once.
+    /// Waits until all lines so far are written, or the oldest has waited for `timeout`. A stalled
+    /// output costs that time only once.
     pub fn flush(&self, timeout: Duration) {
         self.wait_until_written(self.state.lock(), timeout);
     }
@@ -115,8 +122,9 @@ impl LineQueue {
     /// Returns `None` once the queue is closed and empty.
     fn wait_for_lines(&self) -> Option<MutexGuard<'_, State>> {
         let mut state = self.state.lock();
-        self.added
-            .wait_while(&mut state, |state| state.lines.is_empty() && !state.is_closed);
+        self.added.wait_while(&mut state, |state| {
+            state.lines.is_empty() && !state.is_closed
+        });
         (!state.lines.is_empty()).then_some(state)
     }
 
@@ -167,8 +175,10 @@ mod tests {
         let (output, written) = mpsc::sync_channel(0);
         let (report, reported) = mpsc::channel();
         let write = move |line: &[u8]| output.send(line[0]).unwrap();
-        let queue =
-            LineQueue::start(CAPACITY_BYTES, write, move |lines| report.send(lines).unwrap()).unwrap();
+        let queue = LineQueue::start(CAPACITY_BYTES, write, move |lines| {
+            report.send(lines).unwrap()
+        })
+        .unwrap();
         for number in 0..10 {
             queue.push(&vec![number; CAPACITY_BYTES / 4], Duration::from_millis(1));
         }

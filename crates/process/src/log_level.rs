@@ -1,18 +1,22 @@
 //! Normalizes user-supplied log levels and filters.
 //!
-//! `tracing` treats an unknown level as a module name, and modules that a filter does not name log nothing. So a typo would
-//! turn the log off.
+//! `tracing` treats an unknown level as a module name, and modules that a filter does not name log
+//! nothing. So a typo would turn the log off.
 
 use tracing::level_filters::LevelFilter;
 
 use crate::settings::clean;
 
-/// Modules of `kv_node` that log and have moved, with their former and their current path. Filters may still name the former.
+/// Modules of `kv_node` that log and have moved, with their former and their current path. Filters
+/// may still name the former.
 const MOVED: &[(&str, &str)] = &[
     ("auth", "security::auth"),
     ("bootstrap", "cluster::bootstrap"),
     ("cluster::lending", "cluster::peer_repair"),
-    ("cluster::membership::copies", "cluster::membership::member_cache"),
+    (
+        "cluster::membership::copies",
+        "cluster::membership::member_cache",
+    ),
     ("cluster::succession", "cluster::leader_transfer"),
     ("cluster::succession::monitor", "cluster::leader_transfer"),
     ("consensus::raft::handover", "consensus::raft::transfer"),
@@ -38,8 +42,9 @@ const MOVED: &[(&str, &str)] = &[
     ("write", "consensus::write"),
 ];
 
-/// Rewrites a level, or a list such as `kv_node=debug,info`, to a filter that has a level for all modules. That is `default` if there is
-/// none, but at most `warn` if levels are only given for modules. `warn` is told about words that are probably misspelled levels.
+/// Rewrites a level, or a list such as `kv_node=debug,info`, to a filter that has a level for all
+/// modules. That is `default` if there is none, but at most `warn` if levels are only given for
+/// modules. `warn` is told about words that are probably misspelled levels.
 pub fn normalize(written: &str, default: LevelFilter, warn: &mut dyn FnMut(String)) -> String {
     let mut directives = Vec::new();
     let mut has_level = false;
@@ -86,7 +91,8 @@ fn moved(module: &str) -> impl Iterator<Item = String> {
             path.strip_prefix(module)
                 .is_some_and(|rest| rest.starts_with("::"))
         };
-        // A move within the module needs no directive, and one could override a more specific directive of the user.
+        // A move within the module needs no directive, and one could override a more specific
+        // directive of the user.
         let has_left = contains(former) && !contains(current);
         let rest = module.strip_prefix(former).or(has_left.then_some(""))?;
         Some(format!("kv_node::{current}{rest}"))
@@ -132,12 +138,28 @@ mod tests {
         use tracing::Level;
 
         for (written, target, is_logged) in [
-            ("kv_node::raft=debug,info", "consensus::raft::elections", true),
+            (
+                "kv_node::raft=debug,info",
+                "consensus::raft::elections",
+                true,
+            ),
             ("kv_node::raft=debug,info", "consensus::write", false),
-            ("kv_node::raft::elections", "consensus::raft::elections", true),
-            ("kv_node::raft::elections", "consensus::raft::handover", false),
+            (
+                "kv_node::raft::elections",
+                "consensus::raft::elections",
+                true,
+            ),
+            (
+                "kv_node::raft::elections",
+                "consensus::raft::handover",
+                false,
+            ),
             ("kv_node::peer=debug", "cluster::control::client", true),
-            ("kv_node::peer::control=debug", "consensus::peer::network", false),
+            (
+                "kv_node::peer::control=debug",
+                "consensus::peer::network",
+                false,
+            ),
             (
                 "debug,kv_node::membership=off",
                 "cluster::membership::pilot",
@@ -153,7 +175,11 @@ mod tests {
                 "cluster::leader_transfer::leader",
                 true,
             ),
-            ("kv_node=info,kv_node::consensus=debug", "consensus::raft", true),
+            (
+                "kv_node=info,kv_node::consensus=debug",
+                "consensus::raft",
+                true,
+            ),
         ] {
             let filter = normalize(written, LevelFilter::INFO, &mut drop);
             let filter: tracing_subscriber::filter::Targets = filter.parse().unwrap();

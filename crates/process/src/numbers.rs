@@ -2,11 +2,13 @@
 
 use std::borrow::Cow;
 
-/// What pages and documents put between groups of digits. A point is not among them: `1.433` may be a fraction.
+/// What pages and documents put between groups of digits. A point is not among them: `1.433` may be
+/// a fraction.
 const SEPARATORS: [char; 6] = [',', '_', '\'', ' ', '\u{a0}', '\u{202f}'];
 
-/// A whole number without surrounding white space and without separators between its groups of three digits: `1,433` becomes `1433`.
-/// Any other text, such as `1,43`, keeps its separators, so parsing it fails.
+/// A whole number without surrounding white space and without separators between its groups of
+/// three digits: `1,433` becomes `1433`. Any other text, such as `1,43`, keeps its separators, so
+/// parsing it fails.
 #[must_use]
 pub fn ungrouped(text: &str) -> Cow<'_, str> {
     let text = text.trim();
@@ -27,8 +29,9 @@ pub fn ungrouped(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// The ID of a member or a lease. It is hexadecimal, as the command line and the console print it. A number that is too long for that
-/// is decimal, as in JSON; nearly all IDs are that long, because they are random.
+/// The ID of a member or a lease. It is hexadecimal, as the command line and the console print it.
+/// A number that is too long for that is decimal, as in JSON; nearly all IDs are that long, because
+/// they are random.
 #[must_use]
 pub fn id(text: &str) -> Option<u64> {
     let text = text.trim();
@@ -38,10 +41,14 @@ pub fn id(text: &str) -> Option<u64> {
     }
 }
 
-/// The ID that somebody meant if they typed a short decimal number, which [`id`] has read as hexadecimal.
+/// The ID that somebody meant if they typed a short decimal number, which [`id`] has read as
+/// hexadecimal.
 #[must_use]
 pub fn id_if_decimal(read: u64) -> Option<u64> {
-    format!("{read:x}").parse().ok().filter(|meant| *meant != read)
+    format!("{read:x}")
+        .parse()
+        .ok()
+        .filter(|meant| *meant != read)
 }
 
 #[cfg(test)]
@@ -92,6 +99,9 @@ mod tests {
         ] {
             assert_eq!(id(text), expected, "{text}");
         }
-        assert_eq!([0x1234, 0x12a4, 7].map(id_if_decimal), [Some(1234), None, None]);
+        assert_eq!(
+            [0x1234, 0x12a4, 7].map(id_if_decimal),
+            [Some(1234), None, None]
+        );
     }
 }

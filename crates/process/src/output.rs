@@ -1,4 +1,5 @@
-//! Writes to standard output and error. `println!` and `eprintln!` panic if the reader is gone or the disk is full.
+//! Writes to standard output and error. `println!` and `eprintln!` panic if the reader is gone or
+//! the disk is full.
 
 use std::{
     io::{self, Write},
@@ -30,19 +31,24 @@ macro_rules! errln {
     };
 }
 
-/// Writes to standard output. A closed pipe is not an error, because a reader such as `head` stops when it has enough.
+/// Writes to standard output. A closed pipe is not an error, because a reader such as `head` stops
+/// when it has enough.
 ///
 /// # Errors
 /// If writing fails for another reason.
 pub fn print(text: impl AsRef<[u8]>) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
-    match stdout.write_all(text.as_ref()).and_then(|()| stdout.flush()) {
+    match stdout
+        .write_all(text.as_ref())
+        .and_then(|()| stdout.flush())
+    {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         result => result,
     }
 }
 
-/// Whether standard output is a pipe or a terminal whose reader is gone. This is known without writing to it.
+/// Whether standard output is a pipe or a terminal whose reader is gone. This is known without
+/// writing to it.
 pub fn is_closed() -> bool {
     has_no_reader(Some(&Timespec::default())).unwrap_or(false)
 }
@@ -51,8 +57,8 @@ pub fn is_closed() -> bool {
 pub async fn closed() {
     static READERS: LazyLock<watch::Receiver<()>> = LazyLock::new(|| {
         let (left, readers) = watch::channel(());
-        // This needs a thread: tokio can only wait for a non-blocking file, and making standard output
-        // non-blocking would also affect other processes that write to it.
+        // This needs a thread: tokio can only wait for a non-blocking file, and making standard
+        // output non-blocking would also affect other processes that write to it.
         thread::spawn(move || {
             loop {
                 match has_no_reader(None) {
@@ -74,5 +80,7 @@ fn has_no_reader(timeout: Option<&Timespec>) -> Result<bool, Errno> {
     let stdout = io::stdout();
     let mut watched = [PollFd::new(&stdout, PollFlags::empty())];
     poll(&mut watched, timeout)?;
-    Ok(watched[0].revents().intersects(PollFlags::ERR | PollFlags::HUP))
+    Ok(watched[0]
+        .revents()
+        .intersects(PollFlags::ERR | PollFlags::HUP))
 }

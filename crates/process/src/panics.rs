@@ -1,18 +1,19 @@
 //! A panic ends the process, in any thread or task.
 //!
-//! Otherwise a task that panics would just disappear while everything else continues: leases would never expire, or a
-//! follower would receive no more entries. A process that exits is restarted, and loses nothing that was acknowledged.
+//! Otherwise a task that panics would just disappear while everything else continues: leases would
+//! never expire, or a follower would receive no more entries. A process that exits is restarted,
+//! and loses nothing that was acknowledged.
 //!
-//! There are exceptions, which are *contained*: calls whose caller handles the panic, and work for a single client. A
-//! request that triggers a bug must not stop one server after another.
+//! There are exceptions, which are *contained*: calls whose caller handles the panic, and work for
+//! a single client. A request that triggers a bug must not stop one server after another.
 
 use std::{panic, process, thread};
 
 /// The exit code after a panic. It is the same as after a panic in the main thread.
 const EXIT_CODE: i32 = 101;
-/// A thread of sled that moves records within their file. No other thread waits for it. If it panics because
-/// of damaged data, the damage is found again when the store is opened or the record is read, where panics
-/// are contained.
+/// A thread of sled that moves records within their file. No other thread waits for it. If it
+/// panics because of damaged data, the damage is found again when the store is opened or the record
+/// is read, where panics are contained.
 const SLEDS_CLEANER: &str = "log flusher";
 
 tokio::task_local! {

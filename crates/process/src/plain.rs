@@ -1,9 +1,10 @@
 //! Escapes untrusted text, so that a terminal displays it without interpreting it.
 //!
-//! Names may contain anything. Printed as they are, they could move the cursor, forge a line, or reverse the text after them.
+//! Names may contain anything. Printed as they are, they could move the cursor, forge a line, or
+//! reverse the text after them.
 //!
-//! Such characters are escaped where they are printed, and not refused where they enter, because etcd accepts
-//! them and stored ones must keep working.
+//! Such characters are escaped where they are printed, and not refused where they enter, because
+//! etcd accepts them and stored ones must keep working.
 
 use std::fmt::{self, Debug, Display, Write};
 
@@ -13,17 +14,20 @@ use tracing_subscriber::{
     fmt::format::{DefaultVisitor, Writer},
 };
 
-/// Whether a terminal acts on a character: control characters, line separators, and those that change the direction of text.
-/// Joiners are not among them, because Persian, Indic scripts and emoji need them.
+/// Whether a terminal acts on a character: control characters, line separators, and those that
+/// change the direction of text. Joiners are not among them, because Persian, Indic scripts and
+/// emoji need them.
 #[must_use]
 pub fn is_control(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Displays a value on one line, with every [control character](is_control) written as `\n`, `\x1b` or `\u202e`.
+/// Displays a value on one line, with every [control character](is_control) written as `\n`, `\x1b`
+/// or `\u202e`.
 ///
-/// Everything else is unchanged, also a backslash. So `DOMAIN\ann` keeps its form, and escaping twice does no harm.
+/// Everything else is unchanged, also a backslash. So `DOMAIN\ann` keeps its form, and escaping
+/// twice does no harm.
 #[derive(Clone, Copy, Debug)]
 pub struct Plain<T>(pub T);
 
@@ -56,7 +60,8 @@ impl Write for Escaping<'_> {
     }
 }
 
-/// Returns equivalent JSON that also escapes the [control characters](is_control) that JSON allows in strings.
+/// Returns equivalent JSON that also escapes the [control characters](is_control) that JSON allows
+/// in strings.
 #[must_use]
 pub fn json(text: &str) -> String {
     let mut out = String::with_capacity(text.len());

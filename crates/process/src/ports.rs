@@ -1,8 +1,8 @@
 //! Reserves ports for servers in tests.
 //!
-//! A server binds its port later, because a node must return on the same port after it was killed, and etcd takes no open
-//! sockets. The reservation keeps out other tests and the kernel's own choices, but not an unrelated server that starts in
-//! between.
+//! A server binds its port later, because a node must return on the same port after it was killed,
+//! and etcd takes no open sockets. The reservation keeps out other tests and the kernel's own
+//! choices, but not an unrelated server that starts in between.
 
 use std::{
     io,
@@ -11,19 +11,21 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// The ports are below the range that the kernel uses for outgoing connections, so that a restarted server
-/// finds its port free.
+/// The ports are below the range that the kernel uses for outgoing connections, so that a restarted
+/// server finds its port free.
 const FIRST: u16 = 15_000;
 const COUNT: u16 = 15_000;
 
 /// Reserves consecutive TCP ports on the loopback interface, and returns the first one.
 ///
-/// While this process runs, they are not reserved again, by this or any other process, even if nothing listens on them.
+/// While this process runs, they are not reserved again, by this or any other process, even if
+/// nothing listens on them.
 ///
 /// # Errors
 /// If there are not enough consecutive free ports.
 pub fn reserve(count: u16) -> io::Result<u16> {
-    // A TCP port is reserved by a UDP socket on the port of the same number, because the two do not conflict.
+    // A TCP port is reserved by a UDP socket on the port of the same number, because the two do not
+    // conflict.
     static RESERVED: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
     let mut reserved = RESERVED.lock();
     // Concurrent processes start their search at different ports, so they rarely conflict.

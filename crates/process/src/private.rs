@@ -1,5 +1,5 @@
-//! Files that other users of the machine cannot read. A store contains the secret that signs tokens, so reading it
-//! gives full access.
+//! Files that other users of the machine cannot read. A store contains the secret that signs
+//! tokens, so reading it gives full access.
 
 use std::{
     fs::{self, DirBuilder, File, Permissions},
@@ -24,7 +24,8 @@ const OTHERS: u32 = 0o077;
 /// The umask with which this process was started.
 static UMASK: OnceLock<Mode> = OnceLock::new();
 
-/// Makes all files and directories that this process creates from now on accessible only to its user.
+/// Makes all files and directories that this process creates from now on accessible only to its
+/// user.
 pub fn keep_all() {
     let before = umask(Mode::RWXG | Mode::RWXO);
     // The first call counts: later ones would find our own.
@@ -58,7 +59,8 @@ pub fn create(path: &Path) -> io::Result<File> {
         .open(path)?;
     // Opening an existing file does not change its mode.
     match file.set_permissions(Permissions::from_mode(0o600)) {
-        // Either the mount has fixed modes, or the file belongs to another user. A new file is as private as the mount allows.
+        // Either the mount has fixed modes, or the file belongs to another user. A new file is as
+        // private as the mount allows.
         Err(error) if is_refused(&error) => {
             drop(file);
             fs::remove_file(path)?;
@@ -68,14 +70,17 @@ pub fn create(path: &Path) -> io::Result<File> {
     }
 }
 
-/// Whether a file system has refused to change a file's mode or times. Mounts with a fixed owner, such as SMB shares, always do.
+/// Whether a file system has refused to change a file's mode or times. Mounts with a fixed owner,
+/// such as SMB shares, always do.
 fn is_refused(error: &io::Error) -> bool {
     let kinds = [io::ErrorKind::PermissionDenied, io::ErrorKind::Unsupported];
-    // On macOS, `ENOTSUP` is not the same number as `EOPNOTSUPP`, which is what `Unsupported` stands for.
+    // On macOS, `ENOTSUP` is not the same number as `EOPNOTSUPP`, which is what `Unsupported`
+    // stands for.
     kinds.contains(&error.kind()) || Errno::from_io_error(error) == Some(Errno::NOTSUP)
 }
 
-/// The result of changing a file's mode or times, for a caller that can continue if the mount does not allow that.
+/// The result of changing a file's mode or times, for a caller that can continue if the mount does
+/// not allow that.
 ///
 /// # Errors
 /// All other errors.
@@ -107,8 +112,8 @@ pub fn create_new(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Replaces a file, or creates it, so that only this user can access it. Durable once this returns; until then, the path
-/// has its old content.
+/// Replaces a file, or creates it, so that only this user can access it. Durable once this returns;
+/// until then, the path has its old content.
 ///
 /// # Errors
 /// If the file system returns an error.
@@ -130,9 +135,10 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Removes other users' access to the entries of a directory whose names are `is_own`, with everything in them.
-/// Does the same for the directory itself, unless it contains other entries or belongs to another user:
-/// `--data-dir /tmp` must not lock everyone out of /tmp. Returns whether other users had access to anything.
+/// Removes other users' access to the entries of a directory whose names are `is_own`, with
+/// everything in them. Does the same for the directory itself, unless it contains other entries or
+/// belongs to another user: `--data-dir /tmp` must not lock everyone out of /tmp. Returns whether
+/// other users had access to anything.
 ///
 /// # Errors
 /// If the file system returns an error.
@@ -161,7 +167,8 @@ pub fn shut(dir: &Path, is_own: impl Fn(&str) -> bool) -> io::Result<bool> {
     }
 }
 
-/// Removes other users' access to a file, or to a directory with everything in it. Returns whether they had access.
+/// Removes other users' access to a file, or to a directory with everything in it. Returns whether
+/// they had access.
 fn shut_all(path: &Path) -> io::Result<bool> {
     let metadata = fs::symlink_metadata(path)?;
     let mode = metadata.permissions().mode();
@@ -178,8 +185,8 @@ fn shut_all(path: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Gives everything that root has created in a directory to the owner of the directory: a server that runs as that user
-/// could not read it. Does nothing unless this process runs as root.
+/// Gives everything that root has created in a directory to the owner of the directory: a server
+/// that runs as that user could not read it. Does nothing unless this process runs as root.
 ///
 /// # Errors
 /// If the file system returns an error.
@@ -208,8 +215,8 @@ pub fn hand_over_entries(dir: &Path, is_own: fn(&str) -> bool) -> io::Result<()>
     }
 }
 
-/// The owner can change the directory at the same time. So names are looked up in open directories and links are not
-/// followed: otherwise, the owner could get any file of the machine.
+/// The owner can change the directory at the same time. So names are looked up in open directories
+/// and links are not followed: otherwise, the owner could get any file of the machine.
 fn give(dir: BorrowedFd<'_>, owner: Uid, group: Gid, is_own: fn(&str) -> bool) -> io::Result<()> {
     for entry in Dir::read_from(dir)? {
         let entry = entry?;
@@ -221,7 +228,13 @@ fn give(dir: BorrowedFd<'_>, owner: Uid, group: Gid, is_own: fn(&str) -> bool) -
         let is_dir = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
         // A file with another name may belong to something else.
         if found.st_uid == 0 && (is_dir || found.st_nlink == 1) {
-            chownat(dir, name, Some(owner), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
+            chownat(
+                dir,
+                name,
+                Some(owner),
+                Some(group),
+                AtFlags::SYMLINK_NOFOLLOW,
+            )?;
         }
         if is_dir {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;

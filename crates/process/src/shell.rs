@@ -1,7 +1,8 @@
-//! Quotes the arguments of commands that people paste into a shell. `kv-node/console/shell.js` does the same for the console.
+//! Quotes the arguments of commands that people paste into a shell. `kv-node/console/shell.js` does
+//! the same for the console.
 //!
-//! The crate `shlex` would leave control characters and bytes that are not UTF-8 in its quotes. Terminals act on the former, and
-//! neither survives being copied from a screen.
+//! The crate `shlex` would leave control characters and bytes that are not UTF-8 in its quotes.
+//! Terminals act on the former, and neither survives being copied from a screen.
 
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
@@ -31,8 +32,13 @@ pub fn is_hidden(c: char) -> bool {
 /// A word that `printf` produces, because dash does not know `$'…'`.
 fn printed(bytes: &[u8]) -> String {
     // The shell drops newlines at the end of a command's output.
-    let newlines = bytes.iter().rev().take_while(|byte| **byte == b'\n').count();
-    let octal = |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("\\{byte:03o}")).collect() };
+    let newlines = bytes
+        .iter()
+        .rev()
+        .take_while(|byte| **byte == b'\n')
+        .count();
+    let octal =
+        |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("\\{byte:03o}")).collect() };
     let mut format = String::new();
     for chunk in bytes[..bytes.len() - newlines].utf8_chunks() {
         for c in chunk.valid().chars() {
@@ -62,7 +68,10 @@ mod tests {
     fn words_are_as_simple_as_possible() {
         assert_eq!(word("/var/lib/n1"), "/var/lib/n1");
         assert_eq!(word("Zoë's $HOME"), r"'Zoë'\''s $HOME'");
-        assert_eq!(word(OsStr::from_bytes(b"caf\xe9")), r#""$(printf 'caf\351')""#);
+        assert_eq!(
+            word(OsStr::from_bytes(b"caf\xe9")),
+            r#""$(printf 'caf\351')""#
+        );
     }
 
     fn piece() -> impl Strategy<Value = Vec<u8>> {

@@ -1,7 +1,8 @@
 //! Finds servers through DNS, as `--discovery-srv` of etcd and etcdctl does.
 //!
-//! A domain lists them in SRV records (RFC 2782), each with a host and a port. For a service such as `etcd-server`, those that use TLS are
-//! listed under `_etcd-server-ssl._tcp`, others under `_etcd-server._tcp`.
+//! A domain lists them in SRV records (RFC 2782), each with a host and a port. For a service such
+//! as `etcd-server`, those that use TLS are listed under `_etcd-server-ssl._tcp`, others under
+//! `_etcd-server._tcp`.
 
 use std::{
     io::{Error, ErrorKind, Result},
@@ -24,13 +25,15 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a response over UDP that is not truncated.
 const DATAGRAM_BYTES: usize = 512;
 
-/// The URLs that a domain lists for a service. `suffix` is etcd's `--discovery-srv-name`, which tells several clusters of a
-/// domain apart.
+/// The URLs that a domain lists for a service. `suffix` is etcd's `--discovery-srv-name`, which
+/// tells several clusters of a domain apart.
 ///
 /// # Errors
 /// When no server responds.
 pub async fn urls(service: &str, domain: &str, suffix: &str) -> Result<Vec<String>> {
-    let settings = tokio::fs::read_to_string(SETTINGS).await.unwrap_or_default();
+    let settings = tokio::fs::read_to_string(SETTINGS)
+        .await
+        .unwrap_or_default();
     listed(&servers(&settings), service, domain, suffix).await
 }
 
@@ -43,14 +46,21 @@ fn servers(settings: &str) -> Vec<SocketAddr> {
             .parse::<IpAddr>()
             .ok()
     });
-    let mut servers: Vec<_> = addresses.map(|address| SocketAddr::new(address, PORT)).collect();
+    let mut servers: Vec<_> = addresses
+        .map(|address| SocketAddr::new(address, PORT))
+        .collect();
     if servers.is_empty() {
         servers.push(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), PORT));
     }
     servers
 }
 
-async fn listed(servers: &[SocketAddr], service: &str, domain: &str, suffix: &str) -> Result<Vec<String>> {
+async fn listed(
+    servers: &[SocketAddr],
+    service: &str,
+    domain: &str,
+    suffix: &str,
+) -> Result<Vec<String>> {
     let suffix = match suffix {
         "" => String::new(),
         suffix => format!("-{suffix}"),
@@ -58,9 +68,16 @@ async fn listed(servers: &[SocketAddr], service: &str, domain: &str, suffix: &st
     let mut urls = Vec::new();
     let mut failure = None;
     for (scheme, tls) in [("https", "-ssl"), ("http", "")] {
-        let name = format!("_{service}{tls}{suffix}._tcp.{}", domain.trim_end_matches('.'));
+        let name = format!(
+            "_{service}{tls}{suffix}._tcp.{}",
+            domain.trim_end_matches('.')
+        );
         match ask_any(servers, &name).await {
-            Ok(targets) => urls.extend(targets.into_iter().map(|target| format!("{scheme}://{target}"))),
+            Ok(targets) => urls.extend(
+                targets
+                    .into_iter()
+                    .map(|target| format!("{scheme}://{target}")),
+            ),
             Err(error) => failure = Some(error),
         }
     }
@@ -80,7 +97,12 @@ async fn ask_any(servers: &[SocketAddr], name: &str) -> Result<Vec<String>> {
         let answer = timeout(QUERY_TIMEOUT, ask(*server, name)).await;
         match answer.unwrap_or_else(|_| Err(Error::new(ErrorKind::TimedOut, "no response"))) {
             Ok(targets) => return Ok(targets),
-            Err(error) => failure = Some(Error::new(error.kind(), format!("DNS server {server}: {error}"))),
+            Err(error) => {
+                failure = Some(Error::new(
+                    error.kind(),
+                    format!("DNS server {server}: {error}"),
+                ))
+            }
         }
     }
     Err(failure.unwrap_or_else(|| Error::other("there is no DNS server")))
@@ -92,7 +114,9 @@ async fn ask(server: SocketAddr, name: &str) -> Result<Vec<String>> {
     let name = Name::new(name).map_err(Error::other)?;
     let kind = QTYPE::TYPE(TYPE::SRV);
     let class = CLASS::IN.into();
-    query.questions.push(Question::new(name, kind, class, false));
+    query
+        .questions
+        .push(Question::new(name, kind, class, false));
     let bytes = query.build_bytes_vec().map_err(Error::other)?;
 
     let response = over_udp(server, &bytes).await?;
@@ -127,7 +151,9 @@ async fn over_udp(server: SocketAddr, query: &[u8]) -> Result<Vec<u8>> {
 async fn over_tcp(server: SocketAddr, query: &[u8]) -> Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
     let length = u16::try_from(query.len()).map_err(Error::other)?;
-    stream.write_all(&[&length.to_be_bytes(), query].concat()).await?;
+    stream
+        .write_all(&[&length.to_be_bytes(), query].concat())
+        .await?;
     let mut response = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut response).await?;
     Ok(response)
@@ -138,13 +164,16 @@ fn targets(response: &Packet<'_>) -> Result<Vec<String>> {
         RCODE::NoError | RCODE::NameError => {}
         code => return Err(Error::other(format!("{code:?}"))),
     }
-    let targets = response.answers.iter().filter_map(|record| match &record.rdata {
-        // The target "." says that the domain has no such service.
-        RData::SRV(place) if !place.target.get_labels().is_empty() => {
-            Some(format!("{}:{}", place.target, place.port))
-        }
-        _ => None,
-    });
+    let targets = response
+        .answers
+        .iter()
+        .filter_map(|record| match &record.rdata {
+            // The target "." says that the domain has no such service.
+            RData::SRV(place) if !place.target.get_labels().is_empty() => {
+                Some(format!("{}:{}", place.target, place.port))
+            }
+            _ => None,
+        });
     Ok(targets.collect())
 }
 
@@ -182,7 +211,8 @@ mod tests {
         response.build_bytes_vec().unwrap()
     }
 
-    /// Binds one port for both protocols. The kernel chooses a port that is free for TCP, but it may be in use for UDP.
+    /// Binds one port for both protocols. The kernel chooses a port that is free for TCP, but it
+    /// may be in use for UDP.
     async fn bind_both() -> (TcpListener, UdpSocket) {
         loop {
             let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -202,7 +232,9 @@ mod tests {
             loop {
                 let (length, client) = udp.recv_from(&mut query).await.unwrap();
                 // A forged response comes first.
-                udp.send_to(&[!query[0], query[1], 0, 0], client).await.unwrap();
+                udp.send_to(&[!query[0], query[1], 0, 0], client)
+                    .await
+                    .unwrap();
                 let response = respond(&query[..length], truncates);
                 udp.send_to(&response, client).await.unwrap();
             }
@@ -256,12 +288,16 @@ mod tests {
             .await
             .unwrap_err()
             .to_string();
-        assert!(error.starts_with(&format!("DNS server {nobody}: ")), "{error}");
+        assert!(
+            error.starts_with(&format!("DNS server {nobody}: ")),
+            "{error}"
+        );
     }
 
     #[test]
     fn servers_come_from_the_settings() {
-        let settings = "# local\nsearch example.com\nnameserver 10.0.0.1\nnameserver  ::1\noptions rotate\n";
+        let settings =
+            "# local\nsearch example.com\nnameserver 10.0.0.1\nnameserver  ::1\noptions rotate\n";
         assert_eq!(
             servers(settings),
             ["10.0.0.1:53".parse().unwrap(), "[::1]:53".parse().unwrap()]

@@ -9,8 +9,8 @@ use std::{
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Completes on SIGTERM or SIGINT. The signals are caught as soon as this function returns, not only from the
-/// first poll on.
+/// Completes on SIGTERM or SIGINT. The signals are caught as soon as this function returns, not
+/// only from the first poll on.
 ///
 /// # Errors
 /// If the signal handlers cannot be installed.

@@ -1,6 +1,7 @@
 //! The number of worker threads, which `TOKIO_WORKER_THREADS` sets.
 //!
-//! tokio reads this variable only if it is given no number, and panics on an invalid value. Every runtime is therefore given a number.
+//! tokio reads this variable only if it is given no number, and panics on an invalid value. Every
+//! runtime is therefore given a number.
 
 use std::{env, ffi::OsStr, fmt, io, num::NonZero, thread};
 
@@ -64,8 +65,9 @@ fn parse(written: &OsStr) -> Result<Option<usize>, InvalidThreads> {
     }
 }
 
-/// Creates a runtime. With `Some(0)`, it has no worker threads, and runs everything on the thread that calls `block_on`.
-/// With `None`, it has as many as `TOKIO_WORKER_THREADS` says, or else one per core.
+/// Creates a runtime. With `Some(0)`, it has no worker threads, and runs everything on the thread
+/// that calls `block_on`. With `None`, it has as many as `TOKIO_WORKER_THREADS` says, or else one
+/// per core.
 ///
 /// # Errors
 /// If the variable is needed and invalid, or if the runtime cannot be created.
@@ -122,7 +124,9 @@ mod tests {
             let shown = &written[..written.len().min(SHOWN_CHARACTERS)];
             assert_eq!(
                 invalid.to_string(),
-                format!("TOKIO_WORKER_THREADS must be a whole number from 1 to 1024, but is \"{shown}\"")
+                format!(
+                    "TOKIO_WORKER_THREADS must be a whole number from 1 to 1024, but is \"{shown}\""
+                )
             );
         }
         assert!(parse(OsStr::from_bytes(b"4\xff")).is_err());

@@ -30,8 +30,8 @@ pub enum When {
 }
 
 impl When {
-    /// Reads a revision (`1,433`), a time ago (`10m`, `2d12h`, `1h ago`), RFC 3339, or seconds since 1970 (`@1772375400.5`),
-    /// and the times with a zone that common programs print.
+    /// Reads a revision (`1,433`), a time ago (`10m`, `2d12h`, `1h ago`), RFC 3339, or seconds
+    /// since 1970 (`@1772375400.5`), and the times with a zone that common programs print.
     pub fn parse(text: &str) -> Option<When> {
         When::read(text, false).ok()
     }
@@ -41,7 +41,8 @@ impl When {
     pub fn read(text: &str, is_local: bool) -> Result<When, String> {
         let text = kv_input::clean(text);
         // A time this far in the future can only be milliseconds that were given as seconds.
-        if let Some(when) = When::parse_exact(text).filter(|when| !matches!(when, When::At(YEAR_10_000_MS..)))
+        if let Some(when) =
+            When::parse_exact(text).filter(|when| !matches!(when, When::At(YEAR_10_000_MS..)))
         {
             return Ok(when);
         }
@@ -77,8 +78,8 @@ impl When {
             .or_else(|| at(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis()))
     }
 
-    /// Like [`When::parse`], and also reads times without an offset, such as `2026-03-01 14:30`, in the zone of this machine. Of
-    /// two such times, as when summer time ends, it reads neither.
+    /// Like [`When::parse`], and also reads times without an offset, such as `2026-03-01 14:30`, in
+    /// the zone of this machine. Of two such times, as when summer time ends, it reads neither.
     pub fn parse_local(text: &str) -> Option<When> {
         When::read(text, true).ok()
     }
@@ -88,17 +89,23 @@ impl When {
         match self {
             When::Revision(_) => None,
             When::At(unix_ms) => Some(unix_ms),
-            When::Ago(ago) => Some(now_ms.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX))),
+            When::Ago(ago) => {
+                Some(now_ms.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)))
+            }
         }
     }
 }
 
-/// What to say about a revision that the store has not reached, if it looks like the seconds or milliseconds since 1970 of a time from
-/// 2020 to 2100. A store can have such revisions, so the number alone is no error.
+/// What to say about a revision that the store has not reached, if it looks like the seconds or
+/// milliseconds since 1970 of a time from 2020 to 2100. A store can have such revisions, so the
+/// number alone is no error.
 #[doc(hidden)]
 pub fn mistaken_for_revision(revision: i64) -> Option<String> {
     const SECONDS: std::ops::Range<i64> = 1_577_836_800..4_102_444_800;
-    let seconds = match (SECONDS.contains(&revision), SECONDS.contains(&(revision / 1000))) {
+    let seconds = match (
+        SECONDS.contains(&revision),
+        SECONDS.contains(&(revision / 1000)),
+    ) {
         (true, _) => revision.to_string(),
         (_, true) => format!("{}.{:03}", revision / 1000, revision % 1000),
         _ => return None,

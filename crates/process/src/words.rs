@@ -18,7 +18,8 @@ pub fn list(items: &[impl AsRef<str>]) -> String {
     }
 }
 
-/// An error followed by its sources, separated by colons. A source is left out if the text before it already quotes it.
+/// An error followed by its sources, separated by colons. A source is left out if the text before
+/// it already quotes it.
 #[must_use]
 pub fn with_causes(error: &dyn Error) -> String {
     let causes = std::iter::successors(error.source(), |&error| error.source());
@@ -57,7 +58,10 @@ mod tests {
 
     #[test]
     fn counts_and_lists() {
-        assert_eq!([0, 1, 2].map(|n| count(n, "key")), ["0 keys", "1 key", "2 keys"]);
+        assert_eq!(
+            [0, 1, 2].map(|n| count(n, "key")),
+            ["0 keys", "1 key", "2 keys"]
+        );
         let lists = [0, 1, 2, 3].map(|n| list(&["a", "b", "c"][..n]));
         assert_eq!(lists, ["", "a", "a and b", "a, b and c"]);
     }

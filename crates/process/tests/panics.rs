@@ -66,7 +66,11 @@ fn what_is_contained_does_not() {
             panic!("a bad request")
         }));
         assert!(request.await.is_err());
-        assert!(thread::spawn(|| contain(|| panic!("a bad page"))).join().is_err());
+        assert!(
+            thread::spawn(|| contain(|| panic!("a bad page")))
+                .join()
+                .is_err()
+        );
     });
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(SURVIVED), "{said}");
@@ -78,8 +82,11 @@ fn what_is_contained_does_not() {
 
 #[test]
 fn a_task_that_a_contained_one_starts_is_not() {
-    assert_ended_by_panic(&process_of("a_task_that_a_contained_one_starts_is_not", async {
-        contained(async { drop(tokio::spawn(async { panic!("the batch is lost") })) }).await;
-        future::pending::<()>().await;
-    }));
+    assert_ended_by_panic(&process_of(
+        "a_task_that_a_contained_one_starts_is_not",
+        async {
+            contained(async { drop(tokio::spawn(async { panic!("the batch is lost") })) }).await;
+            future::pending::<()>().await;
+        },
+    ));
 }

@@ -11,9 +11,9 @@ use tonic::{Status, body::Body};
 
 /// Wraps a body so that it reports its end together with the last frame.
 ///
-/// tonic's body reports its end only when it is polled for another frame. hyper then ends the request with an
-/// empty frame, usually in a separate packet. This would be a third packet for every call, and would wake the
-/// server once more before it can begin.
+/// tonic's body reports its end only when it is polled for another frame. hyper then ends the
+/// request with an empty frame, usually in a separate packet. This would be a third packet for
+/// every call, and would wake the server once more before it can begin.
 pub fn ends_with_its_last_frame(body: Body) -> Body {
     Body::new(Ahead {
         body,
@@ -89,7 +89,8 @@ mod tests {
         }
     }
 
-    /// The frames that are read from a body. A dot follows a frame if the body then reports its end.
+    /// The frames that are read from a body. A dot follows a frame if the body then reports its
+    /// end.
     fn read(frames: Vec<Option<Result<&'static str, Status>>>) -> Vec<String> {
         let mut body = ends_with_its_last_frame(Body::new(Slow(frames)));
         let mut cx = Context::from_waker(std::task::Waker::noop());
@@ -113,7 +114,10 @@ mod tests {
     fn the_last_frame_is_known_to_be_the_last_if_nothing_is_waited_for() {
         assert_eq!(read(vec![]), Vec::<String>::new());
         assert_eq!(read(vec![Some(Ok("one"))]), ["one."]);
-        assert_eq!(read(vec![Some(Ok("one")), Some(Ok("two"))]), ["one", "two."]);
+        assert_eq!(
+            read(vec![Some(Ok("one")), Some(Ok("two"))]),
+            ["one", "two."]
+        );
         assert_eq!(read(vec![None, Some(Ok("one"))]), ["…", "one."]);
         assert_eq!(
             read(vec![Some(Ok("one")), None, Some(Ok("two"))]),

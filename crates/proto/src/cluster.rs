@@ -1,7 +1,8 @@
-//! The state of a whole cluster as JSON: the response of `GET /v1/cluster`, and each event of `/v1/cluster/events`.
+//! The state of a whole cluster as JSON: the response of `GET /v1/cluster`, and each event of
+//! `/v1/cluster/events`.
 //!
-//! IDs are hexadecimal, indexes are those of the Raft log. Later releases may add fields, and values to fields that are
-//! text.
+//! IDs are hexadecimal, indexes are those of the Raft log. Later releases may add fields, and
+//! values to fields that are text.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,17 +16,20 @@ pub struct Cluster {
     pub reported_by: String,
     /// When it was made, in milliseconds since 1970.
     pub at_unix_ms: u64,
-    /// The leader; `None` if there is none that reaches a quorum, as far as the reporting member knows.
+    /// The leader; `None` if there is none that reaches a quorum, as far as the reporting member
+    /// knows.
     pub leader: Option<String>,
     /// The latest term that any member has reported.
     pub term: u64,
     /// The number of voters.
     pub voters: usize,
-    /// How many more voters can fail without losing the quorum; `None` without a leader, negative if too many are stalled.
+    /// How many more voters can fail without losing the quorum; `None` without a leader, negative
+    /// if too many are stalled.
     pub failure_tolerance: Option<i64>,
     /// The state in a sentence.
     pub summary: String,
-    /// What needs attention, the most urgent first. The JSON has the further fields of [`crate::diagnosis::Finding`].
+    /// What needs attention, the most urgent first. The JSON has the further fields of
+    /// [`crate::diagnosis::Finding`].
     pub problems: Vec<Problem>,
     /// Raised alarms.
     pub alarms: Vec<Alarm>,
@@ -97,11 +101,13 @@ pub struct Member {
     pub zone: String,
     /// `leader`, `voter` or `learner`.
     pub role: String,
-    /// `healthy`, `impaired` if a finding blames it, `catching_up`, `stalled` if it stores nothing, `silent`, `unstarted`, or `no_leader` if it responds, but knows no leader.
+    /// `healthy`, `impaired` if a finding blames it, `catching_up`, `stalled` if it stores nothing,
+    /// `silent`, `unstarted`, or `no_leader` if it responds, but knows no leader.
     pub health: String,
     /// For how many milliseconds it has been silent, as far as is known.
     pub silent_for_ms: Option<u64>,
-    /// Whether it may have been silent for longer: the reporting member has not seen the silence begin.
+    /// Whether it may have been silent for longer: the reporting member has not seen the silence
+    /// begin.
     pub silent_for_at_least: bool,
     /// URLs for clients.
     pub client_urls: Vec<String>,
@@ -209,7 +215,8 @@ pub struct Next {
 }
 
 impl Next {
-    /// The change in words, such as "will be replaced by n4 in 9 min". `name` is that of the member in `by`.
+    /// The change in words, such as "will be replaced by n4 in 9 min". `name` is that of the member
+    /// in `by`.
     #[must_use]
     pub fn in_words(&self, name: Option<&str>) -> String {
         let mut text = match self.action.as_str() {
@@ -277,17 +284,20 @@ pub struct Load {
 pub struct Event {
     /// When, in milliseconds since 1970, by the clock of the member that noticed it first.
     pub at_unix_ms: u64,
-    /// `election`, `member`, `health`, `outage`, `recovery`, `alarm`, `backup`, `start` or `autopilot`.
+    /// `election`, `member`, `health`, `outage`, `recovery`, `alarm`, `backup`, `start` or
+    /// `autopilot`.
     pub kind: String,
     /// What happened.
     pub text: String,
-    /// Only for `outage` and `recovery`: the ID of the member that stopped responding to the leader, or responds again.
+    /// Only for `outage` and `recovery`: the ID of the member that stopped responding to the
+    /// leader, or responds again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member: Option<String>,
 }
 
-/// How old a revision is: an item of the response of `GET /v1/cluster/revisions`, which begins with the oldest. A key was written after
-/// the last item with a lower revision than its own, and before the next one.
+/// How old a revision is: an item of the response of `GET /v1/cluster/revisions`, which begins with
+/// the oldest. A key was written after the last item with a lower revision than its own, and before
+/// the next one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Age {
@@ -329,11 +339,12 @@ pub struct Trace {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TraceStep {
-    /// Microseconds since the request arrived. Times of other members than `received_by` are estimated, but no step is earlier than
-    /// its causes.
+    /// Microseconds since the request arrived. Times of other members than `received_by` are
+    /// estimated, but no step is earlier than its causes.
     pub at_us: u64,
     /// The name of the member.
     pub member: String,
-    /// `received`, `forwarded` (to the leader), `appended`, `synced`, `committed`, `applied`, `watched` or `answered`.
+    /// `received`, `forwarded` (to the leader), `appended`, `synced`, `committed`, `applied`,
+    /// `watched` or `answered`.
     pub stage: String,
 }

@@ -1,9 +1,12 @@
-//! Codecs for Protobuf messages with small initial buffers: one for typed messages, and one with erased types.
+//! Codecs for Protobuf messages with small initial buffers: one for typed messages, and one with
+//! erased types.
 //!
-//! tonic allocates 8 KiB for each message that it encodes or decodes. Most requests and responses have a few
-//! hundred bytes, and the difference is noticeable on a busy node. The buffer grows for larger messages.
+//! tonic allocates 8 KiB for each message that it encodes or decodes. Most requests and responses
+//! have a few hundred bytes, and the difference is noticeable on a busy node. The buffer grows for
+//! larger messages.
 //!
-//! Unary calls use the erased one, because tonic's code would otherwise be compiled once for each of fifty methods.
+//! Unary calls use the erased one, because tonic's code would otherwise be compiled once for each
+//! of fifty methods.
 
 use std::{future::ready, marker::PhantomData, pin::Pin};
 
@@ -22,8 +25,8 @@ use tonic_prost::{ProstDecoder, ProstEncoder};
 
 use crate::Method;
 
-/// The initial buffer size of a message, and the number of bytes of a stream that are collected before they are
-/// sent. The latter is tonic's default.
+/// The initial buffer size of a message, and the number of bytes of a stream that are collected
+/// before they are sent. The latter is tonic's default.
 fn buffers() -> BufferSettings {
     BufferSettings::new(1 << 10, 32 << 10)
 }
@@ -57,9 +60,9 @@ where
     }
 }
 
-/// The codec of unary calls, one type for all messages. tonic's code for a call is compiled once for each
-/// codec, which took long with fifty methods that each had their own. `tests/generated.rs` inserts this codec
-/// into the generated code.
+/// The codec of unary calls, one type for all messages. tonic's code for a call is compiled once
+/// for each codec, which took long with fifty methods that each had their own. `tests/generated.rs`
+/// inserts this codec into the generated code.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Erased;
 
@@ -101,7 +104,11 @@ impl Encoder for Erased {
     type Item = Outgoing;
     type Error = Status;
 
-    fn encode(&mut self, Outgoing(message): Outgoing, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+    fn encode(
+        &mut self,
+        Outgoing(message): Outgoing,
+        buffer: &mut EncodeBuf<'_>,
+    ) -> Result<(), Status> {
         message.encode(buffer);
         Ok(())
     }
@@ -124,7 +131,8 @@ impl Decoder for Erased {
     }
 }
 
-/// Decodes the message of a request or a response. Errors have the same text as those of tonic's codec.
+/// Decodes the message of a request or a response. Errors have the same text as those of tonic's
+/// codec.
 ///
 /// # Errors
 /// INTERNAL if the bytes are not such a message.
@@ -132,8 +140,8 @@ pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Sends an encoded request of a unary method, and returns the encoded response. For clients that treat all
-/// methods alike.
+/// Sends an encoded request of a unary method, and returns the encoded response. For clients that
+/// treat all methods alike.
 ///
 /// # Errors
 /// The status that the server returned, or a status for a connection error.
@@ -170,8 +178,8 @@ pub(crate) fn decoded<M: Message + Default>(
     Ok(Response::from_parts(metadata, decode(message)?, extensions))
 }
 
-/// Encoded fields that etcd has added to a response whose struct is released, and so cannot grow. As an extension of a unary response,
-/// they are appended to its message.
+/// Encoded fields that etcd has added to a response whose struct is released, and so cannot grow.
+/// As an extension of a unary response, they are appended to its message.
 #[derive(Debug, Clone, Copy)]
 #[doc(hidden)]
 pub struct LaterFields(pub(crate) &'static [u8]);

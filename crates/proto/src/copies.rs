@@ -16,10 +16,12 @@ pub struct Copies {
     /// Present if the cluster has an archive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archive: Option<Archive>,
-    /// Present if the cluster rejects writes because another one has them, or if the leader has `--standby-of`.
+    /// Present if the cluster rejects writes because another one has them, or if the leader has
+    /// `--standby-of`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby: Option<Standby>,
-    /// The ID of the cluster's history, in hexadecimal. A cluster gets one when it first has an archive or a standby.
+    /// The ID of the cluster's history, in hexadecimal. A cluster gets one when it first has an
+    /// archive or a standby.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<String>,
 }
@@ -37,10 +39,11 @@ pub struct Archive {
     pub revision: Option<i64>,
     /// How long the archive has been behind the cluster, in milliseconds.
     pub lag_ms: u64,
-    /// When the full backup was taken that a restore would begin with, in milliseconds since 1970. Without one, the newest revision
-    /// cannot be restored yet.
+    /// When the full backup was taken that a restore would begin with, in milliseconds since 1970.
+    /// Without one, the newest revision cannot be restored yet.
     pub backup_unix_ms: Option<u64>,
-    /// The first and the last revision of the latest gap under this leader: they were compacted before they could be uploaded.
+    /// The first and the last revision of the latest gap under this leader: they were compacted
+    /// before they could be uploaded.
     pub gap: Option<(i64, i64)>,
     /// Why the last attempt to upload or to tidy up has failed.
     pub error: Option<String>,
@@ -145,8 +148,8 @@ impl StandbyState {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Standby {
-    /// `seeding` until it has copied a full backup, `following`, `promoting`, `fenced` if it has handed over and does not follow yet, `diverged` if
-    /// it was replaced by force, or `primary`.
+    /// `seeding` until it has copied a full backup, `following`, `promoting`, `fenced` if it has
+    /// handed over and does not follow yet, `diverged` if it was replaced by force, or `primary`.
     pub state: String,
     /// `--standby-of`.
     pub of: Option<String>,
@@ -154,7 +157,8 @@ pub struct Standby {
     pub revision: i64,
     /// The revision that the source had when it was last heard of.
     pub source_revision: Option<i64>,
-    /// The last time at which it had everything that the source had, in milliseconds since 1970; absent if this leader knows none.
+    /// The last time at which it had everything that the source had, in milliseconds since 1970;
+    /// absent if this leader knows none.
     pub complete_unix_ms: Option<u64>,
     /// How long the standby may have been behind its source, in milliseconds.
     pub lag_ms: u64,
@@ -196,9 +200,13 @@ impl Standby {
             Some(StandbyState::Primary) if self.of.is_none() => {
                 "was promoted by force, and accepts writes".to_owned()
             }
-            Some(StandbyState::Primary) => format!("accepts writes, and follows {of} once that takes over"),
+            Some(StandbyState::Primary) => {
+                format!("accepts writes, and follows {of} once that takes over")
+            }
             Some(StandbyState::Fenced) if self.of.is_some() => {
-                format!("has handed over at revision {revision}, and waits for the new primary at {of}")
+                format!(
+                    "has handed over at revision {revision}, and waits for the new primary at {of}"
+                )
             }
             Some(StandbyState::Fenced) => {
                 format!("has handed over at revision {revision}, and follows nothing")

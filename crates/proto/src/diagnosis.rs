@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::Problem;
 
-/// An item of `problems` in `GET /v1/cluster`, with all its fields. Release 0.1.2 only sends those of [`Problem`].
+/// An item of `problems` in `GET /v1/cluster`, with all its fields. Release 0.1.2 only sends those
+/// of [`Problem`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]

@@ -13,7 +13,8 @@ use crate::rewrite::Change;
 pub struct History {
     /// The current revision.
     pub revision: i64,
-    /// The oldest revision that is not compacted; 0 if none is. Below it, only the last write of each key that existed then is left.
+    /// The oldest revision that is not compacted; 0 if none is. Below it, only the last write of
+    /// each key that existed then is left.
     pub compacted: i64,
     /// The revisions that wrote any of the keys, newest first.
     pub revisions: Vec<Revision>,
@@ -44,7 +45,8 @@ pub struct Revision {
     pub updated: usize,
     /// Number of keys that it deleted.
     pub deleted: usize,
-    /// The first of these keys, in order. They have values only if those were asked for, and are not compacted.
+    /// The first of these keys, in order. They have values only if those were asked for, and are
+    /// not compacted.
     pub changes: Vec<Change>,
 }
 
@@ -88,7 +90,8 @@ pub struct Author {
     /// The address of a client. Only administrators get it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// The proxy that has named `address`. Any client can claim to be a proxy, so this is the address that is certain.
+    /// The proxy that has named `address`. Any client can claim to be a proxy, so this is the
+    /// address that is certain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub through: Option<String>,
     /// The ID of the lease, in hexadecimal.

@@ -1,7 +1,8 @@
 //! The etcd v3 wire types and services, and the protocol between Quorate's nodes.
 //!
-//! Generated from `proto/`; `tests/generated.rs` keeps it up to date. `bytes` fields are [`bytes::Bytes`],
-//! so that a value is shared and not copied on its way from the socket to the log.
+//! Generated from `proto/`; `tests/generated.rs` keeps it up to date. `bytes` fields are
+//! [`bytes::Bytes`], so that a value is shared and not copied on its way from the socket to the
+//! log.
 
 pub mod body;
 pub mod cluster;

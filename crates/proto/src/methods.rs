@@ -45,7 +45,8 @@ macro_rules! methods {
         pub enum Service { $($group),* }
 
         impl Service {
-            /// The service that a gRPC request with this path is for, even if it has no such method.
+            /// The service that a gRPC request with this path is for, even if it has no such
+            /// method.
             pub fn of_path(path: &str) -> Option<Service> {
                 [$(Service::$group),*].into_iter().find(|service| path.starts_with(service.prefix()))
             }
@@ -90,7 +91,8 @@ macro_rules! methods {
                 match self { $($(Method::$method => Kind::$kind),*),* }
             }
 
-            /// The method's paths in the JSON gateway, after `/v3/`. The first is the one that etcd documents.
+            /// The method's paths in the JSON gateway, after `/v3/`. The first is the one that etcd
+            /// documents.
             pub const fn gateway_paths(self) -> &'static [&'static str] {
                 match self { $($(Method::$method => &[$($path),*]),*),* }
             }

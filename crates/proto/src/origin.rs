@@ -1,16 +1,17 @@
 //! Where a browser's request comes from, and where the browser sent it.
 //!
-//! Any page that is open in a browser can send requests to every server that the browser can reach, even to one that
-//! listens only on the same machine. So servers reject changes that a page of another origin requests.
+//! Any page that is open in a browser can send requests to every server that the browser can reach,
+//! even to one that listens only on the same machine. So servers reject changes that a page of
+//! another origin requests.
 
 use http::{HeaderMap, HeaderName, Uri, header};
 
-/// Says how the origin of the page is related to the server. Browsers set this header, and pages cannot change
-/// it.
+/// Says how the origin of the page is related to the server. Browsers set this header, and pages
+/// cannot change it.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Whether a browser sends this request for a page from another origin. Always false for clients that send
-/// neither `Sec-Fetch-Site` nor `Origin`, such as command-line programs.
+/// Whether a browser sends this request for a page from another origin. Always false for clients
+/// that send neither `Sec-Fetch-Site` nor `Origin`, such as command-line programs.
 pub fn is_another(uri: &Uri, headers: &HeaderMap) -> bool {
     // Browsers send this header only over HTTPS, or to the same machine.
     if let Some(site) = headers.get(SEC_FETCH_SITE) {
@@ -24,18 +25,26 @@ pub fn is_another(uri: &Uri, headers: &HeaderMap) -> bool {
         None => headers.get(header::HOST).map(|host| host.as_bytes()),
     };
     // The origin is `null` if the page has none.
-    let authority = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
+    let authority = origin
+        .to_str()
+        .ok()
+        .and_then(|origin| origin.split_once("://"));
     !authority
         .zip(asked)
         .is_some_and(|((_, authority), asked)| authority.as_bytes().eq_ignore_ascii_case(asked))
 }
 
-/// The host name with which a browser reached the server, without the port. For links to other ports of the same machine.
+/// The host name with which a browser reached the server, without the port. For links to other
+/// ports of the same machine.
 pub fn host<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> &'a str {
-    let host = uri.host().or_else(|| headers.get(header::HOST)?.to_str().ok());
+    let host = uri
+        .host()
+        .or_else(|| headers.get(header::HOST)?.to_str().ok());
     let host = host.unwrap_or("localhost");
     // An IPv6 address contains colons, too, but in brackets.
-    let port = host.rfind(':').filter(|at| *at > host.rfind(']').unwrap_or(0));
+    let port = host
+        .rfind(':')
+        .filter(|at| *at > host.rfind(']').unwrap_or(0));
     &host[..port.unwrap_or(host.len())]
 }
 
@@ -56,7 +65,11 @@ mod tests {
             if let Some(sent) = sent {
                 headers.insert(header::HOST, sent.parse().unwrap());
             }
-            assert_eq!(host(&uri.parse().unwrap(), &headers), expected, "{uri} {sent:?}");
+            assert_eq!(
+                host(&uri.parse().unwrap(), &headers),
+                expected,
+                "{uri} {sent:?}"
+            );
         }
     }
 
@@ -68,8 +81,16 @@ mod tests {
             ("/", &[("host", "a:1"), ("origin", "http://a:2")], true),
             ("/", &[("host", "a:1"), ("origin", "null")], true),
             ("/", &[("origin", "http://a:1")], true),
-            ("http://a:1/", &[("host", "b"), ("origin", "http://a:1")], false),
-            ("http://a:1/", &[("host", "b"), ("origin", "http://b")], true),
+            (
+                "http://a:1/",
+                &[("host", "b"), ("origin", "http://a:1")],
+                false,
+            ),
+            (
+                "http://a:1/",
+                &[("host", "b"), ("origin", "http://b")],
+                true,
+            ),
             // A proxy may change the host, but not what the browser says about the origin.
             (
                 "/",

@@ -2,32 +2,38 @@
 
 use std::error::Error;
 
-/// Whether the server reports that it did not process a request: it refused the stream, or shut down the
-/// connection and named an earlier stream as the last one that it processed (RFC 9113, sections 6.8 and 8.7).
-/// Such a request was certainly not executed.
+/// Whether the server reports that it did not process a request: it refused the stream, or shut
+/// down the connection and named an earlier stream as the last one that it processed (RFC 9113,
+/// sections 6.8 and 8.7). Such a request was certainly not executed.
 ///
-/// Only nodes keep this promise. Programs that may speak to them through a proxy use [`was_cut_off`].
+/// Only nodes keep this promise. Programs that may speak to them through a proxy use
+/// [`was_cut_off`].
 #[must_use]
 pub fn was_refused(error: &(dyn Error + 'static)) -> bool {
     let is_refusal = |error: &h2::Error| error.reason() == Some(h2::Reason::REFUSED_STREAM);
-    was_cut_off(error) || http2_error(error).is_some_and(|error| error.is_remote() && is_refusal(error))
+    was_cut_off(error)
+        || http2_error(error).is_some_and(|error| error.is_remote() && is_refusal(error))
 }
 
 /// Whether the server shut down the connection before it processed the request.
 ///
-/// A refused stream does not count. HAProxy 2.6 also sends `REFUSED_STREAM` when a server dies after it has
-/// executed a request but before it responds, so repeating the request could execute a write twice.
+/// A refused stream does not count. HAProxy 2.6 also sends `REFUSED_STREAM` when a server dies
+/// after it has executed a request but before it responds, so repeating the request could execute a
+/// write twice.
 #[must_use]
 pub fn was_cut_off(error: &(dyn Error + 'static)) -> bool {
-    // h2 reports the shutdown (GOAWAY) only to streams after the last one that the server processed.
+    // h2 reports the shutdown (GOAWAY) only to streams after the last one that the server
+    // processed.
     http2_error(error).is_some_and(|error| error.is_remote() && error.is_go_away())
 }
 
-/// Whether the server only understands gRPC: etcd ends the stream of any other request with a protocol error.
+/// Whether the server only understands gRPC: etcd ends the stream of any other request with a
+/// protocol error.
 #[must_use]
 pub fn was_no_grpc(error: &(dyn Error + 'static)) -> bool {
-    http2_error(error)
-        .is_some_and(|error| error.is_remote() && error.reason() == Some(h2::Reason::PROTOCOL_ERROR))
+    http2_error(error).is_some_and(|error| {
+        error.is_remote() && error.reason() == Some(h2::Reason::PROTOCOL_ERROR)
+    })
 }
 
 fn http2_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a h2::Error> {
@@ -63,11 +69,15 @@ mod tests {
         while head[3] != HEADERS {
             stream.read_exact(&mut head).await.unwrap();
             let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
-            stream.read_exact(&mut vec![0; length as usize]).await.unwrap();
+            stream
+                .read_exact(&mut vec![0; length as usize])
+                .await
+                .unwrap();
         }
     }
 
-    /// Sends a request to a server that reads it, sends `frame`, and closes the connection. Returns the error.
+    /// Sends a request to a server that reads it, sends `frame`, and closes the connection. Returns
+    /// the error.
     async fn answered_with(frame: &[u8]) -> h2::Error {
         let (near, mut far) = duplex(1 << 16);
         let (mut send, connection) = h2::client::handshake(near).await.unwrap();
@@ -90,7 +100,11 @@ mod tests {
         ];
         for (frame, expected) in frames {
             let error = answered_with(frame).await;
-            assert_eq!((was_refused(&error), was_cut_off(&error)), expected, "{error:?}");
+            assert_eq!(
+                (was_refused(&error), was_cut_off(&error)),
+                expected,
+                "{error:?}"
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The JSON of undo, revert, export and import. A *rewrite* changes many keys in one revision, or in several *parts*.
+//! The JSON of undo, revert, export and import. A *rewrite* changes many keys in one revision, or
+//! in several *parts*.
 
 use std::fmt;
 
@@ -11,7 +12,8 @@ use serde::{
 
 /// Maximum size of a [`Dump`] as JSON, in bytes.
 pub const DUMP_BYTES_MAX: usize = 48 << 20;
-/// Maximum size of a rewrite: the values that it writes, and all keys that it writes or compares. It must fit into an entry of the log.
+/// Maximum size of a rewrite: the values that it writes, and all keys that it writes or compares.
+/// It must fit into an entry of the log.
 pub const REWRITE_BYTES_MAX: usize = 30 << 20;
 /// The overhead counted for each write and comparison, in bytes. Its encoding needs no more.
 pub const OPERATION_BYTES: usize = 24;
@@ -107,7 +109,8 @@ pub struct Leased {
 }
 
 impl Dump {
-    /// Whether one import can create all its keys, see [`REWRITE_BYTES_MAX`]. Each is compared and written.
+    /// Whether one import can create all its keys, see [`REWRITE_BYTES_MAX`]. Each is compared and
+    /// written.
     pub fn fits_one_revision(&self) -> bool {
         let bytes = |entry: &Entry| 2 * (entry.key.0.len() + OPERATION_BYTES) + entry.value.0.len();
         self.keys.iter().map(bytes).sum::<usize>() <= REWRITE_BYTES_MAX
@@ -186,7 +189,8 @@ pub struct Change {
     /// The lines in which the whole values differ, for people. Missing if both are short texts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub diff: Option<String>,
-    /// What the value is, if it is an object of Kubernetes, such as `Deployment shop/web (app=web)`.
+    /// What the value is, if it is an object of Kubernetes, such as
+    /// `Deployment shop/web (app=web)`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object: Option<String>,
 }

@@ -1,6 +1,6 @@
-//! Checks that the code in `src/generated` matches the files in `proto/`. The code is checked in, so that
-//! building Quorate requires neither protoc nor the crates that replace it. After a change in `proto/`,
-//! generate it again:
+//! Checks that the code in `src/generated` matches the files in `proto/`. The code is checked in,
+//! so that building Quorate requires neither protoc nor the crates that replace it. After a change
+//! in `proto/`, generate it again:
 //!
 //! ```sh
 //! UPDATE_GENERATED=1 cargo test --workspace --test generated
@@ -57,13 +57,20 @@ fn with_erased_messages(code: &str) -> String {
 fn generated_code_is_up_to_date() {
     let dir = tempfile::tempdir().unwrap();
     let mut descriptors = protox::compile(FILES, ["proto"]).unwrap();
-    fs::write(dir.path().join("descriptors.bin"), descriptors.encode_to_vec()).unwrap();
-    // The released struct cannot grow, so nodes append this field to it: see `LaterFields` in `src/codec.rs`.
+    fs::write(
+        dir.path().join("descriptors.bin"),
+        descriptors.encode_to_vec(),
+    )
+    .unwrap();
+    // The released struct cannot grow, so nodes append this field to it: see `LaterFields` in
+    // `src/codec.rs`.
     for file in &mut descriptors.file {
         file.message_type
             .retain(|message| message.name() != "DowngradeInfo");
         for message in &mut file.message_type {
-            message.field.retain(|field| field.name() != "downgradeInfo");
+            message
+                .field
+                .retain(|field| field.name() != "downgradeInfo");
         }
     }
     tonic_prost_build::configure()

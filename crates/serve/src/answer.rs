@@ -74,7 +74,10 @@ pub(crate) fn too_many_requests(headers: &HeaderMap) -> Response<Answer> {
         );
         headers.insert(OUTCOME_HEADER, HeaderValue::from_static(NOT_EXECUTED));
     } else if is_browser {
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+        headers.insert(
+            CONTENT_TYPE,
+            HeaderValue::from_static("text/html; charset=utf-8"),
+        );
         headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
         *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
         *response.body_mut() = Answer::Own(Some(TOO_MANY_REQUESTS_PAGE.into()));
@@ -112,7 +115,9 @@ impl Body for Answer {
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Answer::Own(body) => SizeHint::with_exact(body.as_ref().map_or(0, |body| body.len() as u64)),
+            Answer::Own(body) => {
+                SizeHint::with_exact(body.as_ref().map_or(0, |body| body.len() as u64))
+            }
             Answer::Given { body, .. } => body.size_hint(),
         }
     }
@@ -130,10 +135,16 @@ mod tests {
                 "text/html; charset=utf-8",
             ),
             // The default of Java's HttpURLConnection.
-            ("text/html, image/gif, image/jpeg, */*; q=.2", "application/json"),
+            (
+                "text/html, image/gif, image/jpeg, */*; q=.2",
+                "application/json",
+            ),
         ] {
             let headers = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(accepted))]);
-            assert_eq!(too_many_requests(&headers).headers()[CONTENT_TYPE], expected);
+            assert_eq!(
+                too_many_requests(&headers).headers()[CONTENT_TYPE],
+                expected
+            );
         }
     }
 

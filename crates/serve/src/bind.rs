@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, io, net::SocketAddr};
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpSocket};
 
-/// Connections that the kernel holds until they are accepted. After a restart, all clients connect at once, and
-/// each one that finds the queue full waits for a second.
+/// Connections that the kernel holds until they are accepted. After a restart, all clients connect
+/// at once, and each one that finds the queue full waits for a second.
 const BACKLOG: u32 = 1024;
 
 /// Listens on an address.
@@ -31,7 +31,8 @@ pub fn bind_ipv6_only(address: SocketAddr) -> io::Result<TcpListener> {
     listen(socket, address)
 }
 
-/// Listens on all addresses of this machine that `host:port` resolves to, IPv4 first. The result is never empty.
+/// Listens on all addresses of this machine that `host:port` resolves to, IPv4 first. The result is
+/// never empty.
 ///
 /// # Errors
 /// If no address can be bound, or if a local IPv4 address cannot.

@@ -1,7 +1,7 @@
 //! Limits the connections and the concurrent requests of clients.
 //!
-//! A client is identified by its address. It can open any number of connections, and everything behind the same
-//! address shares its limits.
+//! A client is identified by its address. It can open any number of connections, and everything
+//! behind the same address shares its limits.
 
 use std::{
     collections::HashMap,
@@ -29,14 +29,15 @@ use crate::{
 /// The bits of an IPv6 address that identify a client, which can choose the other bits freely.
 const IPV6_CLIENT: Ipv6Addr = Ipv6Addr::new(0xffff, 0xffff, 0xffff, 0xffff, 0, 0, 0, 0);
 
-/// Maximum number of concurrent requests on an HTTP/2 connection. A client that reaches it delays further
-/// requests without seeing an error. To prevent that, the server already rejects requests at half of this
-/// number.
+/// Maximum number of concurrent requests on an HTTP/2 connection. A client that reaches it delays
+/// further requests without seeing an error. To prevent that, the server already rejects requests
+/// at half of this number.
 pub(crate) const STREAMS_MAX: u32 = 1 << 15;
 /// Maximum number of concurrent requests on a connection.
 const REQUESTS_MAX: usize = STREAMS_MAX as usize / 2;
 
-/// Limits for all clients together, on all ports that share this value. Clones share the same limits.
+/// Limits for all clients together, on all ports that share this value. Clones share the same
+/// limits.
 #[derive(Clone, Debug)]
 pub struct Clients(Arc<ClientsInner>);
 
@@ -75,7 +76,8 @@ pub(crate) struct Connection {
 #[derive(Debug)]
 pub(crate) struct Underway(Arc<Connection>);
 
-/// The client to which an address belongs. All addresses of an IPv6 /64 network belong to the same client.
+/// The client to which an address belongs. All addresses of an IPv6 /64 network belong to the same
+/// client.
 #[must_use]
 pub fn client_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
@@ -204,8 +206,8 @@ impl Drop for Client {
 }
 
 impl Connection {
-    /// Starts a request; `None` if its client already has as many in progress as are left free. So a client gets at
-    /// most half of what was free, and some always remain.
+    /// Starts a request; `None` if its client already has as many in progress as are left free. So
+    /// a client gets at most half of what was free, and some always remain.
     pub(crate) fn begin(self: &Arc<Self>) -> Option<Underway> {
         let client = &self.client;
         let all = &self.client.all.0;
@@ -279,8 +281,8 @@ mod tests {
     }
 
     proptest! {
-        /// However many requests four clients make, a fifth client gets half of the free ones, and there are
-        /// always some.
+        /// However many requests four clients make, a fifth client gets half of the free ones, and
+        /// there are always some.
         #[test]
         fn greed_leaves_something_for_others(wishes in prop::collection::vec(0..4_u8, 0..400)) {
             let clients = Clients::new(100, MAX);
@@ -299,7 +301,9 @@ mod tests {
     fn what_is_refused_or_done_counts_no_more() {
         let clients = Clients::new(100, 4);
         let connection = clients.connect(address(1)).unwrap();
-        let underway: Vec<_> = std::iter::from_fn(|| connection.begin()).take(100).collect();
+        let underway: Vec<_> = std::iter::from_fn(|| connection.begin())
+            .take(100)
+            .collect();
         assert_eq!(underway.len(), 2);
         drop(underway);
         assert_eq!(
@@ -310,13 +314,17 @@ mod tests {
             (0, 0)
         );
         drop(connection);
-        assert_eq!((clients.connections(), clients.0.by_address.lock().len()), (0, 0));
+        assert_eq!(
+            (clients.connections(), clients.0.by_address.lock().len()),
+            (0, 0)
+        );
     }
 
     #[test]
     fn the_silent_make_room_first_and_the_busy_never() {
         let clients = Clients::new(3, 100);
-        let [busy, idle, silent] = [1, 2, 3].map(|client| clients.connect(address(client)).unwrap());
+        let [busy, idle, silent] =
+            [1, 2, 3].map(|client| clients.connect(address(client)).unwrap());
         let _request = busy.begin().unwrap();
         drop(idle.begin().unwrap());
         let is_lost = |connection: &Connection| {
@@ -325,10 +333,16 @@ mod tests {
             connection.place.poll_lost(&mut context).is_ready()
         };
         let fourth = clients.connect(address(4)).unwrap();
-        assert_eq!([&busy, &idle, &silent].map(|c| is_lost(c)), [false, false, true]);
+        assert_eq!(
+            [&busy, &idle, &silent].map(|c| is_lost(c)),
+            [false, false, true]
+        );
         let _request = fourth.begin().unwrap();
         let fifth = clients.connect(address(5)).unwrap();
-        assert_eq!([&busy, &idle, &fourth].map(|c| is_lost(c)), [false, true, false]);
+        assert_eq!(
+            [&busy, &idle, &fourth].map(|c| is_lost(c)),
+            [false, true, false]
+        );
         let _request = fifth.begin().unwrap();
         assert!(clients.connect(address(6)).is_none());
         assert_eq!((clients.accepted(), clients.connections_refused()), (5, 1));
@@ -336,7 +350,8 @@ mod tests {
 
     #[test]
     fn an_address_is_a_client() {
-        let same = |a: &str, b: &str| client_of(a.parse().unwrap()) == client_of(b.parse().unwrap());
+        let same =
+            |a: &str, b: &str| client_of(a.parse().unwrap()) == client_of(b.parse().unwrap());
         assert!(same("::ffff:10.0.0.1", "10.0.0.1") && same("2001:db8::1", "2001:db8::ff:2"));
         assert!(!same("10.0.0.1", "10.0.0.2") && !same("2001:db8::1", "2001:db8:0:1::1"));
     }

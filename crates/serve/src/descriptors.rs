@@ -2,7 +2,8 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// `OPEN_MAX` of macOS. It reports an infinite maximum, but may refuse a limit above this one, which would leave its default of 256.
+/// `OPEN_MAX` of macOS. It reports an infinite maximum, but may refuse a limit above this one,
+/// which would leave its default of 256.
 const APPLE_OPEN_MAX: u64 = 10_240;
 /// Ordinary use can exhaust a connection limit below this one.
 const FEW_CONNECTIONS: usize = 512;
@@ -47,7 +48,8 @@ pub struct FileBudget {
 }
 
 impl FileBudget {
-    /// The connections that a process with `files_max` files can accept. Logs a warning if they are few.
+    /// The connections that a process with `files_max` files can accept. Logs a warning if they are
+    /// few.
     #[must_use]
     pub fn connection_limit(self, files_max: usize) -> usize {
         let possible = files_max.saturating_sub(self.reserved) / self.per_connection;

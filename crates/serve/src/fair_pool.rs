@@ -1,9 +1,10 @@
-//! A fair pool for a resource that clients share, such as memory or connections. A [`Room`] is the pool, and a [`Place`] is a
-//! client's reservation in it. When the pool is full, stalled reservations are evicted for new ones.
+//! A fair pool for a resource that clients share, such as memory or connections. A [`Room`] is the
+//! pool, and a [`Place`] is a client's reservation in it. When the pool is full, stalled
+//! reservations are evicted for new ones.
 //!
-//! A reservation is evicted only if the pool is full, it has made no progress for the stall timeout, and no client that holds
-//! more has a stalled reservation. So a client that hoards space loses its own reservations, while a slow client is safe as long
-//! as no other client hoards.
+//! A reservation is evicted only if the pool is full, it has made no progress for the stall
+//! timeout, and no client that holds more has a stalled reservation. So a client that hoards space
+//! loses its own reservations, while a slow client is safe as long as no other client hoards.
 
 use std::{
     cmp::Reverse,
@@ -23,11 +24,12 @@ use std::{
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
-/// When the pool is full, 1/N of it is freed at once, so that not every new reservation has to search for
-/// stalled ones.
+/// When the pool is full, 1/N of it is freed at once, so that not every new reservation has to
+/// search for stalled ones.
 const CLEARED_PART: usize = 16;
 
-/// `still_since` of a reservation without any progress yet. It is evicted before its client's others.
+/// `still_since` of a reservation without any progress yet. It is evicted before its client's
+/// others.
 const NEVER: u64 = 0;
 /// `still_since` of a reservation that is in constant use, and is never evicted.
 const MOVING: u64 = u64::MAX;
@@ -70,7 +72,8 @@ pub struct Place {
 }
 
 impl Room {
-    /// Creates an empty pool of this size. Reservations without progress for `stall_timeout` can be evicted.
+    /// Creates an empty pool of this size. Reservations without progress for `stall_timeout` can be
+    /// evicted.
     #[must_use]
     pub fn new(size: usize, stall_timeout: Duration) -> Room {
         Room(Arc::new(FairPoolInner {
@@ -81,7 +84,8 @@ impl Room {
         }))
     }
 
-    /// Reserves space of this size for a client; `None` if the pool is full and nothing can be evicted.
+    /// Reserves space of this size for a client; `None` if the pool is full and nothing can be
+    /// evicted.
     #[must_use]
     pub fn place(&self, client: IpAddr, size: usize) -> Option<Place> {
         let mut taken = self.0.taken.lock();
@@ -121,14 +125,16 @@ impl Place {
     pub fn grow(&self, more: usize) -> bool {
         self.moved();
         let FairPoolInner {
-            size, stall_timeout, ..
+            size,
+            stall_timeout,
+            ..
         } = *self.room.0;
         let mut taken = self.room.0.taken.lock();
         let Some((own, _)) = taken.seats.get(&self.number) else {
             return false;
         };
-        // A reservation larger than half of the pool counts as half. So it is accepted, and leaves space for
-        // others.
+        // A reservation larger than half of the pool counts as half. So it is accepted, and leaves
+        // space for others.
         let more = (own + more).min(size.div_ceil(2)).saturating_sub(*own);
         if taken.total + more > size {
             let timeout_ms = u64::try_from(stall_timeout.as_millis()).unwrap_or(MOVING);
@@ -145,8 +151,8 @@ impl Place {
         true
     }
 
-    /// Corrects an estimated reservation. Space that is already in use cannot be refused, so the pool can
-    /// exceed its capacity afterwards.
+    /// Corrects an estimated reservation. Space that is already in use cannot be refused, so the
+    /// pool can exceed its capacity afterwards.
     pub fn resize(&self, size: usize) {
         let size = size.min(self.room.0.size.div_ceil(2));
         let mut taken = self.room.0.taken.lock();
@@ -166,8 +172,8 @@ impl Place {
         self.seat.still_since.store(MOVING, SeqCst);
     }
 
-    /// Marks the reservation as having made no progress yet, so that it is evicted before its client's
-    /// others.
+    /// Marks the reservation as having made no progress yet, so that it is evicted before its
+    /// client's others.
     pub fn never_moved(&self) {
         self.seat.still_since.store(NEVER, Relaxed);
     }

@@ -1,7 +1,7 @@
 //! Serves HTTP/1.1 and HTTP/2 on a port, to clients that may be careless or hostile.
 //!
-//! No client can block the others. Every shared resource is limited, and there is a rule for who is evicted
-//! or rejected:
+//! No client can block the others. Every shared resource is limited, and there is a rule for who is
+//! evicted or rejected:
 //!
 //! | resource | who is evicted or rejected |
 //! | --- | --- |
@@ -9,9 +9,10 @@
 //! | concurrent requests | a client that already has as many as are left free gets an error |
 //! | bytes that the service counts in a [`Room`] | the client that holds most, beginning with what has been stalled for longest |
 //!
-//! Connections without requests are closed after a while ([`Timing`]). A stalled request never delays other requests on
-//! the same connection: the flow-control window of a connection is as large as HTTP/2 allows, so only the windows of
-//! requests matter. A client is identified by its address ([`client_of`]).
+//! Connections without requests are closed after a while ([`Timing`]). A stalled request never
+//! delays other requests on the same connection: the flow-control window of a connection is as
+//! large as HTTP/2 allows, so only the windows of requests matter. A client is identified by its
+//! address ([`client_of`]).
 
 mod answer;
 mod authority;
@@ -90,22 +91,25 @@ pub mod internals {
 
 /// Maximum size of the head of an HTTP/1.1 request.
 const HTTP1_HEAD_BYTES_MAX: usize = 64 << 10;
-/// Maximum number of headers of an HTTP/1.1 request. hyper's default of 100 would save an allocation for each request, but
-/// reject requests that earlier releases accept.
+/// Maximum number of headers of an HTTP/1.1 request. hyper's default of 100 would save an
+/// allocation for each request, but reject requests that earlier releases accept.
 const HTTP1_HEADERS_MAX: usize = 128;
-/// Maximum size of the headers of an HTTP/2 request, which include gRPC metadata. etcd has the same limit.
+/// Maximum size of the headers of an HTTP/2 request, which include gRPC metadata. etcd has the same
+/// limit.
 const HTTP2_HEAD_BYTES_MAX: u32 = 2 << 20;
-/// Flow-control window of an HTTP/2 connection. This is the largest possible value, so that only the windows of
-/// requests matter.
+/// Flow-control window of an HTTP/2 connection. This is the largest possible value, so that only
+/// the windows of requests matter.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
-/// A port with large windows for requests also accepts large frames, because a sender makes a system call for each.
+/// A port with large windows for requests also accepts large frames, because a sender makes a
+/// system call for each.
 const FRAMES_PER_WINDOW: u32 = 32;
 /// Maximum size of such a frame. Each connection can keep a buffer of this size.
 const FRAME_BYTES_MAX: u32 = 256 << 10;
-/// h2 closes a connection that exceeds one of two limits: requests that were cancelled by the client before the
-/// server accepted them, and requests that were reset by the server during the lifetime of the connection.
-/// Clients with short deadlines and balancers reach the defaults of 20 and 1024. With this value for both, a
-/// connection can occupy a few megabytes of the server's memory.
+/// h2 closes a connection that exceeds one of two limits: requests that were cancelled by the
+/// client before the server accepted them, and requests that were reset by the server during the
+/// lifetime of the connection. Clients with short deadlines and balancers reach the defaults of 20
+/// and 1024. With this value for both, a connection can occupy a few megabytes of the server's
+/// memory.
 const RESETS_MAX: usize = 1 << 16;
 /// Pause after a failed accept, for example without free file descriptors, to avoid a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -126,8 +130,8 @@ pub enum Security {
 pub struct Timing {
     /// For the first request of a connection.
     pub first: Duration,
-    /// For further requests over HTTP/1.1. An HTTP/2 connection is closed if nothing arrives for this long, not even the reply to a ping
-    /// that is sent after half of the time.
+    /// For further requests over HTTP/1.1. An HTTP/2 connection is closed if nothing arrives for
+    /// this long, not even the reply to a ping that is sent after half of the time.
     pub next: Duration,
 }
 
@@ -150,8 +154,8 @@ pub struct Port {
     pub clients: Clients,
     /// Timeouts for idle clients.
     pub timing: Timing,
-    /// Flow-control window of an HTTP/2 request: how many bytes the client can send before the service reads
-    /// them.
+    /// Flow-control window of an HTTP/2 request: how many bytes the client can send before the
+    /// service reads them.
     pub window_bytes: u32,
     /// Stops the port: no new connections are accepted.
     pub stop: CancellationToken,
@@ -170,8 +174,8 @@ pub struct Sender {
     pub certificate: Option<PeerCertificate>,
 }
 
-// hyper is generic over the service and the connection. With a single type for each, and boxed futures, it is
-// compiled once here and not again for every server of the workspace.
+// hyper is generic over the service and the connection. With a single type for each, and boxed
+// futures, it is compiled once here and not again for every server of the workspace.
 type Connect = Arc<dyn Fn(Sender) -> Service + Send + Sync>;
 type Service = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<AnyBody>> + Send>;
 
@@ -183,8 +187,8 @@ where
 }
 
 impl Port {
-    /// Serves connections until the port is stopped, and returns when the last one has ended: true if none had
-    /// to be cut off. `connect` creates the service of each connection.
+    /// Serves connections until the port is stopped, and returns when the last one has ended: true
+    /// if none had to be cut off. `connect` creates the service of each connection.
     pub async fn serve<C, S, F, B>(self, listener: impl Into<Listener>, connect: C) -> bool
     where
         C: Fn(Sender) -> S + Send + Sync + 'static,
@@ -228,12 +232,19 @@ impl Port {
                         connect.clone(),
                     )));
                 } else if let Some(permit) = self.enter_overflow(address).await {
-                    connections.spawn(contained(port.overflow(stream, address, permit, connect.clone())));
+                    connections.spawn(contained(port.overflow(
+                        stream,
+                        address,
+                        permit,
+                        connect.clone(),
+                    )));
                 }
             }
             drop(listener);
             let ending = async { while connections.join_next().await.is_some() {} };
-            let has_finished = tokio::time::timeout(self.drain_timeout, ending).await.is_ok();
+            let has_finished = tokio::time::timeout(self.drain_timeout, ending)
+                .await
+                .is_ok();
             if !has_finished && !self.drain_timeout.is_zero() {
                 tracing::warn!(
                     open = connections.len(),
@@ -254,7 +265,10 @@ impl Port {
     ) {
         let serve = async {
             match self.handshake(stream, address).await? {
-                Some((stream, sender)) => self.speak_http(stream, connection.clone(), connect(sender)).await,
+                Some((stream, sender)) => {
+                    self.speak_http(stream, connection.clone(), connect(sender))
+                        .await
+                }
                 None => Ok(()),
             }
         };
@@ -283,12 +297,14 @@ impl Port {
         permit: OwnedSemaphorePermit,
         connect: Connect,
     ) {
-        let handshake = tokio::time::timeout(overflow::STEP_TIMEOUT, self.handshake(stream, address));
+        let handshake =
+            tokio::time::timeout(overflow::STEP_TIMEOUT, self.handshake(stream, address));
         let Ok(Ok(Some((stream, sender)))) = handshake.await else {
             return;
         };
         let admission = overflow::admit_or_refuse(stream, &self.clients, address.ip());
-        let Some(Ok(Some((stream, connection)))) = self.stop.run_until_cancelled(admission).await else {
+        let Some(Ok(Some((stream, connection)))) = self.stop.run_until_cancelled(admission).await
+        else {
             return;
         };
 
@@ -367,7 +383,12 @@ impl Port {
         connection: Arc<Connection>,
         service: Service,
     ) -> Result<(), BoxError> {
-        let Some(stream) = self.stop.run_until_cancelled(sniff(stream)).await.transpose()? else {
+        let Some(stream) = self
+            .stop
+            .run_until_cancelled(sniff(stream))
+            .await
+            .transpose()?
+        else {
             return Ok(());
         };
         if stream.is_http2 {
@@ -395,7 +416,8 @@ impl Port {
         until_stopped(Pin::new(&mut http), &self.stop).await?;
         let http1::Parts { io, read_buf, .. } = http.into_parts();
         let (stream, returned) = lend(io.into_inner().unread(read_buf));
-        // A client may still be sending a request that has been rejected. Idle clients must not delay a port that stops.
+        // A client may still be sending a request that has been rejected. Idle clients must not
+        // delay a port that stops.
         if upgrade.speak(Box::new(stream)).await || !self.stop.is_cancelled() {
             linger(returned).await;
         }
@@ -423,7 +445,9 @@ impl Port {
         service: Service,
     ) -> Result<(), BoxError> {
         let (stream, returned) = lend(stream);
-        let ended = self.run_http2(stream, connection, service, &self.stop).await;
+        let ended = self
+            .run_http2(stream, connection, service, &self.stop)
+            .await;
         if self.stop.is_cancelled() {
             linger(returned).await;
         }
@@ -469,7 +493,8 @@ impl Port {
     ) -> Result<(), BoxError> {
         let outbox = Outbox::new(AnyAuthority::new(stream), connection.clone());
         let turn = outbox.turn();
-        let service = service_fn(move |request| respond(&connection, &service, request, Answer::given));
+        let service =
+            service_fn(move |request| respond(&connection, &service, request, Answer::given));
         let http = pin!(self.http2().serve_connection(TokioIo::new(outbox), service));
         let mut http = pin!(until_stopped(http, stop));
         std::future::poll_fn(|context| turn.poll_between(http.as_mut(), context)).await
@@ -479,14 +504,16 @@ impl Port {
         let mut builder = http2::Builder::new(Streams);
         builder
             .timer(TokioTimer::new())
-            // A client that pauses, like curl in front of a full pipe, does not answer pings. One that has disappeared is noticed
-            // sooner: see `notice_disappearance`.
+            // A client that pauses, like curl in front of a full pipe, does not answer pings. One
+            // that has disappeared is noticed sooner: see `notice_disappearance`.
             .keep_alive_interval(self.timing.next / 2)
             .keep_alive_timeout(self.timing.next / 2)
             .max_concurrent_streams(STREAMS_MAX)
             .max_pending_accept_reset_streams(RESETS_MAX)
             .max_local_error_reset_streams(RESETS_MAX)
-            .max_frame_size((self.window_bytes / FRAMES_PER_WINDOW).clamp(PAYLOAD_BYTES_MAX, FRAME_BYTES_MAX))
+            .max_frame_size(
+                (self.window_bytes / FRAMES_PER_WINDOW).clamp(PAYLOAD_BYTES_MAX, FRAME_BYTES_MAX),
+            )
             .max_header_list_size(HTTP2_HEAD_BYTES_MAX)
             .initial_stream_window_size(self.window_bytes)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
@@ -516,7 +543,8 @@ async fn until_stopped(
     Ok(connection.await?)
 }
 
-/// Calls the service, unless the client has too many requests in progress. `finish` prepares the response for hyper.
+/// Calls the service, unless the client has too many requests in progress. `finish` prepares the
+/// response for hyper.
 fn respond<F: FnOnce(Response<AnyBody>, Underway) -> Response<Answer>>(
     connection: &Arc<Connection>,
     service: &Service,

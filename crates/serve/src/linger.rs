@@ -1,9 +1,10 @@
 //! Closes connections so that clients receive the last responses.
 //!
-//! If data arrives at a closed socket, the operating system resets the connection. A client that is sending
-//! requests may notice the reset before it has read the last responses and the server's GOAWAY. Then it cannot
-//! tell which of its requests were executed. So the server closes only its sending side, and keeps
-//! reading until the client closes the connection as well (RFC 9112, section 9.6).
+//! If data arrives at a closed socket, the operating system resets the connection. A client that is
+//! sending requests may notice the reset before it has read the last responses and the server's
+//! GOAWAY. Then it cannot tell which of its requests were executed. So the server closes only its
+//! sending side, and keeps reading until the client closes the connection as well (RFC 9112,
+//! section 9.6).
 
 use std::{
     io,
@@ -36,7 +37,8 @@ pub(crate) fn lend<T>(stream: T) -> (Lent<T>, oneshot::Receiver<T>) {
     (lent, returned)
 }
 
-/// Reads and discards what a client still sends, until it closes the connection or [`LINGER_MAX`] has passed.
+/// Reads and discards what a client still sends, until it closes the connection or [`LINGER_MAX`]
+/// has passed.
 pub(crate) async fn linger<T: AsyncRead + Unpin>(returned: oneshot::Receiver<T>) {
     if let Ok(Ok(stream)) = tokio::time::timeout(LINGER_MAX, returned).await {
         discard(stream).await;
@@ -46,7 +48,11 @@ pub(crate) async fn linger<T: AsyncRead + Unpin>(returned: oneshot::Receiver<T>)
 /// Reads and discards input until the client closes the connection, or [`LINGER_MAX`] has passed.
 pub(crate) async fn discard(mut stream: impl AsyncRead + Unpin) {
     // The result does not matter: nothing more can be done for the client.
-    let _ = tokio::time::timeout(LINGER_MAX, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
+    let _ = tokio::time::timeout(
+        LINGER_MAX,
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()),
+    )
+    .await;
 }
 
 impl<T> Drop for Lent<T> {
@@ -60,7 +66,12 @@ impl<T> Drop for Lent<T> {
 
 impl<T: Unpin> Lent<T> {
     fn stream(self: Pin<&mut Self>) -> Pin<&mut T> {
-        Pin::new(self.get_mut().stream.as_mut().expect("taken only when dropped"))
+        Pin::new(
+            self.get_mut()
+                .stream
+                .as_mut()
+                .expect("taken only when dropped"),
+        )
     }
 }
 
@@ -75,7 +86,11 @@ impl<T: AsyncRead + Unpin> AsyncRead for Lent<T> {
 }
 
 impl<T: AsyncWrite + Unpin> AsyncWrite for Lent<T> {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.stream().poll_write(context, data)
     }
 
@@ -88,7 +103,9 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Lent<T> {
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.stream.as_ref().is_some_and(AsyncWrite::is_write_vectored)
+        self.stream
+            .as_ref()
+            .is_some_and(AsyncWrite::is_write_vectored)
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -74,8 +74,9 @@ impl Drop for LocalListener {
     }
 }
 
-/// Lets the system end a connection whose other end has disappeared without closing it, for example because of a power failure.
-/// HTTP/1.1 has no pings, so a watch without events would last for ever. Accepted connections inherit this from their listener.
+/// Lets the system end a connection whose other end has disappeared without closing it, for example
+/// because of a power failure. HTTP/1.1 has no pings, so a watch without events would last for
+/// ever. Accepted connections inherit this from their listener.
 pub fn notice_disappearance(socket: impl AsFd) {
     let socket = socket.as_fd();
     let set = sockopt::set_tcp_keepidle(socket, SILENCE_MAX)
@@ -106,7 +107,8 @@ impl Listener {
             }
             Listener::Unix(LocalListener { listener, .. }) => {
                 let (stream, _) = listener.accept().await?;
-                // The operating system has the same operations for both. So TLS and HTTP need to know only one type.
+                // The operating system has the same operations for both. So TLS and HTTP need to
+                // know only one type.
                 let stream = StdTcpStream::from(OwnedFd::from(stream.into_std()?));
                 Ok((TcpStream::from_std(stream)?, LOCAL))
             }
@@ -147,7 +149,9 @@ mod tests {
         assert!(!path.exists());
 
         fs::write(&path, "a letter").expect("written");
-        let in_use = LocalListener::bind(&path).await.expect_err("it is no socket");
+        let in_use = LocalListener::bind(&path)
+            .await
+            .expect_err("it is no socket");
         assert_eq!(in_use.kind(), io::ErrorKind::AddrInUse);
         assert_eq!(fs::read(&path).expect("unchanged"), b"a letter");
     }

@@ -1,14 +1,14 @@
 //! Sends responses together that are ready at the same time.
 //!
-//! Nodes process requests in batches, so many requests of a connection complete at once. But tokio runs the
-//! most recently woken task next: the first response wakes the connection, which would send it alone, and so
-//! on. A system call for each response costs more than reading a key. So a connection with other requests in
-//! progress first lets all ready tasks run, and then sends what they have added. It is not polled while they
-//! run, although their responses wake it: hyper and h2 would check for new frames, timeouts and pings after
-//! each of them.
+//! Nodes process requests in batches, so many requests of a connection complete at once. But tokio
+//! runs the most recently woken task next: the first response wakes the connection, which would
+//! send it alone, and so on. A system call for each response costs more than reading a key. So a
+//! connection with other requests in progress first lets all ready tasks run, and then sends what
+//! they have added. It is not polled while they run, although their responses wake it: hyper and h2
+//! would check for new frames, timeouts and pings after each of them.
 //!
-//! h2 also flushes after every large frame, only to make room for the next one. Such a flush sends nothing. The one that
-//! h2 ends with does, and if there is none, [`Turn::poll_between`] causes it.
+//! h2 also flushes after every large frame, only to make room for the next one. Such a flush sends
+//! nothing. The one that h2 ends with does, and if there is none, [`Turn::poll_between`] causes it.
 
 use std::{
     io,
@@ -37,8 +37,8 @@ const KEPT_BYTES: usize = 4 << 10;
 
 /// The stream of a connection, which keeps written data until it is flushed.
 ///
-/// The outbox does not support vectored writes. If it did, h2 would flush it after each frame of 256 bytes or
-/// more, instead of 1 KiB.
+/// The outbox does not support vectored writes. If it did, h2 would flush it after each frame of
+/// 256 bytes or more, instead of 1 KiB.
 pub(crate) struct Outbox<T> {
     stream: T,
     connection: Arc<Connection>,
@@ -122,7 +122,8 @@ impl<T> Outbox<T> {
         self.turn.clone()
     }
 
-    /// A full frame is usually followed by more. Growing frame by frame would copy a long response once more.
+    /// A full frame is usually followed by more. Growing frame by frame would copy a long response
+    /// once more.
     fn make_room(&mut self, bytes: usize) {
         if bytes >= PAYLOAD_BYTES_MAX as usize {
             self.data
@@ -130,8 +131,9 @@ impl<T> Outbox<T> {
         }
     }
 
-    /// Whether the other tasks run before the data is sent. Otherwise a long response would keep the thread until the
-    /// socket is full, and requests that have arrived on other connections would not even be noticed.
+    /// Whether the other tasks run before the data is sent. Otherwise a long response would keep
+    /// the thread until the socket is full, and requests that have arrived on other connections
+    /// would not even be noticed.
     fn gives_way(&self) -> bool {
         self.data.len() >= FULL_BYTES || self.connection.has_more_requests()
     }
@@ -225,8 +227,14 @@ mod tests {
     struct Writes(Arc<Mutex<Vec<String>>>);
 
     impl AsyncWrite for Writes {
-        fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-            self.0.lock().push(String::from_utf8_lossy(data).into_owned());
+        fn poll_write(
+            self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            data: &[u8],
+        ) -> Poll<io::Result<usize>> {
+            self.0
+                .lock()
+                .push(String::from_utf8_lossy(data).into_owned());
             Poll::Ready(Ok(data.len()))
         }
         fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

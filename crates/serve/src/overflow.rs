@@ -50,7 +50,10 @@ pub(crate) async fn admit_or_refuse(
         return Ok(Some((stream, connection)));
     }
 
-    let sniffed = timeout(STEP_TIMEOUT, sniff(&mut stream)).await.ok().transpose()?;
+    let sniffed = timeout(STEP_TIMEOUT, sniff(&mut stream))
+        .await
+        .ok()
+        .transpose()?;
     if !sniffed.is_some_and(|sniffed| sniffed.is_http2) {
         close_with(stream, TOO_MANY_CONNECTIONS).await?;
         return Ok(None);
@@ -153,13 +156,19 @@ mod tests {
         tokio::spawn(connection);
 
         let request = Request::get("http://server.test/").body(()).unwrap();
-        (Box::new(server), sender.send_request(request, true).unwrap().0)
+        (
+            Box::new(server),
+            sender.send_request(request, true).unwrap().0,
+        )
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_refusal_names_the_cause_and_only_other_libraries_wait_for_it() {
         let (clients, _request) = full_server();
-        for (window_bytes, wait) in [((1 << 31) - 1, Duration::ZERO), (1 << 20, CONNECTION_WAIT_MAX)] {
+        for (window_bytes, wait) in [
+            ((1 << 31) - 1, Duration::ZERO),
+            (1 << 20, CONNECTION_WAIT_MAX),
+        ] {
             let started = Instant::now();
             let (stream, response) = call(window_bytes).await;
             assert!(
@@ -172,7 +181,10 @@ mod tests {
 
             let error = response.await.unwrap_err();
             assert!(kv_proto::was_cut_off(&error), "{error}");
-            assert!(error.to_string().contains("too many connections"), "{error}");
+            assert!(
+                error.to_string().contains("too many connections"),
+                "{error}"
+            );
         }
     }
 
@@ -184,7 +196,10 @@ mod tests {
             drop(request);
         });
         let (stream, response) = call(1 << 20).await;
-        let (stream, _connection) = admit_or_refuse(stream, &clients, ADDRESS).await.unwrap().unwrap();
+        let (stream, _connection) = admit_or_refuse(stream, &clients, ADDRESS)
+            .await
+            .unwrap()
+            .unwrap();
 
         tokio::spawn(async move {
             let mut server = h2::server::handshake(stream).await.unwrap();

@@ -1,7 +1,7 @@
 //! Aborts responses that clients do not read.
 //!
-//! While a client reads nothing, hyper does not poll the body of the response, so the body cannot abort it. The
-//! task that sends the response can. It runs here.
+//! While a client reads nothing, hyper does not poll the body of the response, so the body cannot
+//! abort it. The task that sends the response can. It runs here.
 
 use std::{cell::RefCell, pin::pin, sync::Arc, task::Poll};
 
@@ -14,8 +14,9 @@ tokio::task_local! {
     static STANDS_AT: RefCell<Option<Arc<Seat>>>;
 }
 
-/// Aborts a response if this reservation is evicted. Call it from the body of the response when it is polled.
-/// HTTP/2 clients receive a reset of the stream (CANCEL); for others the connection is closed.
+/// Aborts a response if this reservation is evicted. Call it from the body of the response when it
+/// is polled. HTTP/2 clients receive a reset of the stream (CANCEL); for others the connection is
+/// closed.
 pub fn ends_with(place: &Place) {
     // Outside a server there is nothing to abort.
     let _ = STANDS_AT.try_with(|stands_at| *stands_at.borrow_mut() = Some(place.seat.clone()));

@@ -1,7 +1,7 @@
 //! Detects the HTTP version of a connection from its first bytes.
 //!
-//! HTTP/2 begins with a fixed preface of 24 bytes (RFC 9113, 3.4). The bytes that were read for this are
-//! returned again before the rest of the stream.
+//! HTTP/2 begins with a fixed preface of 24 bytes (RFC 9113, 3.4). The bytes that were read for
+//! this are returned again before the rest of the stream.
 
 use std::io;
 use std::pin::Pin;
@@ -60,7 +60,11 @@ impl<T> Sniffed<T> {
 }
 
 impl<T: AsyncRead + Unpin> AsyncRead for Sniffed<T> {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.unread.is_empty() {
             return Pin::new(&mut this.stream).poll_read(cx, buf);
@@ -72,7 +76,11 @@ impl<T: AsyncRead + Unpin> AsyncRead for Sniffed<T> {
 }
 
 impl<T: AsyncWrite + Unpin> AsyncWrite for Sniffed<T> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.get_mut().stream).poll_write(cx, buf)
     }
 
@@ -102,8 +110,8 @@ mod tests {
     use super::*;
     use tokio::io::AsyncWriteExt;
 
-    /// Sends `bytes` one at a time. Returns whether HTTP/2 was detected, and everything that can be read
-    /// afterwards.
+    /// Sends `bytes` one at a time. Returns whether HTTP/2 was detected, and everything that can be
+    /// read afterwards.
     async fn sniffed(bytes: &[u8]) -> io::Result<(bool, Vec<u8>)> {
         let (mut client, server) = tokio::io::duplex(1);
         let bytes = bytes.to_vec();

@@ -1,14 +1,19 @@
-//! Steers gRPC clients to other replicas while a server is starting, but still lets through the calls that it can already answer.
+//! Steers gRPC clients to other replicas while a server is starting, but still lets through the
+//! calls that it can already answer.
 //!
-//! gRPC libraries use a connection once the server has sent its SETTINGS frame. Withholding that frame would keep them away, but would also
-//! block the calls that only this server can answer. So about twice a second, a client gets a *visit*: a short window for calls, which ends with
-//! GOAWAY. If the server cannot answer one of those calls yet, and another replica can, a second GOAWAY reports that none was processed,
-//! and the library transparently retries them on another connection. If no replica can, the service gets the calls and holds them.
+//! gRPC libraries use a connection once the server has sent its SETTINGS frame. Withholding that
+//! frame would keep them away, but would also block the calls that only this server can answer. So
+//! about twice a second, a client gets a *visit*: a short window for calls, which ends with GOAWAY.
+//! If the server cannot answer one of those calls yet, and another replica can, a second GOAWAY
+//! reports that none was processed, and the library transparently retries them on another
+//! connection. If no replica can, the service gets the calls and holds them.
 //!
-//! Libraries retry transparently only once. Visits are therefore aligned to the wall clock: when one server rejects a client, its visits to the
-//! others have ended too. With a clock skew above 100 ms, the retry can reach another server that is starting.
+//! Libraries retry transparently only once. Visits are therefore aligned to the wall clock: when
+//! one server rejects a client, its visits to the others have ended too. With a clock skew above
+//! 100 ms, the retry can reach another server that is starting.
 //!
-//! Clients that send a request without waiting for SETTINGS, such as browsers and probes, are served at once.
+//! Clients that send a request without waiting for SETTINGS, such as browsers and probes, are
+//! served at once.
 
 use std::{
     fmt,
@@ -31,9 +36,11 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{frames, sniff::Sniffed};
 
-/// Visits begin at multiples of this period. Together with `WAIT_MIN` and `GRACE`, it must stay below Kubernetes' probe timeout of 1 s.
+/// Visits begin at multiples of this period. Together with `WAIT_MIN` and `GRACE`, it must stay
+/// below Kubernetes' probe timeout of 1 s.
 const PERIOD: Duration = Duration::from_millis(300);
-/// Minimum delay before a visit. Libraries that race addresses try the next one after 250 ms (RFC 8305), which must connect first.
+/// Minimum delay before a visit. Libraries that race addresses try the next one after 250 ms (RFC
+/// 8305), which must connect first.
 const WAIT_MIN: Duration = Duration::from_millis(350);
 /// How long a client may begin calls.
 const VISIT: Duration = Duration::from_millis(50);
@@ -128,8 +135,9 @@ fn until_next_visit(now: Duration) -> Duration {
     WAIT_MIN + Duration::from_millis((earliest_ms.next_multiple_of(period_ms) - earliest_ms) as u64)
 }
 
-/// Whether the first bytes of a connection show that its client needs no holding back: it has sent a request, or is Quorate's client or balancer.
-/// The latter two also wait for SETTINGS, but try one server at a time, and retry calls that were refused.
+/// Whether the first bytes of a connection show that its client needs no holding back: it has sent
+/// a request, or is Quorate's client or balancer. The latter two also wait for SETTINGS, but try
+/// one server at a time, and retry calls that were refused.
 fn is_exempt(bytes: &[u8]) -> bool {
     frames::has_request(bytes) || frames::is_from_quorate(bytes)
 }
@@ -164,7 +172,9 @@ impl Visit {
 
             match gate.policy.action(request.uri(), request.headers()) {
                 GateAction::Answer => {}
-                GateAction::Pass => return Box::pin(calls.passed.track_future(service.lock()(request))),
+                GateAction::Pass => {
+                    return Box::pin(calls.passed.track_future(service.lock()(request)));
+                }
                 GateAction::SendAwayAfter(timeout) => {
                     let mut least = calls.hold_timeout.lock();
                     *least = Some(least.map_or(timeout, |least| least.min(timeout)));
@@ -224,7 +234,8 @@ impl Visit {
     }
 }
 
-/// Tells a client that none of its calls was processed. hyper can only say that of calls which it has not read yet.
+/// Tells a client that none of its calls was processed. hyper can only say that of calls which it
+/// has not read yet.
 pub(crate) async fn send_away(stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
     stream.write_all(&frames::go_away(REASON)).await?;
     stream.shutdown().await

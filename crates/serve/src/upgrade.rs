@@ -1,7 +1,8 @@
 //! Connections that switch from HTTP/1.1 to another protocol, such as WebSocket.
 //!
-//! hyper's own upgrades would leave the task of the connection, and with it all limits. Here, the other protocol counts as a
-//! request in progress until it ends, and a port that stops waits for it like for any other.
+//! hyper's own upgrades would leave the task of the connection, and with it all limits. Here, the
+//! other protocol counts as a request in progress until it ends, and a port that stops waits for it
+//! like for any other.
 
 use std::{fmt, sync::Arc};
 
@@ -15,14 +16,17 @@ use crate::{
     clients::Underway,
 };
 
-/// An extension of a response with the status 101: what to do with the connection after it. The body of the response is
-/// not sent, but kept until the connection ends, with everything that it holds.
+/// An extension of a response with the status 101: what to do with the connection after it. The
+/// body of the response is not sent, but kept until the connection ends, with everything that it
+/// holds.
 #[derive(Clone)]
 pub struct Upgrade(Arc<dyn Fn(AnyStream) -> BoxFuture<'static, ()> + Send + Sync>);
 
 impl Upgrade {
     /// `speak` gets the connection, which is closed when its future ends.
-    pub fn new(speak: impl Fn(AnyStream) -> BoxFuture<'static, ()> + Send + Sync + 'static) -> Upgrade {
+    pub fn new(
+        speak: impl Fn(AnyStream) -> BoxFuture<'static, ()> + Send + Sync + 'static,
+    ) -> Upgrade {
         Upgrade(Arc::new(speak))
     }
 }
@@ -38,8 +42,13 @@ impl fmt::Debug for Upgrade {
 pub(crate) struct Pending(Arc<Mutex<Option<(Upgrade, AnyBody, Underway)>>>);
 
 impl Pending {
-    /// The response for hyper. If it has an upgrade, that is kept, and its request stays in progress.
-    pub(crate) fn answer(&self, mut response: Response<AnyBody>, underway: Underway) -> Response<Answer> {
+    /// The response for hyper. If it has an upgrade, that is kept, and its request stays in
+    /// progress.
+    pub(crate) fn answer(
+        &self,
+        mut response: Response<AnyBody>,
+        underway: Underway,
+    ) -> Response<Answer> {
         if response.status() == StatusCode::SWITCHING_PROTOCOLS
             && let Some(upgrade) = response.extensions_mut().remove()
         {

@@ -27,8 +27,9 @@ const WINDOW_BYTES: u32 = 64 << 10;
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
-/// `/echo` returns the size of the request, `/hold` never ends and reads nothing, `/metadata` returns the
-/// length of the header `x-long`, `/upgrade` switches to a protocol that sends everything back.
+/// `/echo` returns the size of the request, `/hold` never ends and reads nothing, `/metadata`
+/// returns the length of the header `x-long`, `/upgrade` switches to a protocol that sends
+/// everything back.
 async fn answer(request: Request<Incoming>) -> Response<Body> {
     let text = match request.uri().path() {
         "/hold" => {
@@ -125,7 +126,9 @@ async fn says(stream: &mut TcpStream, bytes: &[u8]) -> String {
 async fn only_a_port_with_large_windows_accepts_large_frames() {
     for (window_bytes, frame_bytes) in [(WINDOW_BYTES, 16_u32 << 10), (8 << 20, 256 << 10)] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut stream = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
         let port = Port {
             security: Security::Plain,
             clients: Clients::new(100, 100),
@@ -160,7 +163,11 @@ async fn connections_without_a_request_are_closed_and_others_are_not() {
     let mut asked = TcpStream::connect(address).await.unwrap();
     assert!(says(&mut asked, GET).await.starts_with("HTTP/1.1 200"));
     let eager = http2(address).await;
-    for said in [&b""[..], b"PRI * HTTP/2.0\r\n", b"GET /echo HTTP/1.1\r\nhost:"] {
+    for said in [
+        &b""[..],
+        b"PRI * HTTP/2.0\r\n",
+        b"GET /echo HTTP/1.1\r\nhost:",
+    ] {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(said).await.unwrap();
         let mut rest = Vec::new();
@@ -183,11 +190,14 @@ async fn silent_connections_keep_nobody_out() {
     let held = held.await.unwrap();
     let mut silent = Vec::new();
     for _ in 0..200 {
-        // One at a time: connections beyond the listen backlog would be accepted a second later, after those
-        // that follow.
+        // One at a time: connections beyond the listen backlog would be accepted a second later,
+        // after those that follow.
         silent.push(TcpStream::connect(address).await.unwrap());
     }
-    assert_eq!(ask(&http2(address).await, request("/echo")).await.unwrap(), "0");
+    assert_eq!(
+        ask(&http2(address).await, request("/echo")).await.unwrap(),
+        "0"
+    );
     assert!(says(&mut asked, GET).await.starts_with("HTTP/1.1 200"));
     assert_eq!(ask(&busy, request("/echo")).await.unwrap(), "0");
     assert!(clients.connections() <= 50);
@@ -254,7 +264,9 @@ async fn an_unread_request_delays_no_other() {
             .unwrap()
             .send_request(request("/hold"), false)
             .unwrap();
-        upload.send_data(Bytes::from(vec![0; 1 << 20]), false).unwrap();
+        upload
+            .send_data(Bytes::from(vec![0; 1 << 20]), false)
+            .unwrap();
         held.push((response.await.unwrap(), upload));
     }
     let (response, mut upload) = send
@@ -264,7 +276,9 @@ async fn an_unread_request_delays_no_other() {
         .unwrap()
         .send_request(request("/echo"), false)
         .unwrap();
-    upload.send_data(Bytes::from(vec![0; 1 << 20]), true).unwrap();
+    upload
+        .send_data(Bytes::from(vec![0; 1 << 20]), true)
+        .unwrap();
     let answer = tokio::time::timeout(TEST_TIMEOUT, response)
         .await
         .expect("an answer")
@@ -291,7 +305,10 @@ async fn a_client_with_too_many_requests_gets_an_error() {
         held.push((response.await.unwrap(), upload));
     }
     let refused = ask(&send, request("/echo")).await.unwrap();
-    assert!(refused.contains("too many concurrent requests"), "{refused}");
+    assert!(
+        refused.contains("too many concurrent requests"),
+        "{refused}"
+    );
     held.clear();
     while ask(&send, request("/echo")).await.unwrap() != "0" {}
     assert!(clients.requests_refused() >= 1);
@@ -306,7 +323,11 @@ async fn an_upgraded_connection_counts_as_a_request_in_progress() {
     ] {
         let address = start(&clients).await;
         let mut upgraded = TcpStream::connect(address).await.unwrap();
-        assert!(says(&mut upgraded, UPGRADE).await.starts_with("HTTP/1.1 101"));
+        assert!(
+            says(&mut upgraded, UPGRADE)
+                .await
+                .starts_with("HTTP/1.1 101")
+        );
         assert_eq!(says(&mut upgraded, b"hello").await, "hello");
         let mut other = TcpStream::connect(address).await.unwrap();
         let answer = says(&mut other, GET).await;
@@ -349,11 +370,15 @@ async fn all_http2_clients_above_the_limit_are_served_in_turn() {
     let clients = Clients::new(1, 100);
     let address = start(&clients).await;
     let mut busy = TcpStream::connect(address).await.unwrap();
-    says(&mut busy, b"GET /hold HTTP/1.1\r\nhost: server.test\r\n\r\n").await;
+    says(
+        &mut busy,
+        b"GET /hold HTTP/1.1\r\nhost: server.test\r\n\r\n",
+    )
+    .await;
 
     // Four are accepted above the limit, one waits for a permit, and one is in the kernel's queue.
-    let calls =
-        [(); 6].map(|()| tokio::spawn(async move { ask(&http2(address).await, request("/echo")).await }));
+    let calls = [(); 6]
+        .map(|()| tokio::spawn(async move { ask(&http2(address).await, request("/echo")).await }));
     while clients.connections_refused() < 5 {
         tokio::task::yield_now().await;
     }

@@ -95,10 +95,11 @@ impl Starting {
         server
     }
 
-    /// Waits for the server's settings, as gRPC's libraries do, and sends these requests. It reads only afterwards, so
-    /// that it cannot miss the visit on a busy machine.
+    /// Waits for the server's settings, as gRPC's libraries do, and sends these requests. It reads
+    /// only afterwards, so that it cannot miss the visit on a busy machine.
     async fn visit<const N: usize>(&self, paths: [&str; N]) -> [ResponseFuture; N] {
-        let (mut from_server, to_server) = TcpStream::connect(self.address).await.unwrap().into_split();
+        let (mut from_server, to_server) =
+            TcpStream::connect(self.address).await.unwrap().into_split();
         let (delayed, mut received) = tokio::io::duplex(64 << 10);
         let stream = tokio::io::join(delayed, to_server);
         let (mut sender, mut connection) = h2::client::handshake(stream).await.unwrap();
@@ -112,7 +113,9 @@ impl Starting {
 }
 
 fn send(sender: &mut SendRequest<Bytes>, path: &str) -> ResponseFuture {
-    let request = Request::get(format!("http://server{path}")).body(()).unwrap();
+    let request = Request::get(format!("http://server{path}"))
+        .body(())
+        .unwrap();
     sender.send_request(request, true).unwrap().0
 }
 
@@ -122,7 +125,10 @@ async fn calls_that_are_sent_away_never_reach_the_service() {
     for response in server.visit(["/status", "/data", "/patient"]).await {
         let error = response.await.unwrap_err();
         assert!(error.is_go_away() && error.is_remote(), "{error}");
-        assert!(error.to_string().contains("this node is starting"), "{error}");
+        assert!(
+            error.to_string().contains("this node is starting"),
+            "{error}"
+        );
     }
     server.opened.cancel();
     let [response] = server.visit(["/data"]).await;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_core::{
-    Authorship, Command, Effects, KeyValue, MetadataStep, Outcome, Position, Record, Revision, Values,
-    internals::LogCommand,
+    Authorship, Command, Effects, KeyValue, MetadataStep, Outcome, Position, Record, Revision,
+    Values, internals::LogCommand,
 };
 
 use crate::{
@@ -41,7 +41,10 @@ impl Values for CurrentValues<'_> {
     type Error = Missing;
 
     fn get(&self, at: Revision) -> Result<KeyValue, Missing> {
-        if let Ok(place) = self.written.binary_search_by_key(&at, |(revision, _)| *revision) {
+        if let Ok(place) = self
+            .written
+            .binary_search_by_key(&at, |(revision, _)| *revision)
+        {
             return match &self.written[place].1 {
                 Record::Put(kv) => Ok(kv.clone()),
                 Record::Delete { .. } => Err(Missing::Gone(at)),
@@ -55,14 +58,20 @@ impl Values for CurrentValues<'_> {
 }
 
 /// The [`Command`]s in entries.
-pub(crate) fn commands<'a>(entries: &'a [LogEntry<'a>]) -> impl Iterator<Item = &'a Command> + Clone {
+pub(crate) fn commands<'a>(
+    entries: &'a [LogEntry<'a>],
+) -> impl Iterator<Item = &'a Command> + Clone {
     entries
         .iter()
         .filter_map(|(_, logged)| logged.as_ref()?.command())
 }
 
 /// Applies entries to a generation. No other thread may do so at the same time.
-pub(crate) fn apply(live: &Live, entries: &[LogEntry<'_>], raft: Bytes) -> Result<Applied, StoreFault> {
+pub(crate) fn apply(
+    live: &Live,
+    entries: &[LogEntry<'_>],
+    raft: Bytes,
+) -> Result<Applied, StoreFault> {
     let Some(&(last, _)) = entries.last() else {
         return Ok(Applied {
             outcomes: Vec::new(),
@@ -98,12 +107,14 @@ pub(crate) fn apply(live: &Live, entries: &[LogEntry<'_>], raft: Bytes) -> Resul
             Ok(outcome) => {
                 let revision = outcome.revision;
                 if let Some(given) = logged.copied_authors() {
-                    let is_written = |one: &&Authorship| (before + 1..=revision).contains(&one.revision);
+                    let is_written =
+                        |one: &&Authorship| (before + 1..=revision).contains(&one.revision);
                     authors.extend(given.iter().filter(is_written).cloned());
                 } else if let Some(origin) = logged.origin() {
                     attribution.finish(origin, &outcome, &mut authors);
                 }
-                if let Some(step) = MetadataStep::of(Position { revision, index }, command, &effects.metadata)
+                if let Some(step) =
+                    MetadataStep::of(Position { revision, index }, command, &effects.metadata)
                 {
                     core.journal.push(step);
                 }
@@ -133,11 +144,13 @@ pub(crate) fn apply(live: &Live, entries: &[LogEntry<'_>], raft: Bytes) -> Resul
     Ok(Applied { outcomes, records })
 }
 
-/// The state contains the effects of earlier commands, which will never reach the engine. So even if only the disk was full, the call must
-/// not be repeated: the store has to be reopened.
+/// The state contains the effects of earlier commands, which will never reach the engine. So even
+/// if only the disk was full, the call must not be repeated: the store has to be reopened.
 fn give_up(live: &Live, missing: Missing) -> StoreFault {
     let fault = match StoreFault::from(missing) {
-        full @ StoreFault::NoSpace { .. } => StoreFault::Engine(EngineError::SpaceRanOut(full.to_string())),
+        full @ StoreFault::NoSpace { .. } => {
+            StoreFault::Engine(EngineError::SpaceRanOut(full.to_string()))
+        }
         fault => fault,
     };
     live.queue.fail(fault.clone());
@@ -149,7 +162,10 @@ fn assert_contiguous(live: &Live, entries: &[LogEntry<'_>]) {
     let first = entries[0].0;
     match applied {
         Some(applied) => assert_eq!(first, applied + 1, "entries follow the applied one"),
-        None => assert!(first <= 1, "the first entry ever has index 0 or 1, not {first}"),
+        None => assert!(
+            first <= 1,
+            "the first entry ever has index 0 or 1, not {first}"
+        ),
     }
     let contiguous = entries.windows(2).all(|two| two[1].0 == two[0].0 + 1);
     assert!(contiguous, "entries follow each other");

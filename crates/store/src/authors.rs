@@ -1,8 +1,9 @@
-//! The times and authors of revisions, in groups of consecutive revisions, each under a key of its own.
+//! The times and authors of revisions, in groups of consecutive revisions, each under a key of its
+//! own.
 //!
-//! Release 0.1.1 does not look at these keys, so they need no new format, and for the same reason have no tally: it could not keep
-//! one up to date. A revision without an author is simply unknown. Nothing depends on authors, so damaged ones are dropped instead
-//! of giving up the store.
+//! Release 0.1.1 does not look at these keys, so they need no new format, and for the same reason
+//! have no tally: it could not keep one up to date. A revision without an author is simply unknown.
+//! Nothing depends on authors, so damaged ones are dropped instead of giving up the store.
 
 use std::ops::{Bound, RangeInclusive};
 
@@ -21,7 +22,8 @@ const GROUPS_PER_SLICE: usize = 1024;
 
 /// The key of the group of a revision.
 fn key_of(revision: i64) -> Bytes {
-    Key::Authors(revision.max(0).cast_unsigned() / Authorship::GROUP_REVISIONS.cast_unsigned()).to_bytes()
+    Key::Authors(revision.max(0).cast_unsigned() / Authorship::GROUP_REVISIONS.cast_unsigned())
+        .to_bytes()
 }
 
 fn decode(key: &[u8], value: &Bytes) -> Result<Vec<Authorship>, Damage> {
@@ -70,7 +72,11 @@ pub(crate) fn append(
 }
 
 /// Removes groups that are entirely below the compacted revision.
-pub(crate) fn sweep(engine: &dyn Engine, compacted: i64, batch: &mut Batch) -> Result<(), StoreFault> {
+pub(crate) fn sweep(
+    engine: &dyn Engine,
+    compacted: i64,
+    batch: &mut Batch,
+) -> Result<(), StoreFault> {
     let from = key_of(0);
     let to = key_of(compacted);
     for pair in walk::pairs(engine, Bound::Included(from), to.clone()).take(GROUPS_PER_SLICE) {
@@ -87,9 +93,12 @@ pub(crate) fn drop_damaged(engine: &dyn Engine, batch: &mut Batch) -> Result<(),
     let from = key_of(0);
     let to = key_of(i64::MAX);
     let mut keys = Vec::new();
-    engine.lengths((Bound::Included(&from), Bound::Included(&to)), &mut |key, _| {
-        keys.push(Bytes::copy_from_slice(key));
-    })?;
+    engine.lengths(
+        (Bound::Included(&from), Bound::Included(&to)),
+        &mut |key, _| {
+            keys.push(Bytes::copy_from_slice(key));
+        },
+    )?;
     for key in keys {
         if intact(engine, &key)?.is_none() {
             batch.delete(key);

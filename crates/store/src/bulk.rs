@@ -1,7 +1,8 @@
 //! Bulk reads of values.
 //!
-//! Values are stored in revision order, with dozens of small ones per frame. Reading them in key order would cost a system call
-//! and the decompression of a whole frame for each, so they are read ahead in storage order, as far as memory allows.
+//! Values are stored in revision order, with dozens of small ones per frame. Reading them in key
+//! order would cost a system call and the decompression of a whole frame for each, so they are read
+//! ahead in storage order, as far as memory allows.
 
 use kv_core::{Error, KeyValue, Revision};
 
@@ -13,8 +14,9 @@ use crate::{
 };
 
 impl Store {
-    /// The puts at these places, in the given order. The state has named them for a read at `revision`. About `bytes_max` of them are
-    /// read at once, and the others when they are needed. None is cached. May block on the disk.
+    /// The puts at these places, in the given order. The state has named them for a read at
+    /// `revision`. About `bytes_max` of them are read at once, and the others when they are needed.
+    /// None is cached. May block on the disk.
     ///
     /// # Errors
     /// [`ReadError::Refused`] if the revision has been compacted since.
@@ -26,10 +28,13 @@ impl Store {
     ) -> Result<impl Iterator<Item = Result<KeyValue, ReadError>> + use<>, ReadError> {
         let live = self.live();
         let first = &places[..places.len().min(bytes_max / size_of::<KeyValue>())];
-        let ahead = read_ahead(&live, first, bytes_max).map_err(|fault| live.record_damage(fault))?;
+        let ahead =
+            read_ahead(&live, first, bytes_max).map_err(|fault| live.record_damage(fault))?;
         let read = move |at| match live.read(at, false) {
             Ok(Some(kv)) => Ok(kv),
-            Ok(None) if live.core.read().state.compacted() > revision => Err(Error::Compacted.into()),
+            Ok(None) if live.core.read().state.compacted() > revision => {
+                Err(Error::Compacted.into())
+            }
             Ok(None) => Err(live.record_damage(Missing::Gone(at).into()).into()),
             Err(fault) => Err(live.record_damage(fault).into()),
         };

@@ -1,7 +1,8 @@
 //! Reads the stream of changes, for an archive or a standby.
 //!
-//! Records and authors come from the store, so a reader can be as far behind as compaction allows. The steps of leases, users and roles are
-//! only in memory, on every node. A reader that has missed some gets all metadata instead, as soon as it has caught up.
+//! Records and authors come from the store, so a reader can be as far behind as compaction allows.
+//! The steps of leases, users and roles are only in memory, on every node. A reader that has missed
+//! some gets all metadata instead, as soon as it has caught up.
 
 use kv_core::{Changes, MetadataStep, Position};
 
@@ -11,8 +12,9 @@ use crate::{HistoryError, HistoryLimits, Store, live::Visibility, times::stored_
 const RECORDS_MAX: usize = 1 << 15;
 
 impl Store {
-    /// The changes after a position, up to about `bytes_max` of keys and values. A position beyond the store's counts as its end, so
-    /// compare [`Changes::from`]. [`Changes::read_ms`] is left to the caller, who has a clock.
+    /// The changes after a position, up to about `bytes_max` of keys and values. A position beyond
+    /// the store's counts as its end, so compare [`Changes::from`]. [`Changes::read_ms`] is left to
+    /// the caller, who has a clock.
     ///
     /// # Errors
     /// [`HistoryError::Compacted`] if some of them are compacted.
@@ -35,7 +37,10 @@ impl Store {
                 index: core.applied.as_ref().map_or(0, |point| point.index),
             };
             changes.compacted = core.state.compacted();
-            let known = core.journal.after(from.index).filter(|_| from.index <= end.index);
+            let known = core
+                .journal
+                .after(from.index)
+                .filter(|_| from.index <= end.index);
             let steps = known.ok_or_else(|| core.state.metadata().collect::<Vec<_>>());
             (end, core.state.source().copied(), steps)
         };
@@ -48,9 +53,13 @@ impl Store {
         let last = history.through.min(end.revision);
         history.records.retain(|(at, _)| at.main <= last);
         changes.records = history.records;
-        let first = live.core.read().oldest_revision(visibility).max(from.revision);
-        changes.authors =
-            stored_authors(&live, first..=last, usize::MAX).map_err(|fault| live.record_damage(fault))?;
+        let first = live
+            .core
+            .read()
+            .oldest_revision(visibility)
+            .max(from.revision);
+        changes.authors = stored_authors(&live, first..=last, usize::MAX)
+            .map_err(|fault| live.record_damage(fault))?;
         if changes
             .authors
             .first()
@@ -68,7 +77,10 @@ impl Store {
         } else {
             changes.metadata = steps.unwrap_or_default();
             changes.metadata.retain(|step| step.at.revision <= last);
-            let index = changes.metadata.last().map_or(from.index, |step| step.at.index);
+            let index = changes
+                .metadata
+                .last()
+                .map_or(from.index, |step| step.at.index);
             changes.to = Position {
                 revision: last,
                 index,

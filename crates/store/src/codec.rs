@@ -1,8 +1,9 @@
-//! The encoding of the store in an engine: order-preserving keys, and an envelope around every value.
+//! The encoding of the store in an engine: order-preserving keys, and an envelope around every
+//! value.
 //!
-//! Encoded keys have the same order as the enum. A value is returned only if its CRC32C matches. The CRC also
-//! covers the key, so a value under the wrong key is detected. `record`, `block` and `meta` define the
-//! payloads.
+//! Encoded keys have the same order as the enum. A value is returned only if its CRC32C matches.
+//! The CRC also covers the key, so a value under the wrong key is detected. `record`, `block` and
+//! `meta` define the payloads.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kv_core::Revision;
@@ -68,14 +69,22 @@ impl<'a> Key<'a> {
     pub(crate) fn to_bytes(self) -> Bytes {
         match self {
             Key::Meta => Bytes::from_static(&[META_PREFIX]),
-            Key::Dictionary(number) => [&[DICTIONARY_PREFIX][..], &number.to_be_bytes()].concat().into(),
-            Key::IndexPart { copy, part } => {
-                [&[INDEX_PART_PREFIX][..], &copy.to_be_bytes(), &part.to_be_bytes()]
-                    .concat()
-                    .into()
-            }
-            Key::Dropped(revision) => [&[DROPPED_PREFIX][..], &revision.to_bytes()].concat().into(),
-            Key::Authors(group) => [&[AUTHORS_PREFIX][..], &group.to_be_bytes()].concat().into(),
+            Key::Dictionary(number) => [&[DICTIONARY_PREFIX][..], &number.to_be_bytes()]
+                .concat()
+                .into(),
+            Key::IndexPart { copy, part } => [
+                &[INDEX_PART_PREFIX][..],
+                &copy.to_be_bytes(),
+                &part.to_be_bytes(),
+            ]
+            .concat()
+            .into(),
+            Key::Dropped(revision) => [&[DROPPED_PREFIX][..], &revision.to_bytes()]
+                .concat()
+                .into(),
+            Key::Authors(group) => [&[AUTHORS_PREFIX][..], &group.to_be_bytes()]
+                .concat()
+                .into(),
             Key::DictionaryPiece { number, piece } => [
                 &[DICTIONARY_PIECE_PREFIX][..],
                 &number.to_be_bytes(),
@@ -97,7 +106,8 @@ impl<'a> Key<'a> {
     }
 
     pub(crate) fn from_bytes(bytes: &'a [u8]) -> Result<Key<'a>, Damage> {
-        let revision = |bytes| Revision::from_bytes(bytes).ok_or(Damage("a key that is not a revision"));
+        let revision =
+            |bytes| Revision::from_bytes(bytes).ok_or(Damage("a key that is not a revision"));
         let number = |bytes: &[u8]| {
             let bytes = bytes
                 .try_into()
@@ -240,9 +250,11 @@ mod tests {
             Just(Key::Meta),
             any::<u32>().prop_map(Key::Dictionary),
             (0..300_u64, any::<u32>()).prop_map(|(copy, part)| Key::IndexPart { copy, part }),
-            (number.clone(), number.clone()).prop_map(|(main, sub)| Key::Dropped(Revision { main, sub })),
+            (number.clone(), number.clone())
+                .prop_map(|(main, sub)| Key::Dropped(Revision { main, sub })),
             any::<u64>().prop_map(Key::Authors),
-            (0..3_u32, any::<u32>()).prop_map(|(number, piece)| Key::DictionaryPiece { number, piece }),
+            (0..3_u32, any::<u32>())
+                .prop_map(|(number, piece)| Key::DictionaryPiece { number, piece }),
             Just(Key::Erasure),
             prop::sample::select(metadata.to_vec()).prop_map(Key::Metadata),
             (number.clone(), number).prop_map(|(main, sub)| Key::Block(Revision { main, sub })),
@@ -282,7 +294,10 @@ mod tests {
     #[test]
     fn a_number_beyond_64_bits_is_damage() {
         assert!(take_varint(&mut &[0xff; 11][..]).is_err());
-        assert!(take_varint(&mut &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02][..]).is_err());
+        assert!(
+            take_varint(&mut &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02][..])
+                .is_err()
+        );
         assert!(take_varint(&mut &[0x80][..]).is_err());
     }
 

@@ -30,7 +30,10 @@ impl<'a> Provenance<'a> {
 }
 
 /// Joins each entry with the provenance at the same place, if there is one.
-pub(crate) fn log_entries<'a>(entries: &[Entry], provenances: &[Provenance<'a>]) -> Vec<LogEntry<'a>> {
+pub(crate) fn log_entries<'a>(
+    entries: &[Entry],
+    provenances: &[Provenance<'a>],
+) -> Vec<LogEntry<'a>> {
     let convert = |(place, (index, command)): (usize, Entry)| {
         let command = command.map(|command| match provenances.get(place).cloned() {
             None | Some(Provenance::InCommand) => LogCommand::Plain(command),

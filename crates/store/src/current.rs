@@ -19,7 +19,8 @@ pub(crate) const PLAIN_FORMAT: u32 = 3;
 /// The keys and records of format 3, with sled alone as the engine.
 pub(crate) const SLED_FORMAT: u32 = 2;
 
-/// Whether a store has the current format, and may therefore contain what release 0.1.1 cannot read. Clones share the answer.
+/// Whether a store has the current format, and may therefore contain what release 0.1.1 cannot
+/// read. Clones share the answer.
 #[derive(Debug, Clone)]
 pub(crate) struct Format(Arc<AtomicBool>);
 
@@ -33,7 +34,11 @@ impl Format {
     }
 
     pub(crate) fn version(&self) -> u32 {
-        if self.is_current() { FORMAT } else { PLAIN_FORMAT }
+        if self.is_current() {
+            FORMAT
+        } else {
+            PLAIN_FORMAT
+        }
     }
 
     pub(crate) fn upgrade(&self) {
@@ -60,7 +65,8 @@ pub(crate) fn text(format: u32, current: Current) -> String {
         generation,
         durable_index,
     } = current;
-    let body = format!("quorate store {format}\ngeneration {generation}\ndurable {durable_index}\n");
+    let body =
+        format!("quorate store {format}\ngeneration {generation}\ndurable {durable_index}\n");
     let crc = crc32c::crc32c(body.as_bytes());
     format!("{body}checksum {crc:08x}\n")
 }
@@ -130,7 +136,10 @@ mod tests {
             durable_index: 34_567,
         };
         let text = text(FORMAT, current);
-        assert_eq!(parse(dir, text.as_bytes()).expect("parses"), (FORMAT, current));
+        assert_eq!(
+            parse(dir, text.as_bytes()).expect("parses"),
+            (FORMAT, current)
+        );
         for at in 0..text.len() {
             for bit in 0..8 {
                 let mut flipped = text.clone().into_bytes();

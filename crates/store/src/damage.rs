@@ -15,11 +15,13 @@ const PIECES_MAX: usize = 1 << 16;
 /// The damaged pieces of a store.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
-    /// The error message of each piece, by engine key. A block can be listed under any of its revisions.
+    /// The error message of each piece, by engine key. A block can be listed under any of its
+    /// revisions.
     pieces: BTreeMap<Bytes, String>,
     /// The error message of a reader that could not tell which piece is damaged.
     unlocated: Option<String>,
-    /// Set by the first finding. Damage tends to affect several pieces, so the whole store should be verified.
+    /// Set by the first finding. Damage tends to affect several pieces, so the whole store should
+    /// be verified.
     wants_search: bool,
 }
 
@@ -60,16 +62,22 @@ impl Findings {
 
     pub(crate) fn forget_blocks(&mut self, span: &Span) {
         let range = Key::Block(span.start).to_bytes()..Key::Block(span.end).to_bytes();
-        let keys: Vec<_> = self.pieces.range(range).map(|(key, _)| key.clone()).collect();
+        let keys: Vec<_> = self
+            .pieces
+            .range(range)
+            .map(|(key, _)| key.clone())
+            .collect();
         keys.iter().for_each(|key| self.forget(key));
     }
 
     /// Ascending revisions whose blocks are damaged.
     pub(crate) fn blocks(&self) -> impl Iterator<Item = Revision> {
-        self.pieces.keys().filter_map(|key| match Key::from_bytes(key) {
-            Ok(Key::Block(at)) => Some(at),
-            _ => None,
-        })
+        self.pieces
+            .keys()
+            .filter_map(|key| match Key::from_bytes(key) {
+                Ok(Key::Block(at)) => Some(at),
+                _ => None,
+            })
     }
 
     /// The keys of the pieces that are not blocks.

@@ -2,8 +2,8 @@
 
 use std::{io, path::Path};
 
-/// The number of bytes that this process can still write in a directory. It is `u64::MAX` if the file system reports no size, as ramfs
-/// and some FUSE servers do.
+/// The number of bytes that this process can still write in a directory. It is `u64::MAX` if the
+/// file system reports no size, as ramfs and some FUSE servers do.
 ///
 /// # Errors
 /// If `statvfs` fails.

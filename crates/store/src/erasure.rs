@@ -4,8 +4,9 @@
 //! Key::Erasure   erased varint, owed since varint, [ compacted varint, { dictionary varint }* ]
 //! ```
 //!
-//! If this ledger is missing or damaged, nothing counts as erased. That is right for a store of an earlier release, and for a snapshot,
-//! whose dictionaries may be old. It stays true while an earlier release runs, which cannot bring back what was compacted.
+//! If this ledger is missing or damaged, nothing counts as erased. That is right for a store of an
+//! earlier release, and for a snapshot, whose dictionaries may be old. It stays true while an
+//! earlier release runs, which cannot bring back what was compacted.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +22,8 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Erasure {
     pub(crate) pass: Option<Pass>,
-    /// Whether the dictionaries are known to have their second copy, which release 0.1.2 does not write.
+    /// Whether the dictionaries are known to have their second copy, which release 0.1.2 does not
+    /// write.
     pub(crate) has_copies: bool,
 }
 
@@ -62,7 +64,8 @@ impl Pass {
         }
     }
 
-    /// Skips what depends on the stage that has failed. The files are still rewritten, which erases most values and frees space.
+    /// Skips what depends on the stage that has failed. The files are still rewritten, which erases
+    /// most values and frees space.
     pub(crate) fn fail(&mut self, fault: StoreFault) {
         self.obstacle.get_or_insert(fault);
         self.stage = if self.stage < Stage::BeginFiles {
@@ -80,11 +83,13 @@ pub(crate) struct Ledger {
     pub(crate) erased: i64,
     /// When a later compaction was first noticed, in seconds since 1970.
     pub(crate) owed_since_s: Option<u64>,
-    /// The retirement of an unfinished pass. The next pass continues it, so that failed attempts do not accumulate dictionaries.
+    /// The retirement of an unfinished pass. The next pass continues it, so that failed attempts do
+    /// not accumulate dictionaries.
     pub(crate) retirement: Option<Retirement>,
 }
 
-/// The dictionaries that may contain garbage of a compaction. All others were learned after its sweep.
+/// The dictionaries that may contain garbage of a compaction. All others were learned after its
+/// sweep.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Retirement {
     pub(crate) compacted: i64,
@@ -106,9 +111,13 @@ impl Ledger {
         retirement: None,
     };
 
-    /// If the clock was set back, the delay begins again, instead of lasting until the clock has caught up.
+    /// If the clock was set back, the delay begins again, instead of lasting until the clock has
+    /// caught up.
     pub(crate) fn timing(&self, now_s: u64, delay_s: u64) -> Timing {
-        match self.owed_since_s.and_then(|since_s| now_s.checked_sub(since_s)) {
+        match self
+            .owed_since_s
+            .and_then(|since_s| now_s.checked_sub(since_s))
+        {
             None => Timing::NoteTime,
             Some(waited_s) if waited_s < delay_s => Timing::Wait,
             Some(_) => Timing::Begin,
@@ -166,7 +175,8 @@ impl Ledger {
         put_varint(&mut payload, self.erased.cast_unsigned());
         put_varint(
             &mut payload,
-            self.owed_since_s.map_or(0, |since_s| since_s.saturating_add(1)),
+            self.owed_since_s
+                .map_or(0, |since_s| since_s.saturating_add(1)),
         );
         if let Some(retirement) = &self.retirement {
             put_varint(&mut payload, retirement.compacted.cast_unsigned());

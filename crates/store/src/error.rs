@@ -7,8 +7,8 @@ use crate::{codec::Damage, engine::EngineError};
 /// A failure of this node, which says nothing about the request.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StoreFault {
-    /// The disk is (nearly) full. The call had no effect, and can be retried once there is space. Reads still
-    /// work.
+    /// The disk is (nearly) full. The call had no effect, and can be retried once there is space.
+    /// Reads still work.
     #[error("no space left on the disk: {free_bytes} bytes free, {needed_bytes} needed")]
     NoSpace {
         /// Bytes that were free.
@@ -16,12 +16,12 @@ pub enum StoreFault {
         /// Bytes that must be free, including the reserve.
         needed_bytes: u64,
     },
-    /// The stored data is damaged. A node repairs it. Otherwise the store must be closed, set aside with
-    /// [`crate::Store::set_aside`], and rebuilt from the log or a peer.
+    /// The stored data is damaged. A node repairs it. Otherwise the store must be closed, set aside
+    /// with [`crate::Store::set_aside`], and rebuilt from the log or a peer.
     #[error("the store is damaged: {0}")]
     Damaged(String),
-    /// The engine failed. The store must be closed and reopened; missing entries are then replayed from the
-    /// log.
+    /// The engine failed. The store must be closed and reopened; missing entries are then replayed
+    /// from the log.
     #[error("the storage engine failed: {0}")]
     Engine(EngineError),
 }
@@ -138,7 +138,8 @@ pub enum OpenError {
 /// An error while installing a snapshot. The store is unchanged.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum SnapshotError {
-    /// The received data is corrupted, incomplete or out of order. The snapshot must be requested again.
+    /// The received data is corrupted, incomplete or out of order. The snapshot must be requested
+    /// again.
     #[error("the snapshot is damaged: {0}")]
     Damaged(String),
     /// This version does not support the format of the snapshot.

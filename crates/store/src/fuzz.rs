@@ -1,9 +1,12 @@
-//! Fuzz targets for everything that reads stored bytes: the engine's pairs, blocks, the saved index, snapshots, and `CURRENT`.
+//! Fuzz targets for everything that reads stored bytes: the engine's pairs, blocks, the saved
+//! index, snapshots, and `CURRENT`.
 
 use std::{ops::Bound, path::Path};
 
 use bytes::Bytes;
-use kv_core::{Caller, Command, Compact, DeleteRange, LeaseGrant, Op, Outcome, Put, Range, SortTarget, Txn};
+use kv_core::{
+    Caller, Command, Compact, DeleteRange, LeaseGrant, Op, Outcome, Put, Range, SortTarget, Txn,
+};
 use quorate_fuzzing::{join, pieces};
 
 use crate::{
@@ -15,7 +18,9 @@ use crate::{
     engine::{Batch, KeyRange},
     meta::{Meta, MetadataTally, Tally},
     sim::SimDir,
-    snapshot::{CHUNK_HEAD_BYTES, FORMAT, METADATA, PACKED, RECORDS, SnapshotEncoding, TRAILER, seal_chunk},
+    snapshot::{
+        CHUNK_HEAD_BYTES, FORMAT, METADATA, PACKED, RECORDS, SnapshotEncoding, TRAILER, seal_chunk,
+    },
 };
 pub use crate::{
     block::fuzz::{block, block_seeds},
@@ -34,14 +39,18 @@ fn options() -> Options {
     }
 }
 
-/// Opens a store whose engine contains these pairs, first unchanged, then with correct checksums and tallies.
+/// Opens a store whose engine contains these pairs, first unchanged, then with correct checksums
+/// and tallies.
 ///
 /// The parts of the input are alternately keys and values.
 ///
 /// # Panics
 /// If a store opens, but cannot be read, written, or sent.
 pub fn engine(input: &[u8]) {
-    let parts: Vec<Bytes> = pieces(input).into_iter().map(Bytes::copy_from_slice).collect();
+    let parts: Vec<Bytes> = pieces(input)
+        .into_iter()
+        .map(Bytes::copy_from_slice)
+        .collect();
     let pairs: Vec<(Bytes, Bytes)> = parts
         .chunks_exact(2)
         .map(|pair| (pair[0].clone(), pair[1].clone()))
@@ -50,8 +59,8 @@ pub fn engine(input: &[u8]) {
     open(&seal_pairs(pairs));
 }
 
-/// Installs a snapshot from these parts (the header, then the chunks), first unchanged, then with correct
-/// numbers, checksums and trailer.
+/// Installs a snapshot from these parts (the header, then the chunks), first unchanged, then with
+/// correct numbers, checksums and trailer.
 ///
 /// # Panics
 /// If a snapshot is accepted, but the store cannot be read, written, or sent.
@@ -76,7 +85,9 @@ pub fn current(input: &[u8]) {
     };
     check(input);
     let body = String::from_utf8_lossy(input);
-    let body = body.rsplit_once("checksum ").map_or(&body[..], |(body, _)| body);
+    let body = body
+        .rsplit_once("checksum ")
+        .map_or(&body[..], |(body, _)| body);
     check(format!("{body}checksum {:08x}\n", crc32c::crc32c(body.as_bytes())).as_bytes());
 }
 
@@ -84,7 +95,9 @@ pub fn current(input: &[u8]) {
 pub fn engine_seeds() -> Vec<Vec<u8>> {
     let pairs = |(_, dir): (Store, SimDir)| {
         let engine = dir.engine(FIRST.generation);
-        let pairs = engine.scan(EVERYTHING).map(|pair| pair.expect("it is in memory"));
+        let pairs = engine
+            .scan(EVERYTHING)
+            .map(|pair| pair.expect("it is in memory"));
         join(pairs.flat_map(|(key, value)| [key, value]))
     };
     histories().map(pairs).into()
@@ -99,7 +112,11 @@ pub fn snapshot_seeds() -> Vec<Vec<u8>> {
                 .chunks_in(encoding, None, CHUNK_BYTES)
                 .expect("nothing fails in memory");
             let chunks = chunks.map(|chunk| chunk.expect("nothing fails in memory"));
-            join([write_header(view.header()).into()].into_iter().chain(chunks))
+            join(
+                [write_header(view.header()).into()]
+                    .into_iter()
+                    .chain(chunks),
+            )
         })
     };
     histories().map(parts).concat()
@@ -116,8 +133,8 @@ pub fn current_seeds() -> Vec<Vec<u8>> {
         .into()
 }
 
-/// Four stores: an empty one; one with keys, superseded values and deletions; one with leases and users; a
-/// compacted one.
+/// Four stores: an empty one; one with keys, superseded values and deletions; one with leases and
+/// users; a compacted one.
 fn histories() -> [(Store, SimDir); 4] {
     let put = |key: &str, value: &str, lease| {
         Command::Put(Put {
@@ -203,13 +220,17 @@ fn open(pairs: &[(Bytes, Bytes)]) {
         Ok(store) if store.damage().is_some() => {}
         Ok(store) => {
             exercise(&store);
-            // The writes may have exceeded the largest numbers that are accepted when a store opens.
+            // The writes may have exceeded the largest numbers that are accepted when a store
+            // opens.
             let last = store.applied().map_or(0, |point| point.index);
             let is_beyond = last > u64::MAX / 2 || store.revision() > i64::MAX / 2;
             drop(store);
             match Store::open_simulated(&dir, options()) {
                 Ok(_) => {}
-                Err(error) => assert!(is_beyond, "a store does not open again after writes: {error}"),
+                Err(error) => assert!(
+                    is_beyond,
+                    "a store does not open again after writes: {error}"
+                ),
             }
         }
         Err(error) => assert!(!error.to_string().is_empty()),
@@ -227,7 +248,11 @@ fn seal_pairs(mut pairs: Vec<(Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
         let payload = value.slice(codec::ENVELOPE_BYTES.min(value.len())..);
         let is_framed = value.first() == Some(&(Layout::Frames as u8));
         *value = codec::seal_as(
-            if is_framed { Layout::Frames } else { Layout::Plain },
+            if is_framed {
+                Layout::Frames
+            } else {
+                Layout::Plain
+            },
             key,
             &payload,
         );
@@ -260,7 +285,11 @@ fn seal_pairs(mut pairs: Vec<(Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
 }
 
 fn write_header(header: &SnapshotHeader) -> Vec<u8> {
-    let numbers = [header.revision, header.compacted, header.index.cast_signed()];
+    let numbers = [
+        header.revision,
+        header.compacted,
+        header.index.cast_signed(),
+    ];
     let numbers = numbers.map(i64::to_le_bytes).concat();
     [
         &[header.cluster_id.unwrap_or(0) as u8],
@@ -286,8 +315,8 @@ fn read_header(part: &[u8]) -> Option<SnapshotHeader> {
     })
 }
 
-/// Rebuilds the chunks before the first trailer, with correct checksums, and adds a trailer that matches
-/// them.
+/// Rebuilds the chunks before the first trailer, with correct checksums, and adds a trailer that
+/// matches them.
 fn seal_chunks(header: &SnapshotHeader, chunks: &[Bytes]) -> Vec<Bytes> {
     let mut hasher = header.hasher();
     let mut metadata = 0;
@@ -467,7 +496,11 @@ mod tests {
 
     #[test]
     fn saved_index() {
-        twin("saved-index", super::saved_index_seeds(), super::saved_index);
+        twin(
+            "saved-index",
+            super::saved_index_seeds(),
+            super::saved_index,
+        );
     }
 
     #[test]

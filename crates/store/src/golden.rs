@@ -1,5 +1,6 @@
-//! What a store of format 4 contains must stay readable. `golden/format-4` has the pairs of its engine after [`write`]: blocks with
-//! and without a dictionary, a saved index, and what was swept and written since. It never changes.
+//! What a store of format 4 contains must stay readable. `golden/format-4` has the pairs of its
+//! engine after [`write`]: blocks with and without a dictionary, a saved index, and what was swept
+//! and written since. It never changes.
 
 use std::{collections::BTreeSet, ops::Bound};
 
@@ -25,7 +26,9 @@ fn open(dir: &SimDir) -> Store {
 fn write(store: &Store) {
     let apply = |command| {
         let index = store.applied().map_or(1, |point| point.index + 1);
-        store.apply(&[(index, Some(command))], Bytes::new()).unwrap();
+        store
+            .apply(&[(index, Some(command))], Bytes::new())
+            .unwrap();
         store.drive().unwrap();
     };
     let put = |number: i64| {

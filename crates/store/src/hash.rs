@@ -37,8 +37,9 @@ pub struct HashKv {
 }
 
 impl Store {
-    /// Hashes the history up to a revision; 0 means the current one. Two nodes with the same compacted
-    /// revision have the same hash at the same revision, however far each has swept. Reads the whole store.
+    /// Hashes the history up to a revision; 0 means the current one. Two nodes with the same
+    /// compacted revision have the same hash at the same revision, however far each has swept.
+    /// Reads the whole store.
     ///
     /// # Errors
     /// [`ReadError::Refused`] for a revision that is compacted or in the future;
@@ -53,17 +54,25 @@ impl Store {
         })
     }
 
-    /// Like [`Store::hash_kv`], for the records of some revisions that the compaction keeps, even if all of those are compacted.
-    /// Ends early, after a whole revision, once it has read `bytes_max` of records; [`HashKv::revision`] says where.
+    /// Like [`Store::hash_kv`], for the records of some revisions that the compaction keeps, even
+    /// if all of those are compacted. Ends early, after a whole revision, once it has read
+    /// `bytes_max` of records; [`HashKv::revision`] says where.
     ///
     /// # Errors
     /// As [`Store::hash_kv`].
-    pub fn hash_slice(&self, revisions: RangeInclusive<i64>, bytes_max: u64) -> Result<HashKv, ReadError> {
+    pub fn hash_slice(
+        &self,
+        revisions: RangeInclusive<i64>,
+        bytes_max: u64,
+    ) -> Result<HashKv, ReadError> {
         self.hash_with(|_, compacted| Ok(Hashing::new(revisions.clone(), bytes_max, compacted)))
     }
 
     /// `begin` gets the current and the compacted revision of each attempt.
-    fn hash_with(&self, begin: impl Fn(i64, i64) -> Result<Hashing, Error>) -> Result<HashKv, ReadError> {
+    fn hash_with(
+        &self,
+        begin: impl Fn(i64, i64) -> Result<Hashing, Error>,
+    ) -> Result<HashKv, ReadError> {
         for _ in 0..TRIES {
             let live = self.live();
             match Store::try_hash(&live, &begin) {
@@ -82,7 +91,11 @@ impl Store {
         begin: impl Fn(i64, i64) -> Result<Hashing, Error>,
     ) -> Result<Option<HashKv>, ReadError> {
         let (pin, (current, compacted, items)) = Pin::new(live.clone(), |core| {
-            (core.state.revision(), core.state.compacted(), live.queue.pushed())
+            (
+                core.state.revision(),
+                core.state.compacted(),
+                live.queue.pushed(),
+            )
         });
         let mut hash = begin(current, compacted)?;
         if hash.revision > current {
@@ -146,7 +159,10 @@ impl Hashing {
         let lowest = Key::FIRST_BLOCK.to_bytes();
         let start = key(self.from.min(self.revision), 0);
         let first = engine.last((Bound::Included(&lowest), Bound::Included(&start)))?;
-        Ok((first.map_or(start, |(key, _)| key), key(self.revision, i64::MAX)))
+        Ok((
+            first.map_or(start, |(key, _)| key),
+            key(self.revision, i64::MAX),
+        ))
     }
 
     /// Counts a record as read. Returns whether it is one of the revisions to hash.
@@ -170,8 +186,8 @@ impl Hashing {
         }
     }
 
-    /// Adds the records of some blocks that the compaction keeps; false if there was another compaction
-    /// meanwhile.
+    /// Adds the records of some blocks that the compaction keeps; false if there was another
+    /// compaction meanwhile.
     fn add(&mut self, live: &Live, blocks: &mut Vec<Unpacked>) -> Result<bool, StoreFault> {
         let core = live.core.read();
         if core.state.compacted() != self.compacted {
@@ -183,7 +199,8 @@ impl Hashing {
                 let in_range = self.admit(at, encoded.len());
                 if in_range && core.state.kept(at, RecordView::decode(encoded)?.key()) {
                     self.hash = crc32c::crc32c_append(self.hash, &at.to_bytes());
-                    self.hash = crc32c::crc32c_append(self.hash, &(encoded.len() as u64).to_le_bytes());
+                    self.hash =
+                        crc32c::crc32c_append(self.hash, &(encoded.len() as u64).to_le_bytes());
                     self.hash = crc32c::crc32c_append(self.hash, encoded);
                 }
             }

@@ -15,7 +15,8 @@ use crate::{
     record::RecordView,
 };
 
-/// Limits for one call of [`Store::history`]. They can be exceeded, because a revision is never split.
+/// Limits for one call of [`Store::history`]. They can be exceeded, because a revision is never
+/// split.
 #[derive(Debug, Clone, Copy)]
 pub struct HistoryLimits {
     /// Bytes of returned keys and values.
@@ -29,8 +30,8 @@ pub struct HistoryLimits {
 pub struct History {
     /// The wanted records, in order of revision.
     pub records: Vec<(Revision, Record)>,
-    /// The last revision that was read completely. If there is nothing to read yet, it is the one before the
-    /// requested revision.
+    /// The last revision that was read completely. If there is nothing to read yet, it is the one
+    /// before the requested revision.
     pub through: i64,
 }
 
@@ -49,10 +50,12 @@ pub enum HistoryError {
 }
 
 impl Store {
-    /// Reads the records whose keys are `wanted`, starting at revision `from`, until a limit is reached.
+    /// Reads the records whose keys are `wanted`, starting at revision `from`, until a limit is
+    /// reached.
     ///
     /// # Errors
-    /// [`HistoryError::Compacted`] if `from` is below the compacted revision before or after the read.
+    /// [`HistoryError::Compacted`] if `from` is below the compacted revision before or after the
+    /// read.
     pub fn history(
         &self,
         from: i64,
@@ -88,7 +91,8 @@ impl Store {
             .engine(&live, start..engine_end, &wanted)
             .map_err(|fault| live.record_damage(fault))?;
         reading.queued(&queued, start..end, &wanted);
-        // A sweep may have removed records during the read, but only below the current compacted revision.
+        // A sweep may have removed records during the read, but only below the current compacted
+        // revision.
         self.readable(&live, from, visibility)?;
         Ok(History {
             records: reading.records,
@@ -97,11 +101,16 @@ impl Store {
     }
 
     /// The current revision, or an error if `from` is compacted.
-    fn readable(&self, live: &Live, from: i64, visibility: Visibility) -> Result<i64, HistoryError> {
+    fn readable(
+        &self,
+        live: &Live,
+        from: i64,
+        visibility: Visibility,
+    ) -> Result<i64, HistoryError> {
         let core = live.core.read();
         let compacted = match role(&core.state) {
-            // A seeding standby has only what its source retained of compacted revisions, and keeps its own history as a
-            // fallback.
+            // A seeding standby has only what its source retained of compacted revisions, and keeps
+            // its own history as a fallback.
             Role::Seeding { .. } => core.state.revision(),
             _ => core.oldest_revision(visibility),
         };
@@ -111,8 +120,8 @@ impl Store {
         Ok(core.state.revision())
     }
 
-    /// For each key and revision, the key and its value before that revision; `None` if it did not exist or
-    /// was compacted.
+    /// For each key and revision, the key and its value before that revision; `None` if it did not
+    /// exist or was compacted.
     ///
     /// # Errors
     /// [`StoreFault`] if a value cannot be read.
@@ -137,14 +146,15 @@ impl Store {
         values.map_err(|fault| live.record_damage(fault))
     }
 
-    /// The put at a revision taken from the key index; `None` if it has been compacted since. The value is not added to the
-    /// cache.
+    /// The put at a revision taken from the key index; `None` if it has been compacted since. The
+    /// value is not added to the cache.
     ///
     /// # Errors
     /// [`StoreFault`] if it cannot be read.
     pub fn put_at(&self, at: Revision) -> Result<Option<KeyValue>, StoreFault> {
         let live = self.live();
-        live.read(at, false).map_err(|fault| live.record_damage(fault))
+        live.read(at, false)
+            .map_err(|fault| live.record_damage(fault))
     }
 }
 
@@ -217,7 +227,12 @@ impl Reading {
         Ok(())
     }
 
-    fn queued(&mut self, queued: &[Records], within: Range<Revision>, wanted: impl Fn(&[u8]) -> bool) {
+    fn queued(
+        &mut self,
+        queued: &[Records],
+        within: Range<Revision>,
+        wanted: impl Fn(&[u8]) -> bool,
+    ) {
         for (at, record) in queued.iter().flat_map(|records| records.iter()) {
             if !within.contains(at) {
                 continue;

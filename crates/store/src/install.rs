@@ -1,4 +1,5 @@
-//! Installs a snapshot: writes it to a new generation, verifies it, then switches to that generation.
+//! Installs a snapshot: writes it to a new generation, verifies it, then switches to that
+//! generation.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -23,12 +24,13 @@ use crate::{
     record,
     saved_index::{self, Saving},
     snapshot::{
-        AUTHORS, FORMAT, METADATA, PACKED, PACKED_FORMAT, RECORDS, SnapshotProgress, TRAILER, unseal_chunk,
+        AUTHORS, FORMAT, METADATA, PACKED, PACKED_FORMAT, RECORDS, SnapshotProgress, TRAILER,
+        unseal_chunk,
     },
 };
 
-/// Size of the batches written to the new generation. Small, because they delay requests when all processors
-/// are busy.
+/// Size of the batches written to the new generation. Small, because they delay requests when all
+/// processors are busy.
 const BATCH_BYTES: u64 = 64 << 10;
 
 impl From<Damage> for SnapshotError {
@@ -45,7 +47,8 @@ pub struct Install {
     number: u64,
     /// Number of records or items received.
     items: u64,
-    /// The dictionaries of a packed snapshot, and the number that each has in the new generation, if that can hold it.
+    /// The dictionaries of a packed snapshot, and the number that each has in the new generation,
+    /// if that can hold it.
     dictionaries: Dictionaries,
     adopted: Vec<Option<u32>>,
     last: Revision,
@@ -60,7 +63,8 @@ pub struct Install {
     generation: Generation,
 }
 
-/// A snapshot that is complete, verified and durable, but not live yet. If dropped, it leaves nothing behind.
+/// A snapshot that is complete, verified and durable, but not live yet. If dropped, it leaves
+/// nothing behind.
 pub struct PreparedSnapshot {
     header: SnapshotHeader,
     contents: Contents,
@@ -116,11 +120,12 @@ impl Store {
         })
     }
 
-    /// Starts receiving the backup of another cluster as the initial contents of this one. `point` replaces
-    /// the last entry that was applied there. The store stays in use meanwhile.
+    /// Starts receiving the backup of another cluster as the initial contents of this one. `point`
+    /// replaces the last entry that was applied there. The store stays in use meanwhile.
     ///
     /// # Errors
-    /// [`SnapshotError`] if the backup has another format, or this store has applied entries after `point`.
+    /// [`SnapshotError`] if the backup has another format, or this store has applied entries after
+    /// `point`.
     pub fn begin_restore(
         &self,
         backup: SnapshotHeader,
@@ -136,8 +141,8 @@ impl Store {
         Ok(Install { hasher, ..install })
     }
 
-    /// Starts receiving records and metadata that are not from a snapshot, as the initial contents of this store. The
-    /// store stays in use meanwhile.
+    /// Starts receiving records and metadata that are not from a snapshot, as the initial contents
+    /// of this store. The store stays in use meanwhile.
     ///
     /// # Errors
     /// [`SnapshotError`] if this store has applied entries after `point`.
@@ -174,11 +179,13 @@ impl Store {
         Ok(())
     }
 
-    /// Replaces the contents of the store with a snapshot. Readers see either the old state or the new one;
-    /// views of the old state stay complete until they are dropped. No entries may be applied meanwhile.
+    /// Replaces the contents of the store with a snapshot. Readers see either the old state or the
+    /// new one; views of the old state stay complete until they are dropped. No entries may be
+    /// applied meanwhile.
     ///
     /// # Errors
-    /// [`SnapshotError::Stale`] if the store has applied later entries by now; [`SnapshotError::StoreFault`].
+    /// [`SnapshotError::Stale`] if the store has applied later entries by now;
+    /// [`SnapshotError::StoreFault`].
     ///
     /// # Panics
     /// If another thread applies entries.
@@ -232,8 +239,8 @@ impl Install {
     /// Adds the next chunk.
     ///
     /// # Errors
-    /// [`SnapshotError::Damaged`] if the chunk is corrupted or not the next one. After an error the install
-    /// must be dropped.
+    /// [`SnapshotError::Damaged`] if the chunk is corrupted or not the next one. After an error the
+    /// install must be dropped.
     pub fn push(&mut self, chunk: &Bytes) -> Result<(), SnapshotError> {
         if self.ended {
             return Err(Damage("there is data after its end").into());
@@ -306,9 +313,12 @@ impl Install {
     /// Adds the authors of a group of revisions to an import, see [`Authorship::group`].
     ///
     /// # Errors
-    /// [`SnapshotError::Damaged`] if they are not of one group, or of revisions that the import does not have.
+    /// [`SnapshotError::Damaged`] if they are not of one group, or of revisions that the import
+    /// does not have.
     pub fn import_authors(&mut self, group: &[Authorship]) -> Result<(), SnapshotError> {
-        let fits = |one: &Authorship| one.group() == group[0].group() && one.revision <= self.header.revision;
+        let fits = |one: &Authorship| {
+            one.group() == group[0].group() && one.revision <= self.header.revision
+        };
         if !group.iter().all(fits) {
             return Err(Damage("authors out of place").into());
         }
@@ -364,7 +374,8 @@ impl Install {
         Ok(())
     }
 
-    /// Keeps a frame compressed, unless the store has format 3. Its contents are checked when everything is read again.
+    /// Keeps a frame compressed, unless the store has format 3. Its contents are checked when
+    /// everything is read again.
     fn put_frame(&mut self, mut frame: Frame) -> Result<(), SnapshotError> {
         let coding = match frame.coding {
             _ if self.builder.layout() == Layout::Plain => None,
@@ -448,8 +459,8 @@ impl Install {
         Ok(self.engine.batch(&std::mem::take(&mut self.batch))?)
     }
 
-    /// Finishes the snapshot: writes the rest, makes everything durable, and reads it again as when a store
-    /// opens.
+    /// Finishes the snapshot: writes the rest, makes everything durable, and reads it again as when
+    /// a store opens.
     ///
     /// # Errors
     /// [`SnapshotError::Damaged`] if the snapshot is incomplete.
@@ -457,7 +468,9 @@ impl Install {
         if !self.ended {
             return Err(Damage("its end is missing").into());
         }
-        self.builder.finish().for_each(|draft| self.put_block(&draft));
+        self.builder
+            .finish()
+            .for_each(|draft| self.put_block(&draft));
         let SnapshotHeader {
             index,
             raft,
@@ -476,10 +489,11 @@ impl Install {
         self.batch.put(Key::Meta.to_bytes(), meta.encode());
         self.write()?;
         self.engine.sync()?;
-        let mut contents = load(&*self.engine, index, Reading::Everything).map_err(|fault| match fault {
-            StoreFault::Damaged(reason) => SnapshotError::Damaged(reason),
-            fault => fault.into(),
-        })?;
+        let mut contents =
+            load(&*self.engine, index, Reading::Everything).map_err(|fault| match fault {
+                StoreFault::Damaged(reason) => SnapshotError::Damaged(reason),
+                fault => fault.into(),
+            })?;
         if self.builder.layout() == Layout::Frames && contents.staleness(self.tuning).is_due() {
             self.save_index(&mut contents)?;
         }
@@ -502,10 +516,22 @@ impl Install {
         let Contents { state, meta, .. } = contents;
         let mut saving = Saving::new(state);
         while let Some((part, keys)) = saving.next_part(state) {
-            saved_index::put_part(part, &keys, &mut self.builder.compressor, meta, &mut self.batch);
+            saved_index::put_part(
+                part,
+                &keys,
+                &mut self.builder.compressor,
+                meta,
+                &mut self.batch,
+            );
             self.write()?;
         }
-        saved_index::publish(&*self.engine, saving.through, saving.parts, meta, &mut self.batch)?;
+        saved_index::publish(
+            &*self.engine,
+            saving.through,
+            saving.parts,
+            meta,
+            &mut self.batch,
+        )?;
         self.batch.put(Key::Meta.to_bytes(), meta.encode());
         self.write()?;
         contents.replay_ns = 0;

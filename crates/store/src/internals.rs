@@ -18,9 +18,14 @@ pub mod salvage {
     pub use crate::salvage::{Candidate, Losses, Remains, Salvage, SalvageError};
 }
 
-/// Like [`Store::open`]. If there is no store yet, it is created in `new_format`, which is 3 or later.
+/// Like [`Store::open`]. If there is no store yet, it is created in `new_format`, which is 3 or
+/// later.
 pub fn open(dir: &Path, options: Options, new_format: u32) -> Result<Store, OpenError> {
-    Store::open_in(Home::open(dir, options.sled.clone(), new_format)?, options, dir)
+    Store::open_in(
+        Home::open(dir, options.sled.clone(), new_format)?,
+        options,
+        dir,
+    )
 }
 
 /// Keeps compacted revisions readable for the archive.
@@ -35,14 +40,21 @@ pub mod repair {
 
 /// Like [`open`], but a store whose state cannot be built comes back as [`repair::unloaded()`].
 pub fn open_for_repair(dir: &Path, options: Options, new_format: u32) -> Result<Store, OpenError> {
-    crate::repair::open(Home::open(dir, options.sled.clone(), new_format)?, options, dir)
+    crate::repair::open(
+        Home::open(dir, options.sled.clone(), new_format)?,
+        options,
+        dir,
+    )
 }
 
-/// Flips a bit in one of the intact blocks of a simulated directory, which is chosen by `number`. False if there is none.
+/// Flips a bit in one of the intact blocks of a simulated directory, which is chosen by `number`.
+/// False if there is none.
 pub fn damage_simulated(dir: &SimDir, number: usize) -> bool {
     let blocks = dir.blocks(true);
     let chosen = number.checked_rem(blocks.len());
-    chosen.inspect(|chosen| dir.flip(&blocks[*chosen])).is_some()
+    chosen
+        .inspect(|chosen| dir.flip(&blocks[*chosen]))
+        .is_some()
 }
 
 /// Whether a simulated directory has a damaged block.
@@ -53,7 +65,11 @@ pub fn is_simulated_damaged(dir: &SimDir) -> bool {
 /// Like [`open_for_repair`], in a simulated directory.
 pub fn open_simulated(dir: &SimDir, options: Options, new_format: u32) -> Result<Store, OpenError> {
     dir.create_in(new_format);
-    crate::repair::open(Home::Simulated(dir.mount()), options, Path::new("simulated"))
+    crate::repair::open(
+        Home::Simulated(dir.mount()),
+        options,
+        Path::new("simulated"),
+    )
 }
 
 /// The version of a store's format. Never blocks on the disk.
@@ -61,7 +77,8 @@ pub fn format(store: &Store) -> u32 {
     store.inner.home.format().version()
 }
 
-/// A counter that changes whenever the store has written something, and whether more writes are queued. Never blocks on the disk.
+/// A counter that changes whenever the store has written something, and whether more writes are
+/// queued. Never blocks on the disk.
 pub fn written(store: &Store) -> (u64, bool) {
     store.live().queue.written()
 }
@@ -78,6 +95,7 @@ pub fn apply(store: &Store, entries: &[LogEntry<'_>], raft: Bytes) -> Result<App
 
 /// [`Store::apply_may_block`] for every kind of command.
 pub fn apply_may_block(store: &Store, entries: &[LogEntry<'_>]) -> bool {
-    let is_large = |(_, logged): &LogEntry<'_>| matches!(logged, Some(LogCommand::CopyLarge { .. }));
+    let is_large =
+        |(_, logged): &LogEntry<'_>| matches!(logged, Some(LogCommand::CopyLarge { .. }));
     entries.iter().any(is_large) || store.may_block(commands(entries))
 }

@@ -1,5 +1,5 @@
-//! Jobs that modify stored blocks or dictionaries. They run on the writer's thread between two batches, because no other thread
-//! may write.
+//! Jobs that modify stored blocks or dictionaries. They run on the writer's thread between two
+//! batches, because no other thread may write.
 
 use std::{fmt, sync::Arc};
 

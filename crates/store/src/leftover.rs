@@ -1,8 +1,10 @@
-//! Records that a sweep has removed from the index and the tally, but could not take out of their damaged block.
+//! Records that a sweep has removed from the index and the tally, but could not take out of their
+//! damaged block.
 //!
-//! The block may become readable again, and a put that outlived its deletion would resurrect the key. Each such record therefore
-//! has a marker until the block is repaired: loading skips marked records, and no snapshot is sent. A marker is only a key, which
-//! the engine stores in both its index and its manifest.
+//! The block may become readable again, and a put that outlived its deletion would resurrect the
+//! key. Each such record therefore has a marker until the block is repaired: loading skips marked
+//! records, and no snapshot is sent. A marker is only a key, which the engine stores in both its
+//! index and its manifest.
 
 use std::{collections::BTreeSet, ops::Bound};
 
@@ -31,7 +33,11 @@ pub(crate) fn mark(at: Revision, batch: &mut Batch) {
 }
 
 /// Removes the markers of a block that is written again.
-pub(crate) fn unmark(engine: &dyn Engine, span: &Span, batch: &mut Batch) -> Result<(), EngineError> {
+pub(crate) fn unmark(
+    engine: &dyn Engine,
+    span: &Span,
+    batch: &mut Batch,
+) -> Result<(), EngineError> {
     for at in within(engine, span)? {
         batch.delete(key_of(at));
     }
@@ -45,8 +51,11 @@ pub(crate) fn all(engine: &dyn Engine) -> Result<BTreeSet<Revision>, EngineError
 pub(crate) fn within(engine: &dyn Engine, span: &Span) -> Result<BTreeSet<Revision>, EngineError> {
     let mut found = BTreeSet::new();
     let [from, to] = [span.start, span.end].map(key_of);
-    engine.lengths((Bound::Included(&from), Bound::Excluded(&to)), &mut |key, _| {
-        found.extend(Revision::from_bytes(&key[1..]));
-    })?;
+    engine.lengths(
+        (Bound::Included(&from), Bound::Excluded(&to)),
+        &mut |key, _| {
+            found.extend(Revision::from_bytes(&key[1..]));
+        },
+    )?;
     Ok(found)
 }

@@ -6,16 +6,17 @@
 //! range ─────┴─ values: queue, then cache, then engine, with no lock held
 //! ```
 //!
-//! The log is authoritative; the store is derived from it. After a crash the store contains the state at some
-//! applied point, at or after the last durable one, and the remaining entries are replayed from the log.
-//! Damage is detected: every value has a checksum, and records and metadata have a tally. Damaged data is
-//! never served; a node repairs it with records from other members, as `repair` describes.
+//! The log is authoritative; the store is derived from it. After a crash the store contains the
+//! state at some applied point, at or after the last durable one, and the remaining entries are
+//! replayed from the log. Damage is detected: every value has a checksum, and records and metadata
+//! have a tally. Damaged data is never served; a node repairs it with records from other members,
+//! as `repair` describes.
 //!
-//! Not part of this crate: the log, Raft's own state and the meaning of metadata (both are stored as opaque
-//! bytes), watches, and deciding when to sync, sweep, scrub or take snapshots.
+//! Not part of this crate: the log, Raft's own state and the meaning of metadata (both are stored
+//! as opaque bytes), watches, and deciding when to sync, sweep, scrub or take snapshots.
 //!
-//! The store saves its key index from time to time, so that a start does not have to read the values. sled's index and the dictionaries each
-//! have a second copy.
+//! The store saves its key index from time to time, so that a start does not have to read the
+//! values. sled's index and the dictionaries each have a second copy.
 
 #[macro_use]
 mod planted;
@@ -87,7 +88,9 @@ pub use options::{Drive, Options};
 pub use pieces::RangePieces;
 pub use queue::Records;
 pub use scrub::Scrub;
-pub use snapshot::{Chunks, SnapshotEncoding, SnapshotHeader, SnapshotProgress, SnapshotView, chunk_number};
+pub use snapshot::{
+    Chunks, SnapshotEncoding, SnapshotHeader, SnapshotProgress, SnapshotView, chunk_number,
+};
 pub use store::{RangeRead, Store};
 pub use sweep::SweepStep;
 pub use times::Around;

@@ -1,8 +1,9 @@
-//! An open generation: the state, the queue in front of the engine, the engine, and the cache above it.
+//! An open generation: the state, the queue in front of the engine, the engine, and the cache above
+//! it.
 //!
-//! A reader keeps the generation that it started with, so it never sees a mix of old and new data after an
-//! install. Locks are taken in this order: core, queue. None is held during the engine's I/O, except when a
-//! command needs a value that was not prefetched (see `prefetch`).
+//! A reader keeps the generation that it started with, so it never sees a mix of old and new data
+//! after an install. Locks are taken in this order: core, queue. None is held during the engine's
+//! I/O, except when a command needs a value that was not prefetched (see `prefetch`).
 
 use std::{
     sync::{
@@ -13,7 +14,9 @@ use std::{
 };
 
 use foldhash::fast::FixedState;
-use kv_core::{Caller, Effects, KeyRange, KeyValue, Plan, Range, Record, Request, Revision, State, Values};
+use kv_core::{
+    Caller, Effects, KeyRange, KeyValue, Plan, Range, Record, Request, Revision, State, Values,
+};
 use parking_lot::{Mutex, RwLock};
 use quick_cache::{
     Weighter,
@@ -44,7 +47,8 @@ pub(crate) struct Core {
     pub(crate) state: State,
     pub(crate) applied: Option<AppliedPoint>,
     pub(crate) journal: Journal,
-    /// All records and authors from this revision on are present. It is at most the compacted revision.
+    /// All records and authors from this revision on are present. It is at most the compacted
+    /// revision.
     pub(crate) complete_from: i64,
 }
 
@@ -77,7 +81,8 @@ impl Core {
 #[derive(Debug, Clone)]
 struct Weight;
 
-/// Bytes of a cached value besides its key and value: two revisions, the handles, and the cache's own data.
+/// Bytes of a cached value besides its key and value: two revisions, the handles, and the cache's
+/// own data.
 const ENTRY_OVERHEAD_BYTES: u64 = 200;
 
 impl Weighter<Revision, KeyValue> for Weight {
@@ -150,8 +155,18 @@ impl Live {
         };
         let sweep = Sweep::new(meta.swept);
         let cluster_id = meta.cluster_id;
-        let builder = Builder::new(home.format(), dictionaries.clone(), home.tuning().sample_bytes);
-        let writer = Writer::new(queue.clone(), engine.clone(), meta, builder, staleness.clone());
+        let builder = Builder::new(
+            home.format(),
+            dictionaries.clone(),
+            home.tuning().sample_bytes,
+        );
+        let writer = Writer::new(
+            queue.clone(),
+            engine.clone(),
+            meta,
+            builder,
+            staleness.clone(),
+        );
         *writer.findings.lock() = findings;
         let findings = writer.findings.clone();
         let writer = match options.drive {
@@ -170,7 +185,10 @@ impl Live {
             ),
             dictionaries,
             erasure: Mutex::default(),
-            upkeep: Mutex::new(Upkeep { sweep, saving: None }),
+            upkeep: Mutex::new(Upkeep {
+                sweep,
+                saving: None,
+            }),
             staleness,
             pins: AtomicUsize::new(0),
             findings,
@@ -183,7 +201,8 @@ impl Live {
         })
     }
 
-    /// Plans a read for a caller, whose permission is checked in the same state. Also returns its compacted revision.
+    /// Plans a read for a caller, whose permission is checked in the same state. Also returns its
+    /// compacted revision.
     pub(crate) fn plan(&self, caller: &Caller, range: &Range) -> Result<(Plan, i64), ReadError> {
         let core = self.core.read();
         let keys = KeyRange::new(&range.key, &range.range_end);
@@ -196,7 +215,8 @@ impl Live {
         self.read(at, true)
     }
 
-    /// The values for a plan. Those of a long list bypass the cache: they would only replace the values that are read often.
+    /// The values for a plan. Those of a long list bypass the cache: they would only replace the
+    /// values that are read often.
     pub(crate) fn values_for(&self, plan: &Plan) -> PlanValues<'_> {
         let share = if plan.more() {
             PAGE_CACHE_SHARE
@@ -210,7 +230,11 @@ impl Live {
     }
 
     /// Like [`Live::value`]. A value from the engine is added to the cache only if `is_cached`.
-    pub(crate) fn read(&self, at: Revision, is_cached: bool) -> Result<Option<KeyValue>, StoreFault> {
+    pub(crate) fn read(
+        &self,
+        at: Revision,
+        is_cached: bool,
+    ) -> Result<Option<KeyValue>, StoreFault> {
         // The queue first: a record leaves it only once the engine has it.
         match self.queue.find(at) {
             Some(Record::Put(kv)) => return Ok(Some(kv)),
@@ -242,7 +266,8 @@ impl Live {
         Ok(kv)
     }
 
-    /// Writes one batch to the engine, unless the writer has its own thread; false if nothing was written.
+    /// Writes one batch to the engine, unless the writer has its own thread; false if nothing was
+    /// written.
     pub(crate) fn drive(&self) -> Result<bool, StoreFault> {
         match &self.writer {
             Driver::Thread(_) => Ok(false),
@@ -250,8 +275,8 @@ impl Live {
         }
     }
 
-    /// Lets [`crate::Store::trouble`] report a fault after which the store must be reopened. The writer may only notice
-    /// it later.
+    /// Lets [`crate::Store::trouble`] report a fault after which the store must be reopened. The
+    /// writer may only notice it later.
     pub(crate) fn note(&self, fault: StoreFault) -> StoreFault {
         if !matches!(fault, StoreFault::NoSpace { .. }) {
             self.queue.fail(fault.clone());
@@ -268,14 +293,16 @@ impl Live {
         self.queue.wait_written(items)
     }
 
-    /// Makes everything durable that is queued, even if no entry has been applied since the last sync.
+    /// Makes everything durable that is queued, even if no entry has been applied since the last
+    /// sync.
     pub(crate) fn sync_engine(&self) -> Result<(), StoreFault> {
         self.wait_written(self.queue.pushed())?;
         self.engine.sync().map_err(|error| self.note(error.into()))
     }
 
-    /// Lets `work` prepare a batch, and waits until that is in the engine. If `work` fails, nothing is written, and the store
-    /// continues. On a full disk this returns early, and `work` runs again until there is space.
+    /// Lets `work` prepare a batch, and waits until that is in the engine. If `work` fails, nothing
+    /// is written, and the store continues. On a full disk this returns early, and `work` runs
+    /// again until there is space.
     pub(crate) fn edit<T: Send + 'static>(
         &self,
         work: impl Fn(Edit<'_>) -> Result<T, StoreFault> + Send + Sync + 'static,
@@ -284,8 +311,11 @@ impl Live {
         self.queue.fault().map_or(Ok(()), Err)?;
         let result = Arc::new(Mutex::new(None));
         let shared = result.clone();
-        let job = Job(Arc::new(move |edit| shared.lock().insert(work(edit)).is_ok()));
-        self.queue.push(Item::new(Effects::default(), Change::Job(job)));
+        let job = Job(Arc::new(move |edit| {
+            shared.lock().insert(work(edit)).is_ok()
+        }));
+        self.queue
+            .push(Item::new(Effects::default(), Change::Job(job)));
         self.wait_written(self.queue.pushed())?;
         result
             .lock()
@@ -313,7 +343,11 @@ impl Live {
     }
 
     pub(crate) fn applied_index(&self) -> u64 {
-        self.core.read().applied.as_ref().map_or(0, |point| point.index)
+        self.core
+            .read()
+            .applied
+            .as_ref()
+            .map_or(0, |point| point.index)
     }
 }
 

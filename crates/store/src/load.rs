@@ -1,12 +1,14 @@
 //! Builds the state from an engine, when a store opens and after a snapshot was received.
 //!
-//! A state is returned only if the records and metadata match their tallies, and the
-//! applied index is not below the durable one. The last check is needed because sled truncates its log at the
+//! A state is returned only if the records and metadata match their tallies, and the applied index
+//! is not below the durable one. The last check is needed because sled truncates its log at the
 //! first record that it cannot read, and opens with what came before.
 //!
-//! With a saved index, most blocks are not read. Their tally still proves that none is missing, which a scan would not notice.
+//! With a saved index, most blocks are not read. Their tally still proves that none is missing,
+//! which a scan would not notice.
 //!
-//! A damaged block is skipped, or replaced by records from peers. The tally of records then shows whether the state is complete.
+//! A damaged block is skipped, or replaced by records from peers. The tally of records then shows
+//! whether the state is complete.
 
 use std::{
     collections::BTreeSet,
@@ -99,7 +101,8 @@ impl Contents {
 pub(crate) enum Reading {
     /// The saved index and the later blocks, if that is possible.
     Quick,
-    /// All blocks, which must be intact. The saved index is discarded, because it may be what is damaged.
+    /// All blocks, which must be intact. The saved index is discarded, because it may be what is
+    /// damaged.
     Everything,
 }
 
@@ -129,7 +132,8 @@ pub(crate) fn read(
     )
 }
 
-/// Like [`read`], with records from peers in place of damaged blocks. On failure, `gaps` has the revisions that are needed.
+/// Like [`read`], with records from peers in place of damaged blocks. On failure, `gaps` has the
+/// revisions that are needed.
 pub(crate) fn read_with(
     engine: &dyn Engine,
     durable_index: u64,
@@ -264,8 +268,8 @@ impl Source<'_> {
         ))
     }
 
-    /// Peers may have sent records that this store had swept. Guesses that these are the oldest garbage, because sweeps remove in
-    /// revision order, and drops them.
+    /// Peers may have sent records that this store had swept. Guesses that these are the oldest
+    /// garbage, because sweeps remove in revision order, and drops them.
     fn without_swept(
         &self,
         restoring: Restoring,
@@ -274,9 +278,11 @@ impl Source<'_> {
         let surplus = restoring.tally.records - self.meta.tally.records;
         let state = self.finish(restoring.restorer)?;
         let heads = restoring.gaps.into_iter().flat_map(|gap| copies.heads(gap));
-        let garbage = heads.filter(|(at, RecordHead::Put { key, .. } | RecordHead::Delete { key })| {
-            !self.leftovers.contains(at) && !state.kept(*at, key)
-        });
+        let garbage = heads.filter(
+            |(at, RecordHead::Put { key, .. } | RecordHead::Delete { key })| {
+                !self.leftovers.contains(at) && !state.kept(*at, key)
+            },
+        );
         let mut fewer = copies.clone();
         garbage
             .take(surplus as usize)
@@ -284,14 +290,22 @@ impl Source<'_> {
         Ok(fewer)
     }
 
-    fn restore(&self, saved: Option<SavedIndex>, copies: &RepairRecords) -> Result<Restoring, StoreFault> {
+    fn restore(
+        &self,
+        saved: Option<SavedIndex>,
+        copies: &RepairRecords,
+    ) -> Result<Restoring, StoreFault> {
         let mut restoring = Restoring::default();
         if let Some(saved) = saved {
             if tally_blocks(self.engine)? != self.meta.blocks {
                 return Err(Damage("the blocks do not match their tally").into());
             }
-            let dropped =
-                saved_index::read(self.engine, saved, &mut restoring.restorer, &mut restoring.tally)?;
+            let dropped = saved_index::read(
+                self.engine,
+                saved,
+                &mut restoring.restorer,
+                &mut restoring.tally,
+            )?;
             restoring.replay_ns = replay_ns(0, 0, dropped);
         }
         let next = after(saved.map_or(-1, |saved| saved.through));
@@ -307,7 +321,10 @@ impl Source<'_> {
         restoring: &mut Restoring,
     ) -> Result<(), StoreFault> {
         let [lowest, own] = [Key::FIRST_BLOCK, Key::Block(next)].map(Key::to_bytes);
-        let first = walk::last_key(self.engine, (Bound::Included(&lowest), Bound::Included(&own)))?;
+        let first = walk::last_key(
+            self.engine,
+            (Bound::Included(&lowest), Bound::Included(&own)),
+        )?;
         let mut last = Revision::default();
         let mut gap = None;
         for pair in walk::pairs(
@@ -319,7 +336,8 @@ impl Source<'_> {
             let Key::Block(first) = Key::from_bytes(&key)? else {
                 return Err(Damage("an invalid block key").into());
             };
-            let verify = |value| Ok(Block::decode(&key, &value)?.verify(&mut last, self.dictionaries)?);
+            let verify =
+                |value| Ok(Block::decode(&key, &value)?.verify(&mut last, self.dictionaries)?);
             let block = match intact(value.and_then(verify))? {
                 Ok(block) => block,
                 Err(why) if self.reading == Reading::Everything => return Err(damaged(why)),
@@ -358,7 +376,12 @@ impl Source<'_> {
             .try_for_each(|(at, head)| self.push(at, head, restoring))
     }
 
-    fn push(&self, at: Revision, head: RecordHead<'_>, restoring: &mut Restoring) -> Result<(), StoreFault> {
+    fn push(
+        &self,
+        at: Revision,
+        head: RecordHead<'_>,
+        restoring: &mut Restoring,
+    ) -> Result<(), StoreFault> {
         if self.leftovers.contains(&at) {
             return Ok(());
         }
@@ -378,7 +401,11 @@ fn damaged(error: impl ToString) -> StoreFault {
     StoreFault::Damaged(error.to_string())
 }
 
-fn load_metadata(engine: &dyn Engine, meta: &Meta, restorer: &mut Restorer) -> Result<(), StoreFault> {
+fn load_metadata(
+    engine: &dyn Engine,
+    meta: &Meta,
+    restorer: &mut Restorer,
+) -> Result<(), StoreFault> {
     let mut tally = MetadataTally::default();
     let from = Key::FIRST_METADATA.to_bytes();
     let to = Key::FIRST_BLOCK.to_bytes();

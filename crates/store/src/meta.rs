@@ -1,5 +1,5 @@
-//! The meta record: the applied point, and tallies of the records and metadata. Every batch that changes
-//! these also writes the meta record.
+//! The meta record: the applied point, and tallies of the records and metadata. Every batch that
+//! changes these also writes the meta record.
 
 use bytes::{BufMut, Bytes};
 use kv_core::{Revision, State};
@@ -17,9 +17,9 @@ pub struct AppliedPoint {
 
 /// The number of records, and a sum over their revisions.
 ///
-/// Checksums detect changed records, but not missing or extra ones. The tally does: the writer maintains it,
-/// and it is compared with all records when the store opens. Revisions suffice, because the checksum of a
-/// block also covers its key.
+/// Checksums detect changed records, but not missing or extra ones. The tally does: the writer
+/// maintains it, and it is compared with all records when the store opens. Revisions suffice,
+/// because the checksum of a block also covers its key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Tally {
     pub(crate) records: u64,
@@ -39,7 +39,8 @@ impl Tally {
     }
 }
 
-/// A sum over the keys and lengths of all blocks. It detects missing and outdated ones without reading any.
+/// A sum over the keys and lengths of all blocks. It detects missing and outdated ones without
+/// reading any.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct BlockTally(u64);
 
@@ -66,18 +67,18 @@ pub(crate) struct SavedIndex {
     pub(crate) through: i64,
 }
 
-/// Hashes a revision to 64 bits (with the finalizer of splitmix64), so that different sets have different
-/// sums.
+/// Hashes a revision to 64 bits (with the finalizer of splitmix64), so that different sets have
+/// different sums.
 fn spread(at: Revision) -> u64 {
-    let mut x =
-        at.main.cast_unsigned().wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ at.sub.cast_unsigned().rotate_left(32);
+    let mut x = at.main.cast_unsigned().wrapping_mul(0x9e37_79b9_7f4a_7c15)
+        ^ at.sub.cast_unsigned().rotate_left(32);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     x ^ (x >> 31)
 }
 
-/// The number of metadata entries, and a sum over their keys and values. Values are included to detect
-/// outdated entries.
+/// The number of metadata entries, and a sum over their keys and values. Values are included to
+/// detect outdated entries.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct MetadataTally {
     pub(crate) entries: u64,
@@ -165,7 +166,11 @@ impl Meta {
         put_varint(&mut out, self.metadata.entries);
         out.put_u64_le(self.metadata.sum);
         if let Some(saved) = self.saved {
-            for number in [saved.copy, saved.parts.into(), saved.through.cast_unsigned()] {
+            for number in [
+                saved.copy,
+                saved.parts.into(),
+                saved.through.cast_unsigned(),
+            ] {
                 put_varint(&mut out, number);
             }
             out.put_u64_le(self.blocks.0);
@@ -196,7 +201,10 @@ impl Meta {
             sum: take_u64(&mut input)?,
         };
         let (saved, blocks) = if flags & 4 != 0 {
-            (Some(take_saved(&mut input)?), BlockTally(take_u64(&mut input)?))
+            (
+                Some(take_saved(&mut input)?),
+                BlockTally(take_u64(&mut input)?),
+            )
         } else {
             (None, BlockTally::default())
         };

@@ -8,8 +8,9 @@ pub enum Drive {
     /// The store's own thread.
     #[default]
     Thread,
-    /// The caller, through [`Store::drive`](crate::Store::drive) and through calls that would otherwise wait for the thread. For
-    /// simulations, which run everything on one thread and decide when it happens.
+    /// The caller, through [`Store::drive`](crate::Store::drive) and through calls that would
+    /// otherwise wait for the thread. For simulations, which run everything on one thread and
+    /// decide when it happens.
     Caller,
 }
 
@@ -39,8 +40,8 @@ impl Tuning {
 pub struct Options {
     /// Size of the cache of values in bytes.
     pub cache_bytes: u64,
-    /// The cluster of this node, if known. A store of another cluster does not open, and a new store is
-    /// marked with it.
+    /// The cluster of this node, if known. A store of another cluster does not open, and a new
+    /// store is marked with it.
     pub cluster_id: Option<u64>,
     /// Settings of the engine on disk.
     pub sled: SledOptions,

@@ -10,7 +10,8 @@ use crate::{
     live::{Live, Missing},
 };
 
-/// A range at one revision. It does not delay compactions: a compaction above its revision can end it early.
+/// A range at one revision. It does not delay compactions: a compaction above its revision can end
+/// it early.
 pub struct RangePieces {
     live: Arc<Live>,
     plan: Plan,
@@ -22,7 +23,11 @@ impl Store {
     /// # Errors
     /// [`ReadError::Refused`] if the revision is compacted or in the future, or if the caller lacks
     /// permission.
-    pub fn range_pieces_by(&self, caller: &Caller, range: &Range) -> Result<RangePieces, ReadError> {
+    pub fn range_pieces_by(
+        &self,
+        caller: &Caller,
+        range: &Range,
+    ) -> Result<RangePieces, ReadError> {
         let live = self.live();
         let (plan, _) = live.plan(caller, range)?;
         Ok(RangePieces { live, plan })
@@ -60,7 +65,8 @@ impl RangePieces {
         self.plan.more()
     }
 
-    /// The next keys and values, about `bytes_max` bytes; empty after the last one. May block on the disk.
+    /// The next keys and values, about `bytes_max` bytes; empty after the last one. May block on
+    /// the disk.
     ///
     /// # Errors
     /// [`ReadError::Refused`] if the remaining revisions have been compacted.
@@ -72,7 +78,9 @@ impl RangePieces {
         let look_up = |lookup: &mut KeyLookup<'_>| self.live.core.read().state.look_up(lookup);
         match self.plan.next_piece_with(look_up, &values, bytes_max) {
             Ok(kvs) => Ok(kvs),
-            Err(Missing::Gone(_)) if self.live.core.read().state.compacted() > self.plan.revision() => {
+            Err(Missing::Gone(_))
+                if self.live.core.read().state.compacted() > self.plan.revision() =>
+            {
                 Err(Error::Compacted.into())
             }
             Err(missing) => Err(self.live.record_damage(missing.into()).into()),

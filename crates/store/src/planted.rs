@@ -1,7 +1,7 @@
 //! Deliberately injected bugs that the simulation must detect, see tests/planted.
 
-/// Injects a bug if it is enabled, see `quorate_planted::when`. Without the feature `planted`, this does
-/// nothing.
+/// Injects a bug if it is enabled, see `quorate_planted::when`. Without the feature `planted`, this
+/// does nothing.
 macro_rules! planted {
     ($($mistake:tt)*) => {
         #[cfg(feature = "planted")]

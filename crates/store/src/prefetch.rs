@@ -1,16 +1,20 @@
 //! Reads the values that commands need, before the state is locked to apply them.
 //!
-//! Only the applier changes the state, so a command reads values that either exist now or were written by an
-//! earlier command of the same call. Values that are not prefetched, such as those
-//! beyond [`VALUES_MAX`], are read with the state locked. This is correct, but delays other requests.
+//! Only the applier changes the state, so a command reads values that either exist now or were
+//! written by an earlier command of the same call. Values that are not prefetched, such as those
+//! beyond [`VALUES_MAX`], are read with the state locked. This is correct, but delays other
+//! requests.
 //!
-//! Kubernetes updates a key with a transaction that compares its revision, and reads the key if that fails, which is
-//! rare. The index tells beforehand that it will succeed, so that value is not read.
+//! Kubernetes updates a key with a transaction that compares its revision, and reads the key if
+//! that fails, which is rare. The index tells beforehand that it will succeed, so that value is not
+//! read.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::{Command, CompareTarget, DeleteRange, KeyValue, Op, Put, Range, Revision, State, Txn};
+use kv_core::{
+    Command, CompareTarget, DeleteRange, KeyValue, Op, Put, Range, Revision, State, Txn,
+};
 
 use crate::{error::StoreFault, live::Live};
 
@@ -35,7 +39,9 @@ pub(crate) fn prefetch<'a>(
 
 /// Reads values, and keeps them only in the cache.
 pub(crate) fn check_readable(live: &Live, revisions: &[Revision]) -> Result<(), StoreFault> {
-    revisions.iter().try_for_each(|at| live.value(*at).map(drop))
+    revisions
+        .iter()
+        .try_for_each(|at| live.value(*at).map(drop))
 }
 
 /// The revisions to prefetch for a transaction, and the memory for everything that it may read.
@@ -54,7 +60,11 @@ pub(crate) fn plan_txn(state: &State, txn: &Txn) -> (Vec<Revision>, usize) {
 
 /// The revisions whose values a read is likely to need.
 fn needed(plan: &kv_core::Plan) -> &[Revision] {
-    if plan.is_in_index() { &[] } else { plan.revisions() }
+    if plan.is_in_index() {
+        &[]
+    } else {
+        plan.revisions()
+    }
 }
 
 /// The values of those revisions that are in the engine now.
@@ -98,11 +108,14 @@ pub(crate) fn planned_up_to<'a>(
     revisions
 }
 
-/// Whether a command may take long to apply, because it needs values, or writes many keys or an unknown number.
+/// Whether a command may take long to apply, because it needs values, or writes many keys or an
+/// unknown number.
 pub(crate) fn may_take_long(state: &State, command: &Command) -> bool {
     match command.bare() {
         Command::DeleteRange(delete) if !delete.range_end.is_empty() => return true,
-        Command::Txn(txn) if txn.success.len() > QUICK_OPERATIONS_MAX || deletes_range(txn) => return true,
+        Command::Txn(txn) if txn.success.len() > QUICK_OPERATIONS_MAX || deletes_range(txn) => {
+            return true;
+        }
         // Ending a lease deletes all its keys.
         Command::LeaseRevoke(_) | Command::LeaseExpire(_) => return true,
         Command::Standby(_) => return true,
@@ -159,20 +172,25 @@ fn reads_of_delete(delete: &DeleteRange, wanted: &mut Vec<Range>) {
     }
 }
 
-/// Whether a transaction succeeds in this state, and would otherwise only read the one key that it compares. It can still
-/// fail, but only if an earlier command of the same call writes that key, whose value is then in memory.
+/// Whether a transaction succeeds in this state, and would otherwise only read the one key that it
+/// compares. It can still fail, but only if an earlier command of the same call writes that key,
+/// whose value is then in memory.
 fn skips_its_failure(state: &State, txn: &Txn) -> bool {
     let ([compare], [Op::Range(read)]) = (&txn.compare[..], &txn.failure[..]) else {
         return false;
     };
-    let is_one_key = compare.range_end.is_empty() && read.range_end.is_empty() && read.key == compare.key;
+    let is_one_key =
+        compare.range_end.is_empty() && read.range_end.is_empty() && read.key == compare.key;
     is_one_key && read.revision == 0 && state.holds_by_index(compare) == Some(true)
 }
 
 /// The reads of a transaction's comparisons and of both its branches.
 fn reads_of_txn(txn: &Txn, wanted: &mut Vec<Range>) {
     for compare in &txn.compare {
-        if matches!(compare.target, CompareTarget::Value(_) | CompareTarget::Lease(_)) {
+        if matches!(
+            compare.target,
+            CompareTarget::Value(_) | CompareTarget::Lease(_)
+        ) {
             wanted.push(whole(&compare.key, &compare.range_end));
         }
     }

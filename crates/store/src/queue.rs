@@ -1,12 +1,12 @@
 //! Writes that are applied but not yet in the engine.
 //!
-//! The log is authoritative, so an entry counts as applied once the state and this queue have it. The engine
-//! gets it a little later, in large batches, because each batch costs sled a write to the disk, however small
-//! it is. Until then, reads find the records here. A single thread, see `writer`, takes items from the front,
-//! in order.
+//! The log is authoritative, so an entry counts as applied once the state and this queue have it.
+//! The engine gets it a little later, in large batches, because each batch costs sled a write to
+//! the disk, however small it is. Until then, reads find the records here. A single thread, see
+//! `writer`, takes items from the front, in order.
 //!
-//! An applier waits while more than [`QUEUED_BYTES_MAX`] are queued. If the disk is full then, or the engine
-//! has failed, it gets an error and nothing is applied.
+//! An applier waits while more than [`QUEUED_BYTES_MAX`] are queued. If the disk is full then, or
+//! the engine has failed, it gets an error and nothing is applied.
 
 use std::{
     collections::VecDeque,
@@ -23,11 +23,12 @@ use crate::{AppliedPoint, error::StoreFault, job::Job};
 
 /// Bytes of records and metadata beyond which an applier waits for the engine.
 const QUEUED_BYTES_MAX: u64 = 8 << 20;
-/// How long the writer waits for more items before it writes those it has.
-/// Waiting longer would wake sled's threads less often, but the larger batches then delay requests by as much.
+/// How long the writer waits for more items before it writes those it has. Waiting longer would
+/// wake sled's threads less often, but the larger batches then delay requests by as much.
 const LINGER: Duration = Duration::from_millis(30);
-/// Number of writes and bytes that are written without waiting for more. They also limit the size of a batch,
-/// unless a single item is larger, because sled answers no reads while it applies a batch.
+/// Number of writes and bytes that are written without waiting for more. They also limit the size
+/// of a batch, unless a single item is larger, because sled answers no reads while it applies a
+/// batch.
 const BATCH_WRITES: usize = 1024;
 const BATCH_BYTES: u64 = 1 << 20;
 
@@ -58,7 +59,8 @@ pub(crate) enum Change {
     IndexPart { part: u32, keys: Bytes },
     /// All parts of the next saved index have been queued.
     IndexSaved { through: i64, parts: u32 },
-    /// Garbage is to be removed, in order of revision. With `through`, no garbage is left afterwards for that compacted revision.
+    /// Garbage is to be removed, in order of revision. With `through`, no garbage is left
+    /// afterwards for that compacted revision.
     Swept {
         dropped: Vec<Revision>,
         through: Option<i64>,
@@ -85,7 +87,8 @@ impl Item {
         }
     }
 
-    /// Number of writes that it adds to a batch. A sweep counts as none, because it has its own batch.
+    /// Number of writes that it adds to a batch. A sweep counts as none, because it has its own
+    /// batch.
     fn writes(&self) -> usize {
         self.records.len() + self.metadata.len()
     }
@@ -171,8 +174,8 @@ impl Queue {
         self.progress.lock().bytes > QUEUED_BYTES_MAX
     }
 
-    /// Adds an item. Called with the state locked for writing, so that items are in the order of the state's
-    /// changes.
+    /// Adds an item. Called with the state locked for writing, so that items are in the order of
+    /// the state's changes.
     pub(crate) fn push(&self, item: Item) {
         if !item.records.is_empty() {
             self.overlay.write().push_back(item.records.clone());
@@ -208,11 +211,13 @@ impl Queue {
     /// The queued records from a revision on. The engine has all records before the first of them.
     pub(crate) fn from(&self, at: Revision) -> Vec<Records> {
         let overlay = self.overlay.read();
-        let first = overlay.partition_point(|records| records.last().is_some_and(|(last, _)| *last < at));
+        let first =
+            overlay.partition_point(|records| records.last().is_some_and(|(last, _)| *last < at));
         overlay.range(first..).cloned().collect()
     }
 
-    /// Up to `limit` queued authors of these revisions. The engine has all authors before the first of them.
+    /// Up to `limit` queued authors of these revisions. The engine has all authors before the first
+    /// of them.
     pub(crate) fn authors(&self, revisions: &RangeInclusive<i64>, limit: usize) -> Vec<Authorship> {
         let progress = self.progress.lock();
         let all = progress.items.iter().flat_map(|item| &item.authors);
@@ -259,18 +264,23 @@ impl Queue {
     /// Why the writer is making no progress, if that is the case.
     pub(crate) fn fault(&self) -> Option<StoreFault> {
         let progress = self.progress.lock();
-        progress.failed.clone().or_else(|| progress.no_space.clone())
+        progress
+            .failed
+            .clone()
+            .or_else(|| progress.no_space.clone())
     }
 
-    /// Called by the writer. Waits for work, but not longer than `until`, and returns the items of the next
-    /// batch, if any. They stay queued until [`Queue::batch_written`]. Returns `None` once the queue is
-    /// closed and empty.
+    /// Called by the writer. Waits for work, but not longer than `until`, and returns the items of
+    /// the next batch, if any. They stay queued until [`Queue::batch_written`]. Returns `None` once
+    /// the queue is closed and empty.
     pub(crate) fn next_batch(&self, until: Option<Instant>) -> Option<Vec<Arc<Item>>> {
         let mut progress = self.progress.lock();
         loop {
             let now = Instant::now();
             match progress.due {
-                Some(due) if progress.closing || due <= now => return Some(first_batch(&progress.items)),
+                Some(due) if progress.closing || due <= now => {
+                    return Some(first_batch(&progress.items));
+                }
                 None if progress.closing => return None,
                 _ if until.is_some_and(|until| until <= now) => return Some(Vec::new()),
                 due => match due.into_iter().chain(until).min() {
@@ -301,15 +311,16 @@ impl Queue {
         progress.no_space = None;
         let now = Instant::now();
         let hurry = progress.is_worth_a_batch() || progress.written < progress.awaited;
-        progress.due = (!progress.items.is_empty()).then_some(if hurry { now } else { now + LINGER });
+        progress.due =
+            (!progress.items.is_empty()).then_some(if hurry { now } else { now + LINGER });
         drop(progress);
         let with_records = items.iter().filter(|item| !item.records.is_empty()).count();
         self.overlay.write().drain(..with_records);
         self.done.notify_all();
     }
 
-    /// Called by the writer if the disk is full. Waits for `retry`; returns false if the queue was closed
-    /// meanwhile.
+    /// Called by the writer if the disk is full. Waits for `retry`; returns false if the queue was
+    /// closed meanwhile.
     pub(crate) fn wait_for_space(&self, fault: StoreFault, retry: Duration) -> bool {
         let mut progress = self.progress.lock();
         progress.no_space = Some(fault);
@@ -325,7 +336,8 @@ impl Queue {
         self.done.notify_all();
     }
 
-    /// Closes the queue: no more items will be pushed. With `discard`, queued items are not written either.
+    /// Closes the queue: no more items will be pushed. With `discard`, queued items are not written
+    /// either.
     pub(crate) fn close(&self, discard: bool) {
         let mut progress = self.progress.lock();
         progress.closing = true;
@@ -337,8 +349,8 @@ impl Queue {
     }
 }
 
-/// The items of the next batch, at least one. A sweep has its own batch, because it looks for its records in
-/// the engine.
+/// The items of the next batch, at least one. A sweep has its own batch, because it looks for its
+/// records in the engine.
 fn first_batch(items: &VecDeque<Arc<Item>>) -> Vec<Arc<Item>> {
     let mut writes = 0;
     let mut bytes = 0;

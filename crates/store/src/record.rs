@@ -8,8 +8,8 @@ use crate::codec::{Damage, put_varint, take_bytes, take_i64, take_varint};
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 
-/// Appends the encoding of `record`. The modification revision is left out, because the record is stored
-/// under it.
+/// Appends the encoding of `record`. The modification revision is left out, because the record is
+/// stored under it.
 pub(crate) fn encode(at: Revision, record: &Record, out: &mut Vec<u8>) {
     match record {
         Record::Put(kv) => {
@@ -107,8 +107,8 @@ impl<'a> RecordView<'a> {
         }
     }
 
-    /// Copies the key and value into one allocation; `None` for a deletion. Sharing the encoded bytes would
-    /// keep a whole block in memory.
+    /// Copies the key and value into one allocation; `None` for a deletion. Sharing the encoded
+    /// bytes would keep a whole block in memory.
     pub(crate) fn to_key_value(self, at: Revision) -> Option<KeyValue> {
         self.key_value(at, |key, value| {
             let both = Bytes::from([key, value].concat());
@@ -116,12 +116,19 @@ impl<'a> RecordView<'a> {
         })
     }
 
-    /// Like [`RecordView::to_key_value`], without a copy: `memory` contains this record, and little else.
+    /// Like [`RecordView::to_key_value`], without a copy: `memory` contains this record, and little
+    /// else.
     pub(crate) fn share_key_value(self, at: Revision, memory: &Bytes) -> Option<KeyValue> {
-        self.key_value(at, |key, value| (memory.slice_ref(key), memory.slice_ref(value)))
+        self.key_value(at, |key, value| {
+            (memory.slice_ref(key), memory.slice_ref(value))
+        })
     }
 
-    fn key_value(self, at: Revision, own: impl FnOnce(&[u8], &[u8]) -> (Bytes, Bytes)) -> Option<KeyValue> {
+    fn key_value(
+        self,
+        at: Revision,
+        own: impl FnOnce(&[u8], &[u8]) -> (Bytes, Bytes),
+    ) -> Option<KeyValue> {
         let RecordView::Put {
             key,
             value,

@@ -1,7 +1,8 @@
 //! Removes the records of a sweep from their blocks, and merges blocks that have become small.
 //!
-//! Without merging, a store would end up with a block for each key. Only records below the compacted revision move, because a scan of the
-//! history could miss a record that moves to a block which it has passed. Snapshots and hashes keep sweeps from running.
+//! Without merging, a store would end up with a block for each key. Only records below the
+//! compacted revision move, because a scan of the history could miss a record that moves to a block
+//! which it has passed. Snapshots and hashes keep sweeps from running.
 
 use std::ops::Bound;
 
@@ -44,7 +45,8 @@ struct Previous {
 }
 
 impl Removal<'_> {
-    /// Removes the records of sorted revisions, a block at a time: each can be as large as a request.
+    /// Removes the records of sorted revisions, a block at a time: each can be as large as a
+    /// request.
     pub(crate) fn run(mut self, mut dropped: &[Revision]) -> Result<(), StoreFault> {
         let mut previous = None;
         while !dropped.is_empty() {
@@ -78,9 +80,12 @@ impl Removal<'_> {
         Ok(())
     }
 
-    /// Returns the block that contains `dropped[0]`, a draft of it without the dropped records, and the number of records
-    /// removed.
-    fn remove_from_block(&mut self, dropped: &[Revision]) -> Result<(Block, Draft, usize), StoreFault> {
+    /// Returns the block that contains `dropped[0]`, a draft of it without the dropped records, and
+    /// the number of records removed.
+    fn remove_from_block(
+        &mut self,
+        dropped: &[Revision],
+    ) -> Result<(Block, Draft, usize), StoreFault> {
         let missing = Damage("a record to be removed is missing");
         let block = Block::find(self.engine, dropped[0])?.ok_or(missing)?;
         let mut draft = block.to_draft(self.builder.layout())?;
@@ -90,8 +95,13 @@ impl Removal<'_> {
         }
     }
 
-    /// Leaves the first revisions in their damaged block, see `leftover`. Returns those of later blocks.
-    fn leave<'r>(&mut self, dropped: &'r [Revision], why: &str) -> Result<&'r [Revision], StoreFault> {
+    /// Leaves the first revisions in their damaged block, see `leftover`. Returns those of later
+    /// blocks.
+    fn leave<'r>(
+        &mut self,
+        dropped: &'r [Revision],
+        why: &str,
+    ) -> Result<&'r [Revision], StoreFault> {
         let [from, to] = [dropped[0], dropped[dropped.len() - 1]].map(Key::block_bytes);
         let next = first_key(self.engine, (Bound::Excluded(&from), Bound::Included(&to)))?;
         let is_here = |at: &Revision| {
@@ -114,7 +124,11 @@ impl Removal<'_> {
     }
 
     /// The block before `draft`, if the two should become one.
-    fn host(&mut self, draft: &Draft, previous: &mut Option<Previous>) -> Result<Option<Draft>, StoreFault> {
+    fn host(
+        &mut self,
+        draft: &Draft,
+        previous: &mut Option<Previous>,
+    ) -> Result<Option<Draft>, StoreFault> {
         if self.builder.layout() == Layout::Plain || !draft.is_small() {
             return Ok(None);
         }
@@ -131,12 +145,15 @@ impl Removal<'_> {
         {
             return Ok(previous.draft.take_if(|host| host.has_room_for(draft)));
         }
-        // Merging costs an extra write of the previous block, which pays only if that block is small too.
+        // Merging costs an extra write of the previous block, which pays only if that block is
+        // small too.
         let host = before.to_draft(Layout::Frames)?;
         if !host.is_small() {
             return Ok(None);
         }
-        self.meta.blocks.remove(before.first(), before.stored_bytes());
+        self.meta
+            .blocks
+            .remove(before.first(), before.stored_bytes());
         Ok(Some(host))
     }
 }

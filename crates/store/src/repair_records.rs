@@ -1,5 +1,5 @@
-//! The records that members exchange for `repair`. Whole blocks cannot be sent, because each member has its own block boundaries
-//! and compression dictionaries.
+//! The records that members exchange for `repair`. Whole blocks cannot be sent, because each member
+//! has its own block boundaries and compression dictionaries.
 //!
 //! ```text
 //! page = checksum, { revision, bytes of the value that are left out varint, length varint, record }*
@@ -76,7 +76,12 @@ pub(crate) fn unpack(
     Ok(block.map(|block| block.unpack(dictionaries)).transpose()?)
 }
 
-fn put(at: Revision, encoded: &[u8], with_values: bool, payload: &mut Vec<u8>) -> Result<(), Damage> {
+fn put(
+    at: Revision,
+    encoded: &[u8],
+    with_values: bool,
+    payload: &mut Vec<u8>,
+) -> Result<(), Damage> {
     let left_out = match RecordView::decode(encoded)? {
         RecordView::Put { value, .. } if !with_values => value.len(),
         _ => 0,
@@ -105,11 +110,13 @@ impl RepairRecords {
         while !input.is_empty() {
             let at = Revision::from_bytes(take_bytes(input, Revision::BYTES as u64)?);
             let at = at.ok_or(Damage("an invalid revision"))?;
-            let left_out = u32::try_from(take_varint(input)?).map_err(|_| Damage("an impossible length"))?;
+            let left_out =
+                u32::try_from(take_varint(input)?).map_err(|_| Damage("an impossible length"))?;
             let length = take_varint(input)?;
             let encoded = take_bytes(input, length)?;
             RecordView::decode(encoded)?;
-            self.0.insert(at, (payload.slice_ref(encoded), left_out as usize));
+            self.0
+                .insert(at, (payload.slice_ref(encoded), left_out as usize));
         }
         Ok(())
     }
@@ -128,7 +135,9 @@ impl RepairRecords {
     /// The records of a span without their values, which suffices to build the key index.
     pub(crate) fn heads(&self, span: Span) -> impl Iterator<Item = (Revision, RecordHead<'_>)> {
         self.0.range(span).map(|(at, (encoded, left_out))| {
-            let mut head = RecordView::decode(encoded).expect("`add` has decoded it").head();
+            let mut head = RecordView::decode(encoded)
+                .expect("`add` has decoded it")
+                .head();
             if let RecordHead::Put { value_bytes, .. } = &mut head {
                 *value_bytes += left_out;
             }

@@ -1,10 +1,11 @@
 //! Keeps compacted revisions readable for the archive.
 //!
-//! A compaction only hides revisions from clients. Their records stay until a sweep removes them, so delaying the sweep retains them
-//! without any change to the replicated state.
+//! A compaction only hides revisions from clients. Their records stay until a sweep removes them,
+//! so delaying the sweep retains them without any change to the replicated state.
 //!
-//! A store that is opened cannot tell how far an interrupted sweep had got. A [`Checkpoint`] proves that it had not begun: sweeps only
-//! remove records, so the same number of records means the same records, even if an earlier release has run in between.
+//! A store that is opened cannot tell how far an interrupted sweep had got. A [`Checkpoint`] proves
+//! that it had not begun: sweeps only remove records, so the same number of records means the same
+//! records, even if an earlier release has run in between.
 
 use std::{cell::Cell, ops::Range, sync::atomic::Ordering};
 
@@ -20,7 +21,8 @@ use crate::{
 /// Keys that are counted per acquisition of the state's lock.
 const COUNTED_KEYS_PER_LOCK: usize = 1024;
 
-/// Lets [`sweep_step`] remove only what compactions up to this revision have left. The default is no limit.
+/// Lets [`sweep_step`] remove only what compactions up to this revision have left. The default is
+/// no limit.
 pub fn limit_sweeps(store: &Store, revision: i64) {
     store.inner.sweep_limit.store(revision, Ordering::Relaxed);
 }
@@ -70,7 +72,8 @@ pub fn checkpoint(store: &Store) -> Result<Checkpoint, StoreFault> {
     describe(&live, revisions)
 }
 
-/// Makes the revisions of a checkpoint readable again, if they are unchanged and no later ones can be missing.
+/// Makes the revisions of a checkpoint readable again, if they are unchanged and no later ones can
+/// be missing.
 pub fn resume(store: &Store, checkpoint: &Checkpoint) -> Result<(), StoreFault> {
     let live = store.live();
     let _no_sweep = live.upkeep.lock();

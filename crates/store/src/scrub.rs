@@ -1,11 +1,13 @@
-//! The scrub: verifies the checksums of all stored values in the background, and records damage for `repair`.
+//! The scrub: verifies the checksums of all stored values in the background, and records damage for
+//! `repair`.
 //!
-//! A start does not read all values, and a read verifies only those that it needs. The scrub verifies all of them, a
-//! slice at a time, so that damage is found while other members still have a good copy. Every value has the same
-//! envelope, so the scrub need not know what it reads.
+//! A start does not read all values, and a read verifies only those that it needs. The scrub
+//! verifies all of them, a slice at a time, so that damage is found while other members still have
+//! a good copy. Every value has the same envelope, so the scrub need not know what it reads.
 //!
-//! The scrub bypasses the value cache, but not the kernel's page cache. It thus verifies what a client would get, and the kernel
-//! evicts pages that were read only once before those that are in use.
+//! The scrub bypasses the value cache, but not the kernel's page cache. It thus verifies what a
+//! client would get, and the kernel evicts pages that were read only once before those that are in
+//! use.
 
 use std::ops::Bound;
 
@@ -22,16 +24,18 @@ use crate::{
     walk::{self, intact},
 };
 
-/// A pair counts as at least this many bytes towards a slice, because finding a small one costs more than verifying it.
+/// A pair counts as at least this many bytes towards a slice, because finding a small one costs
+/// more than verifying it.
 const PAIR_BYTES_MIN: u64 = 256;
 
-/// The progress of one pass over a store. It covers every value that exists from its beginning to its end.
+/// The progress of one pass over a store. It covers every value that exists from its beginning to
+/// its end.
 #[derive(Debug, Clone, Default)]
 pub struct Scrub {
     /// The last key that was verified.
     done: Option<Bytes>,
-    /// The last key of the current group (the keys with the same first byte) at the time the pass entered the group. Keys
-    /// appended later are skipped, or the pass might never end.
+    /// The last key of the current group (the keys with the same first byte) at the time the pass
+    /// entered the group. Keys appended later are skipped, or the pass might never end.
     until: Option<Bytes>,
     bytes: u64,
 }
@@ -88,11 +92,12 @@ impl Scrub {
 }
 
 impl Store {
-    /// Verifies the checksums of the next values, about `bytes_max` bytes. Returns false once the pass is complete.
-    /// Writes nothing, and does not delay sweeps.
+    /// Verifies the checksums of the next values, about `bytes_max` bytes. Returns false once the
+    /// pass is complete. Writes nothing, and does not delay sweeps.
     ///
     /// # Errors
-    /// [`StoreFault`] if a value is damaged or cannot be read. After damage, the next step continues behind it.
+    /// [`StoreFault`] if a value is damaged or cannot be read. After damage, the next step
+    /// continues behind it.
     pub fn scrub_step(&self, scrub: &mut Scrub, bytes_max: u64) -> Result<bool, StoreFault> {
         let live = self.live();
         scrub.step(&*live.engine, bytes_max, |key, value| {
@@ -104,9 +109,10 @@ impl Store {
         })
     }
 
-    /// Damage that any operation has found since the store was opened or a snapshot was installed, and that has not been repaired.
-    /// Other values can still be read, and unless [`Store::trouble`] reports it too, entries can be applied. See
-    /// [`Store::distrust`] for what to do. Never blocks on the disk.
+    /// Damage that any operation has found since the store was opened or a snapshot was installed,
+    /// and that has not been repaired. Other values can still be read, and unless
+    /// [`Store::trouble`] reports it too, entries can be applied. See [`Store::distrust`] for what
+    /// to do. Never blocks on the disk.
     pub fn damage(&self) -> Option<String> {
         let live = self.live();
         match live.queue.fault() {
@@ -120,12 +126,14 @@ fn checksum(key: &Bytes, value: Result<Bytes, StoreFault>) -> Result<(), StoreFa
     Ok(codec::unseal(key, &value?).map(drop)?)
 }
 
-/// Whether new damage was found, so that a [`search`] should determine its extent. Never blocks on the disk.
+/// Whether new damage was found, so that a [`search`] should determine its extent. Never blocks on
+/// the disk.
 pub fn wants_search(store: &Store) -> bool {
     store.live().findings.lock().wants_search()
 }
 
-/// Like [`Store::scrub_step`], but records damage without failing. Also decompresses blocks, to detect a lost dictionary.
+/// Like [`Store::scrub_step`], but records damage without failing. Also decompresses blocks, to
+/// detect a lost dictionary.
 ///
 /// # Errors
 /// If the engine has failed.
@@ -161,7 +169,8 @@ impl Live {
         why.map_or(Ok(()), |why| Err(StoreFault::Damaged(why.clone())))
     }
 
-    /// Returns a reader's fault unchanged. If the fault is damage, records it for [`Store::damage`].
+    /// Returns a reader's fault unchanged. If the fault is damage, records it for
+    /// [`Store::damage`].
     pub(crate) fn record_damage(&self, fault: StoreFault) -> StoreFault {
         if let StoreFault::Damaged(what) = &fault {
             self.findings.lock().suspect(what);

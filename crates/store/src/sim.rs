@@ -1,8 +1,9 @@
 //! A simulated store directory, in memory, that can lose power.
 //!
-//! The simulation distinguishes what is visible from what is durable. [`SimDir::crash`] discards unsynced
-//! data: of the batches since the last sync, only the first few remain, as chosen by the caller. Changes of
-//! `CURRENT` are durable at once, as on a disk. The same calls always result in the same directory.
+//! The simulation distinguishes what is visible from what is durable. [`SimDir::crash`] discards
+//! unsynced data: of the batches since the last sync, only the first few remain, as chosen by the
+//! caller. Changes of `CURRENT` are durable at once, as on a disk. The same calls always result in
+//! the same directory.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
@@ -87,8 +88,8 @@ impl SimDir {
         copy
     }
 
-    /// Simulates a power cut. Of the batches written since the last sync, the first `kept` remain. Open handles on the
-    /// directory become invalid.
+    /// Simulates a power cut. Of the batches written since the last sync, the first `kept` remain.
+    /// Open handles on the directory become invalid.
     pub fn crash(&self, kept: usize) {
         let mut world = self.world.lock();
         world.boot += 1;
@@ -106,8 +107,8 @@ impl SimDir {
         live.map_or(0, |files| files.unsynced.len())
     }
 
-    /// Fills the disk, or frees its space again. As with sled, an engine that has tried to write meanwhile
-    /// rejects writes until it is reopened, and unsynced data is lost then.
+    /// Fills the disk, or frees its space again. As with sled, an engine that has tried to write
+    /// meanwhile rejects writes until it is reopened, and unsynced data is lost then.
     pub fn set_full(&self, full: bool) {
         self.world.lock().is_full = full;
     }
@@ -124,16 +125,23 @@ impl SimDir {
             return Vec::new();
         };
         let is_wanted = |(key, value): &(Bytes, Bytes)| {
-            matches!(Key::from_bytes(key), Ok(Key::Block(_))) && codec::unseal(key, value).is_ok() == intact
+            matches!(Key::from_bytes(key), Ok(Key::Block(_)))
+                && codec::unseal(key, value).is_ok() == intact
         };
-        let pairs = files.visible.scan((Bound::Unbounded, Bound::Unbounded)).flatten();
+        let pairs = files
+            .visible
+            .scan((Bound::Unbounded, Bound::Unbounded))
+            .flatten();
         pairs.filter(is_wanted).map(|(key, _)| key).collect()
     }
 
     /// Syncs the live generation, and flips the last bit of one of its values.
     pub(crate) fn flip(&self, key: &Bytes) {
         let world = &mut *self.world.lock();
-        let files = world.generations.entry(world.current.generation).or_default();
+        let files = world
+            .generations
+            .entry(world.current.generation)
+            .or_default();
         files.sync(files.unsynced.len());
         let mut value = files.durable[key].to_vec();
         *value.last_mut().expect("a value has an envelope") ^= 1;
@@ -261,7 +269,9 @@ impl SimEngine {
     fn files<T>(&self, change: impl FnOnce(&mut EngineContents) -> T) -> Result<T, EngineError> {
         let mut world = self.dir.world.lock();
         world.powered(self.dir.boot)?;
-        Ok(change(world.generations.entry(self.generation).or_default()))
+        Ok(change(
+            world.generations.entry(self.generation).or_default(),
+        ))
     }
 }
 

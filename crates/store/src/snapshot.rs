@@ -1,11 +1,12 @@
 //! Snapshots: the store at one applied point, as a stream of chunks.
 //!
-//! Records are immutable and carry their revision, so a snapshot is a scan that skips later revisions, while
-//! writes continue. It contains garbage that has not been swept yet; the receiver sweeps it. Metadata is
-//! mutable, so it is copied from the state when the view is created.
+//! Records are immutable and carry their revision, so a snapshot is a scan that skips later
+//! revisions, while writes continue. It contains garbage that has not been swept yet; the receiver
+//! sweeps it. Metadata is mutable, so it is copied from the state when the view is created.
 //!
-//! While a view exists, nothing in it is swept or recompressed, so its chunks are always the same. An interrupted transfer
-//! continues after the chunks that the receiver has, which it describes by their number and hash.
+//! While a view exists, nothing in it is swept or recompressed, so its chunks are always the same.
+//! An interrupted transfer continues after the chunks that the receiver has, which it describes by
+//! their number and hash.
 //!
 //! ```text
 //! chunk   = kind u8, number u64 LE, envelope(payload)      envelope: version, CRC32C over all of it
@@ -53,7 +54,8 @@ pub(crate) const PACKED: u8 = 4;
 pub(crate) const AUTHORS: u8 = 5;
 /// Bytes of the kind and number.
 pub(crate) const CHUNK_HEAD_BYTES: usize = 1 + 8;
-/// Chunks between two positions that a view remembers. Resuming a transfer reads at most this many again.
+/// Chunks between two positions that a view remembers. Resuming a transfer reads at most this many
+/// again.
 const MARK_CHUNKS: u64 = 64;
 
 /// How a snapshot carries its records.
@@ -110,8 +112,8 @@ pub struct SnapshotProgress {
     pub hash: [u8; blake3::OUT_LEN],
 }
 
-/// The store at one applied point. While the view exists, nothing in it is removed from disk, so drop it as
-/// soon as it has been read.
+/// The store at one applied point. While the view exists, nothing in it is removed from disk, so
+/// drop it as soon as it has been read.
 pub struct SnapshotView {
     pin: Pin,
     _hold: Hold,
@@ -123,8 +125,8 @@ pub struct SnapshotView {
 }
 
 impl Store {
-    /// Returns a view of the store at its applied point. Waits until the engine has everything that is
-    /// applied.
+    /// Returns a view of the store at its applied point. Waits until the engine has everything that
+    /// is applied.
     ///
     /// # Errors
     /// [`StoreFault`] if the engine cannot write it.
@@ -184,35 +186,39 @@ impl SnapshotView {
         &self.metadata
     }
 
-    /// The records, in the order of their revisions. They are the same every time. Ends at the first error.
+    /// The records, in the order of their revisions. They are the same every time. Ends at the
+    /// first error.
     pub fn records(&self) -> impl Iterator<Item = Result<(Revision, Record), StoreFault>> {
         let newest = self.header.revision;
         let blocks = self.blocks(Bound::Included(&Key::FIRST_BLOCK.to_bytes()));
         let refusal = self.pin.live().check_whole().err();
         let blocks = refusal.map(Err).into_iter().chain(blocks);
-        let records = blocks.flat_map(|pair| match records_of(pair, &self.pin.live().dictionaries) {
-            Ok(records) => records.into_iter().map(Ok).collect(),
-            Err(fault) => vec![Err(self.pin.live().record_damage(fault))],
-        });
+        let records =
+            blocks.flat_map(
+                |pair| match records_of(pair, &self.pin.live().dictionaries) {
+                    Ok(records) => records.into_iter().map(Ok).collect(),
+                    Err(fault) => vec![Err(self.pin.live().record_damage(fault))],
+                },
+            );
         records.filter(move |record| !matches!(record, Ok((at, _)) if at.main > newest))
     }
 
-    /// The authors of the revisions that are not compacted, in groups as [`Authorship::encode`] takes them. They are the same every
-    /// time. Ends at the first error.
+    /// The authors of the revisions that are not compacted, in groups as [`Authorship::encode`]
+    /// takes them. They are the same every time. Ends at the first error.
     pub fn authors(&self) -> impl Iterator<Item = Result<Vec<Authorship>, StoreFault>> {
         let live = self.pin.live();
         let groups = authors::groups(&*live.engine, self.header.compacted..=self.header.revision);
         groups.map(|group| group.map_err(|fault| live.record_damage(fault)))
     }
 
-    /// The chunks of the plain snapshot, of about `max_bytes` each. A chunk is larger only if a single metadata entry or block of
-    /// records is. The last chunk is the trailer.
+    /// The chunks of the plain snapshot, of about `max_bytes` each. A chunk is larger only if a
+    /// single metadata entry or block of records is. The last chunk is the trailer.
     pub fn chunks(&self, max_bytes: usize) -> Chunks<'_> {
         self.chunks_at(self.beginning(SnapshotEncoding::Plain), max_bytes)
     }
 
-    /// The chunks after those that a receiver has; `None` if it has different ones. `max_bytes` must not
-    /// change.
+    /// The chunks after those that a receiver has; `None` if it has different ones. `max_bytes`
+    /// must not change.
     ///
     /// # Errors
     /// [`StoreFault`] if the store cannot be read.
@@ -224,8 +230,8 @@ impl SnapshotView {
         self.resume(SnapshotEncoding::Plain, has, max_bytes)
     }
 
-    /// The chunks in an encoding: those after what the receiver has, or all if it has none or different ones. `max_bytes` must
-    /// not change.
+    /// The chunks in an encoding: those after what the receiver has, or all if it has none or
+    /// different ones. `max_bytes` must not change.
     ///
     /// # Errors
     /// [`StoreFault`] if the store cannot be read.
@@ -247,7 +253,10 @@ impl SnapshotView {
     ) -> Result<Option<Chunks<'_>>, StoreFault> {
         let is_passed = |mark: &&Cursor| mark.encoding == encoding && mark.number <= has.chunks;
         let passed = self.marks.lock().iter().rfind(is_passed).cloned();
-        let mut chunks = self.chunks_at(passed.unwrap_or_else(|| self.beginning(encoding)), max_bytes);
+        let mut chunks = self.chunks_at(
+            passed.unwrap_or_else(|| self.beginning(encoding)),
+            max_bytes,
+        );
         while chunks.at.number < has.chunks && !chunks.ended {
             chunks.next_chunk()?;
         }
@@ -376,11 +385,15 @@ impl Chunks<'_> {
         {
             let (key, block) = pair?;
             // Only the last block can have records that were written after the view was created.
-            let through = self.blocks.peek().is_none().then_some(self.view.header.revision);
-            self.at.records += self
-                .at
-                .packer
-                .put_block(&block, through, &live.dictionaries, &mut payload)?;
+            let through = self
+                .blocks
+                .peek()
+                .is_none()
+                .then_some(self.view.header.revision);
+            self.at.records +=
+                self.at
+                    .packer
+                    .put_block(&block, through, &live.dictionaries, &mut payload)?;
             self.at.from = Bound::Excluded(key);
         }
         Ok(payload)

@@ -11,8 +11,8 @@ use std::{
 
 use bytes::Bytes;
 use kv_core::{
-    Auth, Caller, Command, KeyRange, Level, LevelRequest, Outcome, Range, RangeResult, Request, Revision,
-    State, Txn,
+    Auth, Caller, Command, KeyRange, Level, LevelRequest, Outcome, Range, RangeResult, Request,
+    Revision, State, Txn,
 };
 use parking_lot::{Mutex, RwLock};
 
@@ -40,11 +40,11 @@ pub struct RangeRead {
     pub result: RangeResult,
 }
 
-/// The applied state of a node. Clones are handles to the same store. Dropping the last one writes what is
-/// still in memory and closes the store.
+/// The applied state of a node. Clones are handles to the same store. Dropping the last one writes
+/// what is still in memory and closes the store.
 ///
-/// Calls may block on the disk, unless their documentation says otherwise, so do not make them on an async
-/// thread.
+/// Calls may block on the disk, unless their documentation says otherwise, so do not make them on
+/// an async thread.
 #[derive(Clone)]
 pub struct Store {
     pub(crate) inner: Arc<Inner>,
@@ -67,8 +67,8 @@ pub(crate) struct Inner {
 }
 
 impl Store {
-    /// Opens the store in a directory, which is created if it is missing. Reads the saved index and what was written since, or
-    /// everything if there is none.
+    /// Opens the store in a directory, which is created if it is missing. Reads the saved index and
+    /// what was written since, or everything if there is none.
     ///
     /// # Errors
     /// [`OpenError`]. For [`OpenError::Damaged`], see [`Store::set_aside`].
@@ -89,7 +89,11 @@ impl Store {
     /// # Errors
     /// As [`Store::open`].
     pub fn open_simulated(dir: &SimDir, options: Options) -> Result<Store, OpenError> {
-        Store::open_in(Home::Simulated(dir.mount()), options, Path::new("simulated"))
+        Store::open_in(
+            Home::Simulated(dir.mount()),
+            options,
+            Path::new("simulated"),
+        )
     }
 
     pub(crate) fn open_in(home: Home, options: Options, dir: &Path) -> Result<Store, OpenError> {
@@ -125,8 +129,8 @@ impl Store {
         }
     }
 
-    /// Renames the directory of a damaged store to the first free `<dir>.damaged-N`, so that a new store can
-    /// be opened and filled. Returns the new name. The store must be closed.
+    /// Renames the directory of a damaged store to the first free `<dir>.damaged-N`, so that a new
+    /// store can be opened and filled. Returns the new name. The store must be closed.
     ///
     /// # Errors
     /// If it cannot be renamed.
@@ -134,16 +138,16 @@ impl Store {
         home::set_aside(dir)
     }
 
-    /// Makes the next open read and verify everything. Call it when damage was found: that open then fails with
-    /// [`OpenError::Damaged`], unless it can do without the damaged part.
+    /// Makes the next open read and verify everything. Call it when damage was found: that open
+    /// then fails with [`OpenError::Damaged`], unless it can do without the damaged part.
     pub fn distrust(&self) {
         if let Err(error) = self.inner.home.set_distrusted(true) {
             tracing::warn!("cannot record that the next start has to verify the store: {error}");
         }
     }
 
-    /// Whether the store has the newest format, 4. Until then it writes only what release 0.1.1 can read: it neither
-    /// compresses values nor saves its index. Never blocks on the disk.
+    /// Whether the store has the newest format, 4. Until then it writes only what release 0.1.1 can
+    /// read: it neither compresses values nor saves its index. Never blocks on the disk.
     pub fn format_is_current(&self) -> bool {
         self.inner.home.format().is_current()
     }
@@ -170,8 +174,8 @@ impl Store {
         self.live().core.read().applied.clone()
     }
 
-    /// The log index up to which the store survives a power cut. The log can be purged up to this index, but
-    /// no further. 0 before anything is durable. Never blocks on the disk.
+    /// The log index up to which the store survives a power cut. The log can be purged up to this
+    /// index, but no further. 0 before anything is durable. Never blocks on the disk.
     pub fn durable_index(&self) -> u64 {
         self.inner.durable.load(Ordering::Acquire)
     }
@@ -186,8 +190,8 @@ impl Store {
         self.live().core.read().state.compacted()
     }
 
-    /// Calls `read` with the state, which contains leases and all other metadata. Never blocks on the disk.
-    /// Nothing is applied while `read` runs, so it must be short.
+    /// Calls `read` with the state, which contains leases and all other metadata. Never blocks on
+    /// the disk. Nothing is applied while `read` runs, so it must be short.
     pub fn with_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         read(&self.live().core.read().state)
     }
@@ -197,8 +201,8 @@ impl Store {
         self.live().core.read().state.keys()
     }
 
-    /// Bytes of keys and values that have not been swept, including superseded ones. Quotas limit this
-    /// number. It can differ between nodes at the same index. Never blocks on the disk.
+    /// Bytes of keys and values that have not been swept, including superseded ones. Quotas limit
+    /// this number. It can differ between nodes at the same index. Never blocks on the disk.
     pub fn live_bytes(&self) -> u64 {
         self.live().core.read().state.live_bytes()
     }
@@ -211,8 +215,9 @@ impl Store {
         Ok(self.live().engine.size()?)
     }
 
-    /// Erases compacted values from all files, and frees all disk space that the store does not need. Reads and writes continue
-    /// meanwhile. What an open snapshot needs stays, with a warning in the log.
+    /// Erases compacted values from all files, and frees all disk space that the store does not
+    /// need. Reads and writes continue meanwhile. What an open snapshot needs stays, with a warning
+    /// in the log.
     ///
     /// # Errors
     /// [`StoreFault`]; no data is lost.
@@ -220,26 +225,29 @@ impl Store {
         self.erase_and_free()
     }
 
-    /// Why the store cannot write to the engine, if that is the case: a full disk, after which it continues
-    /// automatically, or a failure, after which the store must be reopened. Never blocks on the disk.
+    /// Why the store cannot write to the engine, if that is the case: a full disk, after which it
+    /// continues automatically, or a failure, after which the store must be reopened. Never blocks
+    /// on the disk.
     pub fn trouble(&self) -> Option<StoreFault> {
         self.live().queue.fault()
     }
 
-    /// Applies committed entries, which must directly follow the last applied one (the very first entry has
-    /// index 0 or 1). Entries without a command are Raft's own. `raft` belongs to the last entry.
+    /// Applies committed entries, which must directly follow the last applied one (the very first
+    /// entry has index 0 or 1). Entries without a command are Raft's own. `raft` belongs to the
+    /// last entry.
     ///
-    /// Returns the outcomes and the written records. Reads see the effects from now on. The effects survive a
-    /// crash of the process about a second later, or more if the engine is behind, and a power cut after
-    /// [`Store::sync`]. Until then, the log must keep the entries.
+    /// Returns the outcomes and the written records. Reads see the effects from now on. The effects
+    /// survive a crash of the process about a second later, or more if the engine is behind, and a
+    /// power cut after [`Store::sync`]. Until then, the log must keep the entries.
     ///
     /// # Errors
-    /// After [`StoreFault::NoSpace`] nothing was applied, and the call can be repeated. The same holds for damage
-    /// that [`Store::trouble`] does not report. After any other fault the store must be reopened.
+    /// After [`StoreFault::NoSpace`] nothing was applied, and the call can be repeated. The same
+    /// holds for damage that [`Store::trouble`] does not report. After any other fault the store
+    /// must be reopened.
     ///
     /// # Panics
-    /// If two threads apply at once, or if the entries do not follow the last applied one: either would make
-    /// this node's state differ from that of the others.
+    /// If two threads apply at once, or if the entries do not follow the last applied one: either
+    /// would make this node's state differ from that of the others.
     pub fn apply(&self, entries: &[Entry], raft: Bytes) -> Result<Applied, StoreFault> {
         self.apply_with(entries, &[], raft)
     }
@@ -258,21 +266,26 @@ impl Store {
         raft: Bytes,
     ) -> Result<Applied, StoreFault> {
         let applied = self.apply_entries(&compat::log_entries(entries, provenances), raft);
-        // Callers of this method cannot repair a store, so the next open has to tell them to rebuild it.
+        // Callers of this method cannot repair a store, so the next open has to tell them to
+        // rebuild it.
         if matches!(applied, Err(StoreFault::Damaged(_))) {
             self.distrust();
         }
         applied
     }
 
-    pub(crate) fn apply_entries(&self, entries: &[LogEntry<'_>], raft: Bytes) -> Result<Applied, StoreFault> {
+    pub(crate) fn apply_entries(
+        &self,
+        entries: &[LogEntry<'_>],
+        raft: Bytes,
+    ) -> Result<Applied, StoreFault> {
         let applier = self.inner.applier.try_lock();
         assert!(applier.is_some(), "two threads apply entries at once");
         apply::apply(&self.live(), entries, raft)
     }
 
-    /// Whether [`Store::apply`] may take long, because of the commands or because much is queued for the
-    /// engine. Never blocks on the disk.
+    /// Whether [`Store::apply`] may take long, because of the commands or because much is queued
+    /// for the engine. Never blocks on the disk.
     pub fn apply_may_block(&self, entries: &[Entry]) -> bool {
         self.may_block(entries.iter().filter_map(|(_, command)| command.as_ref()))
     }
@@ -287,7 +300,8 @@ impl Store {
         read(self.live().core.read().state.auth())
     }
 
-    /// Checks in the current state whether the caller has permission for a request. Never blocks on the disk.
+    /// Checks in the current state whether the caller has permission for a request. Never blocks on
+    /// the disk.
     ///
     /// # Errors
     /// The reason, if permission is denied.
@@ -303,8 +317,8 @@ impl Store {
         self.range_by(&Caller::Node, range)
     }
 
-    /// Like [`Store::range`], for a caller. The permission check and the read use the same state, so nothing
-    /// that was written after a permission was revoked is visible.
+    /// Like [`Store::range`], for a caller. The permission check and the read use the same state,
+    /// so nothing that was written after a permission was revoked is visible.
     ///
     /// # Errors
     /// As [`Store::range`], and if the caller lacks permission.
@@ -312,8 +326,9 @@ impl Store {
         self.range_if(caller, range, |_| Ok(()))
     }
 
-    /// Like [`Store::range_by`], if `admit` accepts the number of bytes that the result will take in memory. It is asked
-    /// before any value is read, and again if a compaction makes the read start over.
+    /// Like [`Store::range_by`], if `admit` accepts the number of bytes that the result will take
+    /// in memory. It is asked before any value is read, and again if a compaction makes the read
+    /// start over.
     ///
     /// # Errors
     /// As [`Store::range_by`], and that of `admit`.
@@ -338,13 +353,16 @@ impl Store {
                 }
                 // A compaction removed a value after the read was planned: plan it again.
                 Err(Missing::Gone(_)) if live.core.read().state.compacted() > compacted => {}
-                Err(missing) => return Err(ReadError::from(live.record_damage(missing.into())).into()),
+                Err(missing) => {
+                    return Err(ReadError::from(live.record_damage(missing.into())).into());
+                }
             }
         }
     }
 
-    /// Lists one level of a hierarchy of keys for a caller, who must be allowed to read all keys with the prefix.
-    /// Returns the current revision as well; revision 0 in the request means that one.
+    /// Lists one level of a hierarchy of keys for a caller, who must be allowed to read all keys
+    /// with the prefix. Returns the current revision as well; revision 0 in the request means that
+    /// one.
     ///
     /// # Errors
     /// As [`State::level`], and if the caller lacks permission.
@@ -367,11 +385,17 @@ impl Store {
         } else {
             request.revision
         };
-        Ok((current, core.state.level(&LevelRequest { revision, ..*request })?))
+        Ok((
+            current,
+            core.state.level(&LevelRequest {
+                revision,
+                ..*request
+            })?,
+        ))
     }
 
-    /// Executes a read-only transaction. Its values are prefetched, so that the state is not locked while the
-    /// disk is read, except for values that `prefetch` does not cover.
+    /// Executes a read-only transaction. Its values are prefetched, so that the state is not locked
+    /// while the disk is read, except for values that `prefetch` does not cover.
     ///
     /// # Errors
     /// [`ReadError::StoreFault`]; errors of the data model are in the outcome.
@@ -382,7 +406,8 @@ impl Store {
         self.read_txn_by(&Caller::Node, txn)
     }
 
-    /// Like [`Store::read_txn`], for a caller. The permission check and the reads use the same state.
+    /// Like [`Store::read_txn`], for a caller. The permission check and the reads use the same
+    /// state.
     ///
     /// # Errors
     /// As [`Store::read_txn`], and if the caller lacks permission.
@@ -393,8 +418,8 @@ impl Store {
         self.read_txn_if(caller, txn, |_| Ok(()))
     }
 
-    /// Like [`Store::read_txn_by`], if `admit` accepts the number of bytes that the comparisons and both branches take in
-    /// memory. It is asked before any value is read.
+    /// Like [`Store::read_txn_by`], if `admit` accepts the number of bytes that the comparisons and
+    /// both branches take in memory. It is asked before any value is read.
     ///
     /// # Errors
     /// As [`Store::read_txn_by`], and that of `admit`.
@@ -418,8 +443,8 @@ impl Store {
         Ok(read_planned_txn(&live, caller, txn, revisions)?)
     }
 
-    /// With [`Drive::Caller`](crate::Drive::Caller), writes one batch of applied entries to the engine; false if nothing was
-    /// written. Waits while the disk is full.
+    /// With [`Drive::Caller`](crate::Drive::Caller), writes one batch of applied entries to the
+    /// engine; false if nothing was written. Waits while the disk is full.
     ///
     /// # Errors
     /// [`StoreFault`], after which the store must be reopened.
@@ -447,7 +472,9 @@ impl Store {
         }
         live.wait_written(items)?;
         planted!("purge-beyond-durable" => return Ok(crate::planted::claimed(&self.inner.durable, index)));
-        live.engine.sync().map_err(|error| live.note(error.into()))?;
+        live.engine
+            .sync()
+            .map_err(|error| live.note(error.into()))?;
         self.inner.home.record_durable(&live.generation, index)?;
         self.inner.durable.fetch_max(index, Ordering::AcqRel);
         Ok(self.durable_index())
@@ -489,9 +516,11 @@ pub(crate) fn open_live(
             "store open"
         );
     }
-    let live = Live::start(engine, generation, contents, home, options).map_err(|fault| OpenError::Io {
-        dir: dir.to_owned(),
-        reason: fault.to_string(),
+    let live = Live::start(engine, generation, contents, home, options).map_err(|fault| {
+        OpenError::Io {
+            dir: dir.to_owned(),
+            reason: fault.to_string(),
+        }
     })?;
     Ok((live, loaded))
 }
@@ -510,8 +539,8 @@ fn engine_error(fault: StoreFault) -> EngineError {
     }
 }
 
-/// Executes a read-only transaction after prefetching these revisions. The permissions may have changed since it was
-/// planned.
+/// Executes a read-only transaction after prefetching these revisions. The permissions may have
+/// changed since it was planned.
 fn read_planned_txn(
     live: &Live,
     caller: &Caller,

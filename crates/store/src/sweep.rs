@@ -1,8 +1,10 @@
-//! Removes revisions that a compaction made unreachable, in slices that are too small to delay requests.
+//! Removes revisions that a compaction made unreachable, in slices that are too small to delay
+//! requests.
 //!
-//! A round first removes garbage from the index, in the order of the keys, and then from the engine, in the order of the revisions. So it
-//! rewrites each block once, however many of its records go. And a key's deletion goes last: a put that outlived it in a crash would bring
-//! the key back.
+//! A round first removes garbage from the index, in the order of the keys, and then from the
+//! engine, in the order of the revisions. So it rewrites each block once, however many of its
+//! records go. And a key's deletion goes last: a put that outlived it in a crash would bring the
+//! key back.
 
 use std::collections::VecDeque;
 
@@ -84,8 +86,8 @@ impl Sweep {
     /// Examines the next keys.
     pub(crate) fn scan(&mut self, state: &mut State) {
         // A compaction during a pass affects only the keys examined after it, and gets its own pass
-        // later. The current pass is not restarted: with many keys it would never end before the next
-        // compaction.
+        // later. The current pass is not restarted: with many keys it would never end before the
+        // next compaction.
         self.target.get_or_insert(state.compacted());
         let swept = state.sweep(self.cursor.take(), KEYS_PER_SLICE);
         self.backlog.extend(swept.dropped);

@@ -13,14 +13,16 @@ use crate::{Store, authors::groups, error::StoreFault, live::Live};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Around {
-    /// The revision that was current at that time; `None` if it is compacted, or its time is unknown.
+    /// The revision that was current at that time; `None` if it is compacted, or its time is
+    /// unknown.
     pub current: Option<i64>,
     /// The first revision that is known to be later.
     pub next: Option<Authorship>,
 }
 
 impl Store {
-    /// The times and authors of up to `limit` of these revisions, in order, as far as they are known and not compacted.
+    /// The times and authors of up to `limit` of these revisions, in order, as far as they are
+    /// known and not compacted.
     ///
     /// # Errors
     /// [`StoreFault`] if they cannot be read.
@@ -33,7 +35,8 @@ impl Store {
         read(&live, revisions, limit).map_err(|fault| live.record_damage(fault))
     }
 
-    /// Finds a time, in milliseconds since 1970, by bisection. It assumes that no clock has gone back.
+    /// Finds a time, in milliseconds since 1970, by bisection. It assumes that no clock has gone
+    /// back.
     ///
     /// # Errors
     /// As [`Store::authors`].
@@ -55,7 +58,8 @@ impl Store {
             }
         }
         let current = next.as_ref().map_or(newest, |next| next.revision - 1);
-        let is_empty_store = current == kv_core::State::FIRST_REVISION && current >= self.compacted();
+        let is_empty_store =
+            current == kv_core::State::FIRST_REVISION && current >= self.compacted();
         let is_known = is_empty_store || !self.authors(current..=current, 1)?.is_empty();
         Ok(Around {
             current: is_known.then_some(current),
@@ -67,7 +71,8 @@ impl Store {
 /// Authors that are read at a time.
 const SCANNED_MAX: usize = 1 << 16;
 
-/// Maps times to revisions even if clocks have stepped back. Reuse the value: it reads each revision's author only once.
+/// Maps times to revisions even if clocks have stepped back. Reuse the value: it reads each
+/// revision's author only once.
 #[derive(Debug, Clone, Default)]
 pub struct Times {
     scanned_through: i64,
@@ -84,7 +89,8 @@ pub struct AmbiguousTime {
 }
 
 impl Times {
-    /// Reads the times of new revisions, and returns all steps for a reader whose clock shows `now_ms`.
+    /// Reads the times of new revisions, and returns all steps for a reader whose clock shows
+    /// `now_ms`.
     ///
     /// # Errors
     /// As [`Store::authors`].
@@ -142,7 +148,11 @@ impl Times {
     }
 }
 
-fn read(live: &Live, revisions: RangeInclusive<i64>, limit: usize) -> Result<Vec<Authorship>, StoreFault> {
+fn read(
+    live: &Live,
+    revisions: RangeInclusive<i64>,
+    limit: usize,
+) -> Result<Vec<Authorship>, StoreFault> {
     let from = live.core.read().state.compacted().max(*revisions.start());
     stored_authors(live, from..=*revisions.end(), limit)
 }

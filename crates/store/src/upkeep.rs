@@ -1,4 +1,5 @@
-//! Background work that the caller asks for in small steps: sweeping, and saving the index. Only one of them is under way at a time.
+//! Background work that the caller asks for in small steps: sweeping, and saving the index. Only
+//! one of them is under way at a time.
 
 use kv_core::Effects;
 
@@ -15,8 +16,8 @@ use crate::{
 const CHEAP_RECORDS_MAX: u64 = 1_000_000;
 
 impl Store {
-    /// Removes a slice of the garbage that a compaction left, unless a snapshot is open. Waits if the engine
-    /// is behind.
+    /// Removes a slice of the garbage that a compaction left, unless a snapshot is open. Waits if
+    /// the engine is behind.
     ///
     /// # Errors
     /// [`StoreFault`]; the remaining garbage is removed after the next start.
@@ -25,8 +26,8 @@ impl Store {
         sweep_step(&live, &mut live.upkeep.lock())
     }
 
-    /// Saves a slice of the index of keys, if the saved one is so far behind that a start would be slow. Returns false if there is
-    /// nothing to do, or if a sweep has to continue first.
+    /// Saves a slice of the index of keys, if the saved one is so far behind that a start would be
+    /// slow. Returns false if there is nothing to do, or if a sweep has to continue first.
     ///
     /// # Errors
     /// [`StoreFault`]; the previous saved index stays valid.
@@ -39,7 +40,8 @@ impl Store {
         save_step(&live, &mut upkeep)
     }
 
-    /// Saves the whole index of keys now. Returns false if the store has an earlier format, or if a sweep has to continue first.
+    /// Saves the whole index of keys now. Returns false if the store has an earlier format, or if a
+    /// sweep has to continue first.
     ///
     /// # Errors
     /// As [`Store::save_index_step`].
@@ -56,14 +58,16 @@ impl Store {
     }
 }
 
-/// Saves the index before a stop, unless that takes long. The next start then knows all keys, whichever block is damaged by then.
+/// Saves the index before a stop, unless that takes long. The next start then knows all keys,
+/// whichever block is damaged by then.
 ///
 /// # Errors
 /// As [`Store::save_index_step`].
 pub fn save_index_if_cheap(store: &Store) -> Result<(), StoreFault> {
     let live = store.live();
     let mut upkeep = live.upkeep.lock();
-    let is_cheap = live.staleness.is_behind_within(CHEAP_RECORDS_MAX) && !upkeep.sweep.has_backlog();
+    let is_cheap =
+        live.staleness.is_behind_within(CHEAP_RECORDS_MAX) && !upkeep.sweep.has_backlog();
     if store.format_is_current() && (is_cheap || store.damage().is_some()) {
         save_whole(&live, &mut upkeep)?;
     }
@@ -122,7 +126,8 @@ pub(crate) fn sweep_step_within(
         }
     }
     let dropped = {
-        // Checked with the state locked, as when a pin is set: a later pin waits for what is queued here.
+        // Checked with the state locked, as when a pin is set: a later pin waits for what is queued
+        // here.
         let mut core = live.core.write();
         if live.is_pinned() || core.retains(limit) {
             return Ok(SweepStep::Pinned);
@@ -139,12 +144,14 @@ pub(crate) fn sweep_step_within(
         dropped
     };
     live.forget(&dropped);
-    // Sweeps no faster than the engine writes, so that the backlog does not just move into the queue.
+    // Sweeps no faster than the engine writes, so that the backlog does not just move into the
+    // queue.
     live.wait_written(live.queue.pushed())?;
     Ok(SweepStep::Removed)
 }
 
-/// The saved index must list exactly the engine's records, so saving cannot begin while a sweep has a backlog.
+/// The saved index must list exactly the engine's records, so saving cannot begin while a sweep has
+/// a backlog.
 fn begin_saving(live: &Live, upkeep: &mut Upkeep) {
     if upkeep.saving.is_none() && !upkeep.sweep.has_backlog() {
         upkeep.saving = Some(Saving::new(&live.core.read().state));

@@ -54,7 +54,8 @@ impl BlockExtent {
     }
 }
 
-/// The blocks that overlap ascending spans. The last block of the store ends at `end`. Looks at the keys of all blocks.
+/// The blocks that overlap ascending spans. The last block of the store ends at `end`. Looks at the
+/// keys of all blocks.
 pub(crate) fn block_extents(
     engine: &dyn Engine,
     spans: &[Span],
@@ -70,17 +71,23 @@ pub(crate) fn block_extents(
     };
     let mut open = None;
     let from = Key::FIRST_BLOCK.to_bytes();
-    engine.lengths((Bound::Included(&from), Bound::Unbounded), &mut |key, bytes| {
-        if let Ok(Key::Block(first)) = Key::from_bytes(key) {
-            close(open.replace((first, bytes)), first);
-        }
-    })?;
+    engine.lengths(
+        (Bound::Included(&from), Bound::Unbounded),
+        &mut |key, bytes| {
+            if let Ok(Key::Block(first)) = Key::from_bytes(key) {
+                close(open.replace((first, bytes)), first);
+            }
+        },
+    )?;
     close(open, end);
     Ok(found)
 }
 
 /// The first key of a range.
-pub(crate) fn first_key(engine: &dyn Engine, range: KeyRange<'_>) -> Result<Option<Bytes>, EngineError> {
+pub(crate) fn first_key(
+    engine: &dyn Engine,
+    range: KeyRange<'_>,
+) -> Result<Option<Bytes>, EngineError> {
     let mut first = None;
     engine.lengths(range, &mut |key, _| {
         first.get_or_insert_with(|| Bytes::copy_from_slice(key));
@@ -89,11 +96,16 @@ pub(crate) fn first_key(engine: &dyn Engine, range: KeyRange<'_>) -> Result<Opti
 }
 
 /// The last key of a range.
-pub(crate) fn last_key(engine: &dyn Engine, range: KeyRange<'_>) -> Result<Option<Bytes>, EngineError> {
+pub(crate) fn last_key(
+    engine: &dyn Engine,
+    range: KeyRange<'_>,
+) -> Result<Option<Bytes>, EngineError> {
     match engine.last(range) {
         Err(EngineError::Corrupt(_)) => {
             let mut last = None;
-            engine.lengths(range, &mut |key, _| last = Some(Bytes::copy_from_slice(key)))?;
+            engine.lengths(range, &mut |key, _| {
+                last = Some(Bytes::copy_from_slice(key))
+            })?;
             Ok(last)
         }
         pair => Ok(pair?.map(|(key, _)| key)),
@@ -108,7 +120,10 @@ pub(crate) fn pairs(
 ) -> impl Iterator<Item = Result<(Bytes, Result<Bytes, StoreFault>), EngineError>> {
     let mut scan = None;
     std::iter::from_fn(move || {
-        let range = (from.as_ref().map(|key| &key[..]), Bound::Included(&through[..]));
+        let range = (
+            from.as_ref().map(|key| &key[..]),
+            Bound::Included(&through[..]),
+        );
         let pair = match scan.get_or_insert_with(|| engine.scan(range)).next()? {
             Ok((key, value)) => Ok((key, Ok(value))),
             Err(damage @ EngineError::Corrupt(_)) => {
@@ -125,7 +140,8 @@ pub(crate) fn pairs(
     })
 }
 
-/// Separates damage (the inner error), which the caller can handle, from other faults (the outer error).
+/// Separates damage (the inner error), which the caller can handle, from other faults (the outer
+/// error).
 pub(crate) fn intact<T>(read: Result<T, StoreFault>) -> Result<Result<T, String>, StoreFault> {
     match read {
         Err(StoreFault::Damaged(why)) => Ok(Err(why)),

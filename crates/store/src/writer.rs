@@ -68,7 +68,8 @@ impl Writer {
         }
     }
 
-    /// Starts the thread. It ends when the queue is closed, or with the first failure other than a full disk.
+    /// Starts the thread. It ends when the queue is closed, or with the first failure other than a
+    /// full disk.
     pub(crate) fn start(mut self) -> io::Result<JoinHandle<()>> {
         thread::Builder::new()
             .name("store-writer".into())
@@ -85,7 +86,8 @@ impl Writer {
 
     /// Writes batches until the queue is closed and empty.
     pub(crate) fn run(&mut self) {
-        // Waiting callers must be notified when this thread ends, even because of a failed assertion.
+        // Waiting callers must be notified when this thread ends, even because of a failed
+        // assertion.
         let last_word = LastWord(self.queue.clone());
         // The engine may have to rebuild its index.
         let mut upkeep_due = Some(Instant::now());
@@ -118,8 +120,8 @@ impl Writer {
         fault
     }
 
-    /// Writes the items and removes them from the queue; false if the queue was closed while the disk was
-    /// full.
+    /// Writes the items and removes them from the queue; false if the queue was closed while the
+    /// disk was full.
     fn take(&mut self, items: &[Arc<Item>]) -> Result<bool, StoreFault> {
         let written = self.write(items).map_err(|fault| self.give_up(fault))?;
         if written {
@@ -144,7 +146,9 @@ impl Writer {
                 Ok(prepared)
             });
             match written {
-                Ok(Prepared { meta, replay_ns, .. }) => {
+                Ok(Prepared {
+                    meta, replay_ns, ..
+                }) => {
                     self.staleness.add(replay_ns, meta.tally.records);
                     self.meta = meta;
                     return Ok(true);
@@ -385,7 +389,10 @@ mod tests {
         engine.full.store(true, Ordering::SeqCst);
         let (queue, thread) = start(&engine);
         queue.push(item(2));
-        assert!(matches!(queue.wait_written(1), Err(StoreFault::NoSpace { .. })));
+        assert!(matches!(
+            queue.wait_written(1),
+            Err(StoreFault::NoSpace { .. })
+        ));
         queue.push(item(3));
         assert!(
             queue.find(Revision { main: 2, sub: 0 }).is_some(),
@@ -420,7 +427,10 @@ mod tests {
         assert!(matches!(queue.admit(), Err(StoreFault::Engine(_))));
         thread.join().expect("ends");
         let reason = queue.fault().expect("failed").to_string();
-        assert!(reason.contains("broken"), "the first reason is kept: {reason}");
+        assert!(
+            reason.contains("broken"),
+            "the first reason is kept: {reason}"
+        );
     }
 
     #[test]

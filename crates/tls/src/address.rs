@@ -1,4 +1,5 @@
-//! Parses addresses of servers: `HOST`, `HOST:PORT` or `[IPV6]:PORT`, optionally after `http://` or `https://`.
+//! Parses addresses of servers: `HOST`, `HOST:PORT` or `[IPV6]:PORT`, optionally after `http://` or
+//! `https://`.
 
 use std::{fmt, net::Ipv6Addr, str::FromStr};
 
@@ -27,7 +28,8 @@ pub enum AddressError {
     /// The part after the colon is not a port.
     #[error("{0:?} is not a port (1 to 65535): expected HOST:PORT")]
     Port(String),
-    /// The address has a path, a query or a user, which would have no effect. The text is without the password of the user.
+    /// The address has a path, a query or a user, which would have no effect. The text is without
+    /// the password of the user.
     #[error("{0:?} has more than a host and a port: expected HOST:PORT")]
     More(String),
 }
@@ -67,7 +69,10 @@ impl FromStr for Address {
         if host.is_empty() || !is_name || !host.chars().all(is_valid) {
             return Err(AddressError::Host(text.to_owned()));
         }
-        let port = port.map(|port| port.parse().map_err(|_| AddressError::Port(port.to_owned())));
+        let port = port.map(|port| {
+            port.parse()
+                .map_err(|_| AddressError::Port(port.to_owned()))
+        });
         Ok(Address {
             tls,
             host: host.to_owned(),
@@ -130,7 +135,10 @@ mod tests {
             (":2379", "no host name in \":2379\": expected HOST:PORT"),
             ("a b:1", "no host name in \"a b:1\": expected HOST:PORT"),
             ("a:b:1", "no host name in \"a:b:1\": expected HOST:PORT"),
-            ("[::1]:", "\"\" is not a port (1 to 65535): expected HOST:PORT"),
+            (
+                "[::1]:",
+                "\"\" is not a port (1 to 65535): expected HOST:PORT",
+            ),
             (
                 "[::1]2379",
                 "\"[::1]2379\" has more than a host and a port: expected HOST:PORT",

@@ -27,8 +27,8 @@ pub struct ClientFiles {
     pub cert: Option<PathBuf>,
     /// The private key of the certificate.
     pub key: Option<PathBuf>,
-    /// Accept any server certificate, for any host. Anyone between client and server can then read and change
-    /// everything.
+    /// Accept any server certificate, for any host. Anyone between client and server can then read
+    /// and change everything.
     pub insecure_skip_verify: bool,
     /// The flags that name these files.
     pub flags: Flags,
@@ -133,8 +133,9 @@ impl ClientTls {
         ClientTls::load_with(files, false)
     }
 
-    /// Like [`ClientTls::load`], for a proxy: rejects a certificate with a common name, also when it is renewed. etcd treats the
-    /// name as a user, so all clients of the proxy would act as that user.
+    /// Like [`ClientTls::load`], for a proxy: rejects a certificate with a common name, also when
+    /// it is renewed. etcd treats the name as a user, so all clients of the proxy would act as that
+    /// user.
     ///
     /// # Errors
     /// If the files cannot be used.
@@ -145,15 +146,20 @@ impl ClientTls {
     fn load_with(files: ClientFiles, is_for_proxy: bool) -> Result<ClientTls, TlsError> {
         let revoked = files.allowed.revoked.as_ref().map(|file| &file.path);
         let paths = [&files.ca, &files.cert, &files.key].map(Option::as_ref);
-        let paths = paths.into_iter().chain([revoked]).flatten().cloned().collect();
+        let paths = paths
+            .into_iter()
+            .chain([revoked])
+            .flatten()
+            .cloned()
+            .collect();
         Ok(ClientTls(ClientState {
             files: Arc::new(Reloading::new(paths, move || files.load(is_for_proxy))?),
             expiry_log: ExpiryLog::default(),
         }))
     }
 
-    /// Performs the handshake with the server `host` (a name, or an address without brackets), within
-    /// [`HANDSHAKE_TIMEOUT`].
+    /// Performs the handshake with the server `host` (a name, or an address without brackets),
+    /// within [`HANDSHAKE_TIMEOUT`].
     ///
     /// With TLS 1.3, the server may check the client's certificate only after this returns: see
     /// [`crate::heard()`].
@@ -180,11 +186,19 @@ impl ClientTls {
             Alpn::Http1 => &configs.http1,
         };
         let handshake = UNKNOWN_ISSUER.scope(RefCell::default(), async {
-            let connected = TlsConnector::from(config.clone()).connect(name, stream).await;
+            let connected = TlsConnector::from(config.clone())
+                .connect(name, stream)
+                .await;
             connected.map_err(|error| {
                 if is_tls(&error) {
-                    let issuer = UNKNOWN_ISSUER.with(RefCell::take).map(|name| of_issuer(&name));
-                    io::Error::other(format!("TLS: {}{}", explain(&error), issuer.unwrap_or_default()))
+                    let issuer = UNKNOWN_ISSUER
+                        .with(RefCell::take)
+                        .map(|name| of_issuer(&name));
+                    io::Error::other(format!(
+                        "TLS: {}{}",
+                        explain(&error),
+                        issuer.unwrap_or_default()
+                    ))
                 } else {
                     io::Error::new(error.kind(), explain(&error))
                 }

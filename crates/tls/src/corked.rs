@@ -1,7 +1,8 @@
 //! Sends the headers of an HTTP/2 request in one packet with its body.
 //!
-//! hyper's client passes a body to h2 only after h2 has opened the stream, and h2 flushes the headers at that moment. So
-//! each call would take two packets, and the first one would wake a server that can do nothing yet.
+//! hyper's client passes a body to h2 only after h2 has opened the stream, and h2 flushes the
+//! headers at that moment. So each call would take two packets, and the first one would wake a
+//! server that can do nothing yet.
 
 use std::{
     io::{self, IoSlice},
@@ -17,8 +18,8 @@ const END_STREAM: u8 = 0x1;
 /// Larger writes are not held back, because they would have to be copied.
 const HELD_BYTES_MAX: usize = 1 << 10;
 
-/// The stream of an HTTP/2 client. It holds back the headers of a request until the tasks that are ready have run once. The
-/// bytes and their order do not change.
+/// The stream of an HTTP/2 client. It holds back the headers of a request until the tasks that are
+/// ready have run once. The bytes and their order do not change.
 #[derive(Debug)]
 pub struct Corked<S> {
     stream: S,
@@ -38,14 +39,21 @@ impl<S> Corked<S> {
     }
 }
 
-/// Whether a write looks like headers that a body follows. A wrong guess only costs a packet or a poll.
+/// Whether a write looks like headers that a body follows. A wrong guess only costs a packet or a
+/// poll.
 fn awaits_body(data: &[u8]) -> bool {
-    data.len() <= HELD_BYTES_MAX && matches!(data, [_, _, _, HEADERS, flags, ..] if flags & END_STREAM == 0)
+    data.len() <= HELD_BYTES_MAX
+        && matches!(data, [_, _, _, HEADERS, flags, ..] if flags & END_STREAM == 0)
 }
 
 impl<S: AsyncWrite + Unpin> Corked<S> {
-    /// Writes all that is held, and with it as much of `more` as the stream takes. Returns how much that is.
-    fn poll_release(&mut self, cx: &mut Context<'_>, more: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    /// Writes all that is held, and with it as much of `more` as the stream takes. Returns how much
+    /// that is.
+    fn poll_release(
+        &mut self,
+        cx: &mut Context<'_>,
+        more: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         self.yields = false;
         let mut beyond = 0;
         while !self.held.is_empty() {
@@ -62,7 +70,11 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(data)])
     }
 
@@ -168,7 +180,9 @@ mod tests {
                 corked.shutdown().await.unwrap();
             };
             let mut received = Vec::new();
-            tokio::join!(sending, far.read_to_end(&mut received)).1.unwrap();
+            tokio::join!(sending, far.read_to_end(&mut received))
+                .1
+                .unwrap();
             assert_eq!(received, frames.concat(), "{room}");
         }
     }

@@ -79,14 +79,19 @@ pub fn explain(error: &io::Error) -> String {
     }
 }
 
-fn find_tls_error<'e>(error: &'e (dyn std::error::Error + Send + Sync + 'static)) -> Option<&'e Error> {
+fn find_tls_error<'e>(
+    error: &'e (dyn std::error::Error + Send + Sync + 'static),
+) -> Option<&'e Error> {
     let mut next: Option<&(dyn std::error::Error + 'static)> = Some(error);
     while let Some(error) = next {
         if let Some(tls) = error.downcast_ref() {
             return Some(tls);
         }
         // `io::Error::source` skips the error that it wraps, and returns the source of that error.
-        next = match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+        next = match error
+            .downcast_ref::<io::Error>()
+            .and_then(io::Error::get_ref)
+        {
             Some(inner) => Some(inner),
             None => error.source(),
         };
@@ -119,9 +124,13 @@ fn explain_tls(error: &Error) -> String {
         Error::InvalidCertificate(Bad::Other(reason)) => {
             return format!("the other side's certificate was rejected: {reason}");
         }
-        Error::InvalidCertificate(_) => return format!("the other side's certificate was rejected: {error}"),
+        Error::InvalidCertificate(_) => {
+            return format!("the other side's certificate was rejected: {error}");
+        }
         Error::NoCertificatesPresented => "the client presented no certificate",
-        Error::InvalidMessage(InvalidMessage::InvalidContentType) => "the other side does not speak TLS",
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            "the other side does not speak TLS"
+        }
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
             "the other side requires a client certificate"
         }
@@ -140,9 +149,9 @@ fn explain_tls(error: &Error) -> String {
         Error::AlertReceived(AlertDescription::UnsupportedCertificate) => {
             "the other side rejects our certificate for this purpose: it may lack clientAuth or serverAuth in its extended key usage"
         }
-        Error::AlertReceived(AlertDescription::BadCertificate | AlertDescription::CertificateUnknown) => {
-            "the other side rejects our certificate, or requires one"
-        }
+        Error::AlertReceived(
+            AlertDescription::BadCertificate | AlertDescription::CertificateUnknown,
+        ) => "the other side rejects our certificate, or requires one",
         other => return other.to_string(),
     };
     text.to_owned()

@@ -52,8 +52,12 @@ fn describe(problem: DateProblem, validity: &Validity) -> String {
     let end = date(validity.not_after);
     match problem {
         DateProblem::Expiring => format!("a certificate expires on {end}: renew it"),
-        DateProblem::Expired => format!("a certificate expired on {end}, so new connections fail: renew it"),
-        DateProblem::NotYetValid => format!("a certificate is not valid before {start}: check the clock"),
+        DateProblem::Expired => {
+            format!("a certificate expired on {end}, so new connections fail: renew it")
+        }
+        DateProblem::NotYetValid => {
+            format!("a certificate is not valid before {start}: check the clock")
+        }
     }
 }
 

@@ -6,7 +6,8 @@ use std::{
 };
 
 use rustls::{
-    crypto::CryptoProvider, pki_types::CertificateDer, server::ParsedCertificate, sign::CertifiedKey,
+    crypto::CryptoProvider, pki_types::CertificateDer, server::ParsedCertificate,
+    sign::CertifiedKey,
 };
 
 use crate::{PeerCertificate, TlsError, pem, stand_in::StandIn};
@@ -39,7 +40,8 @@ pub(crate) fn both<'p>(
     }
 }
 
-/// Reads a certificate with its chain, and its key. The certificate of the key comes first, wherever it is in the file.
+/// Reads a certificate with its chain, and its key. The certificate of the key comes first,
+/// wherever it is in the file.
 pub(crate) fn pair(
     flags: Flags,
     cert: &Path,
@@ -58,13 +60,17 @@ pub(crate) fn pair(
         ParsedCertificate::try_from(&stand_in).map(|parsed| parsed.subject_public_key_info())
     };
     let own = private.public_key();
-    let is_own = |certificate| public(certificate).is_ok_and(|public| Some(&public) == own.as_ref());
+    let is_own =
+        |certificate| public(certificate).is_ok_and(|public| Some(&public) == own.as_ref());
     match chain.iter().position(is_own) {
         // The certificates before the key's own are its issuers, from the root down.
         Some(at) => chain[..=at].reverse(),
         None => {
             return Err(
-                match chain.iter().find_map(|certificate| public(certificate).err()) {
+                match chain
+                    .iter()
+                    .find_map(|certificate| public(certificate).err())
+                {
                     Some(source) => TlsError::Refused {
                         flag: flags.cert,
                         source,
@@ -82,7 +88,8 @@ pub(crate) fn pair(
     Ok(CertifiedKey::new(chain, private))
 }
 
-/// Rejects a certificate with a common name. etcd treats the name as a user, but a proxy must not be one.
+/// Rejects a certificate with a common name. etcd treats the name as a user, but a proxy must not
+/// be one.
 ///
 /// # Errors
 /// If it has one.

@@ -1,8 +1,9 @@
 //! Waits for the first byte from a server.
 //!
-//! With TLS 1.3 a client completes the handshake before the server has checked its certificate. If the server rejects
-//! it, the error arrives instead of the first response, when a request may already have been sent and its outcome would
-//! be unknown. Waiting for the first byte before sending requests avoids that.
+//! With TLS 1.3 a client completes the handshake before the server has checked its certificate. If
+//! the server rejects it, the error arrives instead of the first response, when a request may
+//! already have been sent and its outcome would be unknown. Waiting for the first byte before
+//! sending requests avoids that.
 
 use std::{
     io,
@@ -24,8 +25,8 @@ pub struct Heard<S> {
     first: Option<oneshot::Sender<io::Result<()>>>,
 }
 
-/// Wraps a stream. The receiver resolves once the first bytes are read, or with the reason why there are none.
-/// This works only while another task reads from the stream.
+/// Wraps a stream. The receiver resolves once the first bytes are read, or with the reason why
+/// there are none. This works only while another task reads from the stream.
 pub fn heard<S>(stream: S) -> (Heard<S>, oneshot::Receiver<io::Result<()>>) {
     let (sender, first) = oneshot::channel();
     let stream = Heard {
@@ -36,7 +37,11 @@ pub fn heard<S>(stream: S) -> (Heard<S>, oneshot::Receiver<io::Result<()>>) {
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Heard<S> {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buf.filled().len();
         let result = ready!(Pin::new(&mut this.stream).poll_read(cx, buf));
@@ -55,7 +60,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for Heard<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Heard<S> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.get_mut().stream).poll_write(cx, buf)
     }
 

@@ -14,13 +14,15 @@ pub struct PeerCertificate {
 
 impl PeerCertificate {
     pub(crate) fn of(certificate: &CertificateDer<'_>) -> PeerCertificate {
-        let subject = X509Certificate::from_der(certificate).ok().map(|(_, parsed)| {
-            // If there are several, the last one counts, as in etcd.
-            let name = parsed.subject().iter_common_name().last();
-            name.and_then(|name| name.as_str().ok())
-                .unwrap_or_default()
-                .to_owned()
-        });
+        let subject = X509Certificate::from_der(certificate)
+            .ok()
+            .map(|(_, parsed)| {
+                // If there are several, the last one counts, as in etcd.
+                let name = parsed.subject().iter_common_name().last();
+                name.and_then(|name| name.as_str().ok())
+                    .unwrap_or_default()
+                    .to_owned()
+            });
         PeerCertificate {
             common_name: subject.unwrap_or_default().into(),
         }

@@ -1,10 +1,12 @@
 //! Addresses and TLS for all programs: certificate files, handshakes and connections.
 //!
-//! TLS 1.2 is the minimum, implemented by rustls with aws-lc-rs; servers can be stricter ([`Protocols`]). Changed files
-//! are reloaded without a restart; if they do not fit together, the old ones remain in use. Errors in the files are reported at startup with the name of the
-//! flag and the file. Handshakes are limited to [`HANDSHAKE_TIMEOUT`].
+//! TLS 1.2 is the minimum, implemented by rustls with aws-lc-rs; servers can be stricter
+//! ([`Protocols`]). Changed files are reloaded without a restart; if they do not fit together, the
+//! old ones remain in use. Errors in the files are reported at startup with the name of the flag
+//! and the file. Handshakes are limited to [`HANDSHAKE_TIMEOUT`].
 //!
-//! Callers define the flags, and decide what the owner of a certificate ([`PeerCertificate`]) may do.
+//! Callers define the flags, and decide what the owner of a certificate ([`PeerCertificate`]) may
+//! do.
 
 pub mod address;
 mod client;

@@ -24,7 +24,8 @@ pub struct Protocols {
     pub min: Version,
     /// The newest version.
     pub max: Version,
-    /// The cipher suites for TLS 1.2; `None` for all. As in Go, those of TLS 1.3 cannot be restricted.
+    /// The cipher suites for TLS 1.2; `None` for all. As in Go, those of TLS 1.3 cannot be
+    /// restricted.
     pub suites: Option<Vec<CipherSuite>>,
 }
 
@@ -60,17 +61,20 @@ impl Protocols {
         let mut provider = default_provider();
         if let Some(suites) = &self.suites {
             provider.cipher_suites.retain(|suite| {
-                suite.version().version == ProtocolVersion::TLSv1_3 || suites.contains(&suite.suite())
+                suite.version().version == ProtocolVersion::TLSv1_3
+                    || suites.contains(&suite.suite())
             });
         }
         provider.into()
     }
 }
 
-/// The cipher suite with a name that Go knows, and whether it is supported. `None` if there is no such suite.
+/// The cipher suite with a name that Go knows, and whether it is supported. `None` if there is no
+/// such suite.
 #[must_use]
 pub fn cipher_suite(name: &str) -> Option<(CipherSuite, bool)> {
-    // rustls distinguishes the suites of TLS 1.3 by a prefix, and Go has two names without the hash.
+    // rustls distinguishes the suites of TLS 1.3 by a prefix, and Go has two names without the
+    // hash.
     let names = [
         name.to_owned(),
         name.replacen("TLS_", "TLS13_", 1),

@@ -67,8 +67,8 @@ impl<T> Reloading<T> {
         })
     }
 
-    /// The value of the files as they were at most [`CHECK_INTERVAL`] ago. If they cannot be used, the last
-    /// valid value is kept.
+    /// The value of the files as they were at most [`CHECK_INTERVAL`] ago. If they cannot be used,
+    /// the last valid value is kept.
     pub(crate) fn current(&self) -> Arc<T> {
         if let Some(mut last_check) = self.last_check.try_lock()
             && last_check.0.elapsed() >= CHECK_INTERVAL
@@ -76,8 +76,8 @@ impl<T> Reloading<T> {
             last_check.0 = Instant::now();
             let stamps: Vec<Option<Stamp>> = self.paths.iter().map(stamp).collect();
             if stamps != last_check.1 {
-                // Stored even if loading fails. So a half-finished renewal is logged once, and the next check
-                // notices when it is complete.
+                // Stored even if loading fails. So a half-finished renewal is logged once, and the
+                // next check notices when it is complete.
                 last_check.1 = stamps;
                 self.reload();
             }
@@ -102,7 +102,9 @@ impl<T> Reloading<T> {
                 tracing::info!(files = ?self.paths, "reloaded certificates");
                 self.current.store(Arc::new(value));
             }
-            Err(error) => tracing::warn!(%error, "cannot use the changed certificates; keeping the old ones"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot use the changed certificates; keeping the old ones")
+            }
         }
     }
 }

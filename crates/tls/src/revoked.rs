@@ -20,8 +20,8 @@ pub struct RevocationFile {
 }
 
 impl RevocationFile {
-    /// Reads the lists. Each must be signed by one of the trusted certificates: a list of another CA would have no
-    /// effect, and one with a wrong signature may be forged.
+    /// Reads the lists. Each must be signed by one of the trusted certificates: a list of another
+    /// CA would have no effect, and one with a wrong signature may be forged.
     pub(crate) fn read(
         &self,
         trusted: &[CertificateDer<'_>],
@@ -32,7 +32,9 @@ impl RevocationFile {
             .filter_map(|der| X509Certificate::from_der(der).ok());
         let trusted: Vec<_> = trusted.map(|(_, parsed)| parsed).collect();
         let checked = lists.iter().map(|list| checked(list, &trusted));
-        checked.collect::<Result<_, _>>().map_err(|what| self.wrong(what))
+        checked
+            .collect::<Result<_, _>>()
+            .map_err(|what| self.wrong(what))
     }
 
     fn wrong(&self, what: String) -> TlsError {
@@ -44,9 +46,12 @@ impl RevocationFile {
     }
 }
 
-fn checked(der: &[u8], trusted: &[X509Certificate<'_>]) -> Result<CertRevocationList<'static>, String> {
-    let (_, list) =
-        CertificateRevocationList::from_der(der).map_err(|_| "it contains an invalid revocation list")?;
+fn checked(
+    der: &[u8],
+    trusted: &[X509Certificate<'_>],
+) -> Result<CertRevocationList<'static>, String> {
+    let (_, list) = CertificateRevocationList::from_der(der)
+        .map_err(|_| "it contains an invalid revocation list")?;
     let issuer = list.issuer();
     let has_signed = |ca: &X509Certificate<'_>| {
         ca.subject().as_raw() == issuer.as_raw() && list.verify_signature(ca.public_key()).is_ok()

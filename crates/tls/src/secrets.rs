@@ -1,4 +1,5 @@
-//! Removes secrets from messages that repeat what somebody typed: a password in a URL, or a private key in the place of its path.
+//! Removes secrets from messages that repeat what somebody typed: a password in a URL, or a private
+//! key in the place of its path.
 
 /// What a message shows in the place of a secret.
 pub const HIDDEN: &str = "(hidden)";
@@ -18,7 +19,8 @@ pub fn hide(text: &str) -> String {
     words.map(hide_in_url).collect()
 }
 
-/// A URL or a list of them without passwords. The scheme may be missing, and a password may contain any character.
+/// A URL or a list of them without passwords. The scheme may be missing, and a password may contain
+/// any character.
 #[must_use]
 pub fn hide_in_url(url: &str) -> String {
     let parts = url.split("://").map(|part| {
@@ -34,17 +36,20 @@ pub fn hide_in_url(url: &str) -> String {
 /// The text without private keys in PEM or base64.
 pub(crate) fn hide_keys(text: &str) -> String {
     // Every second part lies between BEGIN and END, or is a key whose end has been cut off.
-    let parts = text.split(KEY_LABEL).enumerate().map(|(at, part)| match at % 2 {
-        0 => hide_base64(part),
-        _ => format!(
-            "{HIDDEN}{}",
-            if part.contains("-----END") {
-                "-----END "
-            } else {
-                ""
-            }
-        ),
-    });
+    let parts = text
+        .split(KEY_LABEL)
+        .enumerate()
+        .map(|(at, part)| match at % 2 {
+            0 => hide_base64(part),
+            _ => format!(
+                "{HIDDEN}{}",
+                if part.contains("-----END") {
+                    "-----END "
+                } else {
+                    ""
+                }
+            ),
+        });
     parts.collect::<Vec<_>>().join(KEY_LABEL)
 }
 
@@ -61,7 +66,8 @@ fn hide_base64(text: &str) -> String {
         };
         // A full line may be followed by more, also after an escaped line end.
         let may_continue = digits.len() >= BASE64_KEY_CHARS_MIN || digits.len() <= 1;
-        is_in_key = (is_in_key || begins_key) && may_continue && matches!(end, "\n" | "\r" | "\\" | " ");
+        is_in_key =
+            (is_in_key || begins_key) && may_continue && matches!(end, "\n" | "\r" | "\\" | " ");
         [shown, if is_in_key { "" } else { end }].concat()
     });
     runs.collect()
@@ -81,13 +87,19 @@ mod tests {
     #[test]
     fn passwords_of_urls_are_hidden() {
         for (text, expected) in [
-            ("value 'http://me:s3@a:1' is", "value 'http://me:(hidden)@a:1' is"),
+            (
+                "value 'http://me:s3@a:1' is",
+                "value 'http://me:(hidden)@a:1' is",
+            ),
             ("me:s:3/@x@a:1", "me:(hidden)@a:1"),
             (
                 "a=http://a:1,b=http://me:s3@b:1",
                 "a=http://a:1,b=http://me:(hidden)@b:1",
             ),
-            ("error: me@a:1 and http://a:1/", "error: me@a:1 and http://a:1/"),
+            (
+                "error: me@a:1 and http://a:1/",
+                "error: me@a:1 and http://a:1/",
+            ),
         ] {
             assert_eq!(hide(text), expected);
         }
@@ -96,7 +108,8 @@ mod tests {
     #[test]
     fn keys_are_hidden() {
         let line = format!("MIGH{}", "s3cr3t".repeat(10));
-        let pem = format!("-----BEGIN EC PRIVATE KEY-----\n{line}\ns3==\n-----END EC PRIVATE KEY-----");
+        let pem =
+            format!("-----BEGIN EC PRIVATE KEY-----\n{line}\ns3==\n-----END EC PRIVATE KEY-----");
         let hidden = "-----BEGIN EC PRIVATE KEY-----(hidden)";
         assert_eq!(
             hide(&format!("'{pem}' is")),
@@ -104,7 +117,10 @@ mod tests {
         );
         assert_eq!(hide(&pem[..70]), hidden);
         for end in ["\n", "\r\n", "\\n", "\\r\\n", " "] {
-            assert_eq!(hide(&format!("'{line}{end}{line}{end}s3' is")), "'(hidden)' is");
+            assert_eq!(
+                hide(&format!("'{line}{end}{line}{end}s3' is")),
+                "'(hidden)' is"
+            );
         }
         let harmless = format!("/{line}/MIGH.pem: no such file");
         assert_eq!(hide(&harmless), harmless);

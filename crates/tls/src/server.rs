@@ -27,8 +27,8 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The first byte of every TLS connection: a record of the handshake (RFC 8446, 5.1).
 const HANDSHAKE_RECORD: u8 = 22;
-/// The response to clients that use HTTP without TLS. It has the same text as that of Go's servers, because
-/// people search for it.
+/// The response to clients that use HTTP without TLS. It has the same text as that of Go's servers,
+/// because people search for it.
 const PLAIN_ANSWER: &[u8] =
     b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
 
@@ -39,8 +39,8 @@ pub struct ServerFiles {
     pub cert: PathBuf,
     /// The private key of the certificate.
     pub key: PathBuf,
-    /// The trusted CAs or certificates of clients. If this is set, clients must present a certificate, as in
-    /// etcd.
+    /// The trusted CAs or certificates of clients. If this is set, clients must present a
+    /// certificate, as in etcd.
     pub trusted_ca: Option<PathBuf>,
     /// Which of those clients are accepted.
     pub allowed: Allowed,
@@ -79,14 +79,19 @@ impl ServerFiles {
                 flags,
             })),
             None if client_auth || trusted_ca.is_some() => Err(TlsError::Half {
-                given: if client_auth { flags.client_auth } else { flags.ca },
+                given: if client_auth {
+                    flags.client_auth
+                } else {
+                    flags.ca
+                },
                 missing: flags.cert,
             }),
             None => Ok(None),
         }
     }
 
-    /// Whether both trust the same CA or certificate. Clients of one may then also be accepted by the other.
+    /// Whether both trust the same CA or certificate. Clients of one may then also be accepted by
+    /// the other.
     ///
     /// # Errors
     /// If a file cannot be read.
@@ -205,11 +210,12 @@ impl ServerTls {
         }))
     }
 
-    /// Performs the handshake, within [`HANDSHAKE_TIMEOUT`]. Also returns the identity of the client, if
-    /// clients must present a certificate.
+    /// Performs the handshake, within [`HANDSHAKE_TIMEOUT`]. Also returns the identity of the
+    /// client, if clients must present a certificate.
     ///
     /// # Errors
-    /// If the client does not speak TLS (HTTP clients receive an error response), or the handshake fails.
+    /// If the client does not speak TLS (HTTP clients receive an error response), or the handshake
+    /// fails.
     pub async fn accept(
         &self,
         stream: TcpStream,
@@ -250,8 +256,8 @@ impl ServerTls {
     }
 }
 
-/// Whether a connection begins with a TLS handshake. Waits up to [`HANDSHAKE_TIMEOUT`] for the first byte, and
-/// leaves it unread.
+/// Whether a connection begins with a TLS handshake. Waits up to [`HANDSHAKE_TIMEOUT`] for the
+/// first byte, and leaves it unread.
 ///
 /// # Errors
 /// Those of the socket, or `UnexpectedEof` if it was closed before any data arrived.
@@ -264,8 +270,8 @@ pub async fn begins_tls(stream: &TcpStream) -> io::Result<bool> {
     }
 }
 
-/// Lets the client read why its handshake failed. Closing a socket with unread bytes would reset the connection, and the
-/// reason would be lost.
+/// Lets the client read why its handshake failed. Closing a socket with unread bytes would reset
+/// the connection, and the reason would be lost.
 async fn until_closed(mut stream: TcpStream) {
     let mut unread = [0; 4096];
     let closed = async {
@@ -277,8 +283,8 @@ async fn until_closed(mut stream: TcpStream) {
 }
 
 async fn turn_away(mut stream: TcpStream) -> io::Error {
-    // Read first: closing a socket with unread bytes would reset the connection, and the response would be
-    // lost.
+    // Read first: closing a socket with unread bytes would reset the connection, and the response
+    // would be lost.
     let mut head = [0; 4096];
     let _ = stream.try_read(&mut head);
     let _ = stream.write_all(PLAIN_ANSWER).await;

@@ -1,4 +1,5 @@
-//! Lets webpki, the verifier of rustls, check certificates that Go accepts and that it would refuse for their form alone.
+//! Lets webpki, the verifier of rustls, check certificates that Go accepts and that it would refuse
+//! for their form alone.
 //!
 //! webpki reads a stand-in: a copy of the certificate that says the same in a form that it accepts.
 //!
@@ -9,13 +10,14 @@
 //! | `anyExtendedKeyUsage` | without extended key usage, which also allows every use |
 //! | critical `certificatePolicies` | without them: no particular policy is required, so each will do |
 //!
-//! All other bytes are copied, so webpki still checks the chain, times, names, usage and name constraints. Nobody has
-//! signed a stand-in. When webpki asks whether a signature is valid for one, [`OfOriginals`] answers whether it is valid for the
-//! certificate that it was made from. A stand-in is therefore only accepted if its issuer has signed a certificate with the same
+//! All other bytes are copied, so webpki still checks the chain, times, names, usage and name
+//! constraints. Nobody has signed a stand-in. When webpki asks whether a signature is valid for
+//! one, [`OfOriginals`] answers whether it is valid for the certificate that it was made from. A
+//! stand-in is therefore only accepted if its issuer has signed a certificate with the same
 //! meaning, and it is never a CA unless that certificate is.
 //!
-//! So one verifier builds all chains. Of the others, openssl needs libclang to build on aws-lc, x509-validator lets version 1
-//! act as a CA, and pkix-path builds no chains.
+//! So one verifier builds all chains. Of the others, openssl needs libclang to build on aws-lc,
+//! x509-validator lets version 1 act as a CA, and pkix-path builds no chains.
 
 use std::borrow::Cow;
 
@@ -84,8 +86,8 @@ impl<'a> StandIn<'a> {
         StandIn::changed(certificate, role).unwrap_or_else(|| StandIn::unchanged(certificate))
     }
 
-    /// Records an unchanged certificate as its own original. Otherwise a copy that nobody has signed would be accepted if
-    /// its original came later in the chain.
+    /// Records an unchanged certificate as its own original. Otherwise a copy that nobody has
+    /// signed would be accepted if its original came later in the chain.
     fn unchanged(certificate: &'a [u8]) -> StandIn<'a> {
         let signed = der::fields(certificate).and_then(|fields| fields.first().copied());
         StandIn {
@@ -102,11 +104,14 @@ impl<'a> StandIn<'a> {
             return None;
         };
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-        // An extension that occurs twice is a reason to refuse a certificate, and must not be left out.
+        // An extension that occurs twice is a reason to refuse a certificate, and must not be left
+        // out.
         parsed.extensions_map().ok()?;
         let copy = copy(&der::fields(signed.whole)?, role)?;
-        // No signature covers the outermost length, and webpki would not see that it is not in DER's one form.
-        if der::element(SEQUENCE, &[signed.whole, algorithm.whole, signature.whole]) != certificate {
+        // No signature covers the outermost length, and webpki would not see that it is not in
+        // DER's one form.
+        if der::element(SEQUENCE, &[signed.whole, algorithm.whole, signature.whole]) != certificate
+        {
             return None;
         }
         Some(StandIn {
@@ -119,16 +124,24 @@ impl<'a> StandIn<'a> {
     }
 }
 
-/// The signed part of a stand-in, given the fields of the original. `None` if nothing has to change.
+/// The signed part of a stand-in, given the fields of the original. `None` if nothing has to
+/// change.
 fn copy(fields: &[Element<'_>], role: Role) -> Option<Vec<u8>> {
     let mut parts: Vec<&[u8]> = fields.iter().map(|field| field.whole).collect();
     if role == Role::Leaf && fields.len() == VERSION_1_FIELDS && fields[0].tag == INTEGER {
         parts.insert(0, VERSION_3);
         return Some(der::element(SEQUENCE, &parts));
     }
-    let all = der::fields(fields.last().filter(|last| last.tag == EXTENSIONS)?.contents)?;
+    let all = der::fields(
+        fields
+            .last()
+            .filter(|last| last.tag == EXTENSIONS)?
+            .contents,
+    )?;
     let kept = all.iter().map(|extension| extension.whole);
-    let kept: Vec<&[u8]> = kept.filter(|extension| !is_left_out(extension, role)).collect();
+    let kept: Vec<&[u8]> = kept
+        .filter(|extension| !is_left_out(extension, role))
+        .collect();
     if kept.len() == all.len() {
         return None;
     }
@@ -139,11 +152,13 @@ fn copy(fields: &[Element<'_>], role: Role) -> Option<Vec<u8>> {
 
 /// Whether an extension restricts nothing, and yet makes webpki refuse the certificate.
 fn is_left_out(extension: &[u8], role: Role) -> bool {
-    X509Extension::from_der(extension).is_ok_and(|(_, extension)| match extension.parsed_extension() {
-        ParsedExtension::BasicConstraints(constraints) => constraints.ca && role == Role::Leaf,
-        ParsedExtension::ExtendedKeyUsage(usage) => usage.any,
-        ParsedExtension::CertificatePolicies(_) => extension.critical,
-        _ => false,
+    X509Extension::from_der(extension).is_ok_and(|(_, extension)| {
+        match extension.parsed_extension() {
+            ParsedExtension::BasicConstraints(constraints) => constraints.ca && role == Role::Leaf,
+            ParsedExtension::ExtendedKeyUsage(usage) => usage.any,
+            ParsedExtension::CertificatePolicies(_) => extension.critical,
+            _ => false,
+        }
     })
 }
 
@@ -157,7 +172,12 @@ pub(crate) struct OfOriginals<'a> {
 }
 
 impl SignatureVerificationAlgorithm for OfOriginals<'_> {
-    fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+    fn verify_signature(
+        &self,
+        key: &[u8],
+        message: &[u8],
+        signature: &[u8],
+    ) -> Result<(), InvalidSignature> {
         let change = self.changes.iter().find(|change| change.copy == message);
         let signed = change.map_or(message, |change| change.original);
         self.algorithm.verify_signature(key, signed, signature)

@@ -15,7 +15,8 @@ use tokio_rustls::client::TlsStream;
 
 use crate::error::{explain, is_tls};
 
-/// Any connection. Protocols that use this type are compiled once and not for each kind of connection.
+/// Any connection. Protocols that use this type are compiled once and not for each kind of
+/// connection.
 pub type AnyStream = Box<dyn ReadWrite>;
 
 /// The operations of [`AnyStream`].
@@ -54,9 +55,14 @@ macro_rules! inner {
 }
 
 impl AsyncRead for Stream {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let read = ready!(inner!(self, inner => inner.poll_read(cx, buf)));
-        // A server that rejects our certificate says so after the handshake. HTTP/2 only passes on the text of an error.
+        // A server that rejects our certificate says so after the handshake. HTTP/2 only passes on
+        // the text of an error.
         Poll::Ready(read.map_err(|error| {
             if is_tls(&error) {
                 io::Error::new(error.kind(), explain(&error))
@@ -68,7 +74,11 @@ impl AsyncRead for Stream {
 }
 
 impl AsyncWrite for Stream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         inner!(self, inner => inner.poll_write(cx, buf))
     }
 

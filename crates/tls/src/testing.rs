@@ -7,8 +7,8 @@ use std::{
 
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CertificateRevocationListParams, DnType,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams,
-    SerialNumber,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
+    RevokedCertParams, SerialNumber,
 };
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -29,8 +29,8 @@ pub struct Pair {
     pub key: PathBuf,
 }
 
-/// The contents of a certificate. By default it is valid for `localhost` and `127.0.0.1`, and for servers and
-/// clients.
+/// The contents of a certificate. By default it is valid for `localhost` and `127.0.0.1`, and for
+/// servers and clients.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Wanted<'a> {
     /// The common name; none if empty.
@@ -83,7 +83,8 @@ impl Authority {
         self.dir.join(format!("{}.pem", self.name))
     }
 
-    /// Issues a certificate and writes it to files whose names begin with `name`. Existing files are replaced.
+    /// Issues a certificate and writes it to files whose names begin with `name`. Existing files
+    /// are replaced.
     ///
     /// # Panics
     /// If a file cannot be written.
@@ -125,7 +126,8 @@ impl Authority {
     }
 }
 
-/// Creates a self-signed certificate that is marked as that of a CA, like those of `openssl req -x509`.
+/// Creates a self-signed certificate that is marked as that of a CA, like those of
+/// `openssl req -x509`.
 ///
 /// # Panics
 /// If a file cannot be written.

@@ -1,12 +1,13 @@
-//! Decides which certificates are accepted: those issued by a CA in the trusted file, and those listed in the file
-//! themselves.
+//! Decides which certificates are accepted: those issued by a CA in the trusted file, and those
+//! listed in the file themselves.
 //!
-//! webpki, the verifier of rustls, supports only the former. The latter are just as safe: listing a certificate in the file vouches
-//! for exactly this certificate, as the signature of a CA would. Only that signature is not required. Its validity period, purpose
-//! and host names are checked as usual, and the other side must prove that it has the private key (`proves_its_key`).
+//! webpki, the verifier of rustls, supports only the former. The latter are just as safe: listing a
+//! certificate in the file vouches for exactly this certificate, as the signature of a CA would.
+//! Only that signature is not required. Its validity period, purpose and host names are checked as
+//! usual, and the other side must prove that it has the private key (`proves_its_key`).
 //!
-//! Conversely, a listed certificate that is not a CA cannot vouch for other certificates, as in etcd. webpki alone
-//! would treat it as a CA.
+//! Conversely, a listed certificate that is not a CA cannot vouch for other certificates, as in
+//! etcd. webpki alone would treat it as a CA.
 
 mod chain;
 // The tests of the published package have neither `testing` nor quorate-fuzzing.
@@ -16,7 +17,8 @@ pub mod fuzz;
 use std::{cell::RefCell, env, path::Path, sync::Arc};
 
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
+    SignatureScheme,
     client::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
@@ -34,24 +36,27 @@ use x509_parser::{
     prelude::{FromDer, X509Version},
 };
 
-use crate::{PeerCertificate, RevocationFile, TlsError, files, stand_in::StandIn, validity::Validity, weak};
+use crate::{
+    PeerCertificate, RevocationFile, TlsError, files, stand_in::StandIn, validity::Validity, weak,
+};
 use chain::Chain;
 
 tokio::task_local! {
-    /// The name of the CA for which this task's handshake has failed. rustls' error has no room for it, and with another error, the server
-    /// would not be told the reason.
+    /// The name of the CA for which this task's handshake has failed. rustls' error has no room for
+    /// it, and with another error, the server would not be told the reason.
     pub(crate) static UNKNOWN_ISSUER: RefCell<Option<String>>;
 }
 
-/// Restricts which of the trusted certificates are accepted: those with one of these names that have not been revoked.
-/// If there are no names, all names are accepted.
+/// Restricts which of the trusted certificates are accepted: those with one of these names that
+/// have not been revoked. If there are no names, all names are accepted.
 #[derive(Debug, Clone, Default)]
 pub struct Allowed {
     /// Allowed common names.
     pub common_names: Vec<String>,
     /// Allowed hosts, for which the certificate is valid.
     pub hosts: Vec<ServerName<'static>>,
-    /// Revoked certificates. Those of CAs without a list are accepted, and the lists do not expire, as in etcd.
+    /// Revoked certificates. Those of CAs without a list are accepted, and the lists do not expire,
+    /// as in etcd.
     pub revoked: Option<RevocationFile>,
 }
 
@@ -169,7 +174,9 @@ impl Trusted {
         match chain.verify(&self.issuers.roots, &self.revoked, algorithms, usage, now) {
             Ok(()) => Ok(()),
             Err(webpki::Error::CertRevoked) => Err(CertificateError::Revoked.into()),
-            Err(_) if self.certificates.contains(chain.leaf) => check_itself(chain.leaf, now, purpose),
+            Err(_) if self.certificates.contains(chain.leaf) => {
+                check_itself(chain.leaf, now, purpose)
+            }
             Err(webpki::Error::InvalidSignatureForPublicKey) => Err(self.bad_signature(chain)),
             Err(error) => Err(chain::converted(error)),
         }
@@ -179,8 +186,10 @@ impl Trusted {
     fn bad_signature(&self, chain: Chain<'_>) -> Error {
         let presented = std::iter::once(chain.leaf).chain(chain.intermediates);
         let presented: Vec<_> = presented.filter_map(parsed).collect();
-        // A self-signed certificate fails the signature check if a trusted one has the same name. The real cause is an unknown issuer.
-        if parsed(chain.leaf).is_some_and(|leaf| leaf.subject().as_raw() == leaf.issuer().as_raw()) {
+        // A self-signed certificate fails the signature check if a trusted one has the same name.
+        // The real cause is an unknown issuer.
+        if parsed(chain.leaf).is_some_and(|leaf| leaf.subject().as_raw() == leaf.issuer().as_raw())
+        {
             return CertificateError::UnknownIssuer.into();
         }
         let candidates = chain
@@ -202,8 +211,8 @@ impl Trusted {
     }
 }
 
-/// The certificates that the system trusts. The file in OpenSSL's variable is read like any other, and not by the library, which has no
-/// limit on its size.
+/// The certificates that the system trusts. The file in OpenSSL's variable is read like any other,
+/// and not by the library, which has no limit on its size.
 fn of_system() -> Result<Vec<CertificateDer<'static>>, TlsError> {
     const FILE: &str = "SSL_CERT_FILE";
     let Some(file) = env::var_os(FILE) else {
@@ -234,8 +243,8 @@ fn issuer_of(certificate: &CertificateDer<'_>) -> Option<String> {
     Some(common_name.map_or_else(|| parsed.issuer().to_string(), str::to_owned))
 }
 
-/// Whether two trusted files have a key in common. A certificate accepted by one may then also be accepted by
-/// the other.
+/// Whether two trusted files have a key in common. A certificate accepted by one may then also be
+/// accepted by the other.
 pub(crate) fn have_a_key_in_common(
     one: (&'static str, &Path),
     other: (&'static str, &Path),
@@ -248,7 +257,11 @@ pub(crate) fn have_a_key_in_common(
     let one = one?;
     let other = other?;
     let mut keys = one.iter().map(|anchor| &anchor.subject_public_key_info);
-    Ok(keys.any(|key| other.iter().any(|anchor| anchor.subject_public_key_info == *key)))
+    Ok(keys.any(|key| {
+        other
+            .iter()
+            .any(|anchor| anchor.subject_public_key_info == *key)
+    }))
 }
 
 fn anchors(certificates: &[CertificateDer<'static>]) -> Result<RootCertStore, Error> {
@@ -271,9 +284,13 @@ fn may_issue(certificate: &CertificateDer<'_>) -> bool {
     may_sign && (parsed.is_ca() || parsed.version() == X509Version::V1)
 }
 
-/// Checks the validity period and the purpose of a certificate. webpki does so only for certificates issued by
-/// a CA.
-fn check_itself(certificate: &CertificateDer<'_>, now: UnixTime, purpose: Purpose) -> Result<(), Error> {
+/// Checks the validity period and the purpose of a certificate. webpki does so only for
+/// certificates issued by a CA.
+fn check_itself(
+    certificate: &CertificateDer<'_>,
+    now: UnixTime,
+    purpose: Purpose,
+) -> Result<(), Error> {
     let parsed = parsed(certificate).ok_or(CertificateError::BadEncoding)?;
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     let validity = parsed.validity();
@@ -305,7 +322,8 @@ fn unproven(certificate: &CertificateDer<'_>, error: Error) -> Error {
     }
 }
 
-/// Checks that the other side signed the handshake with the key of its certificate. There are no exceptions.
+/// Checks that the other side signed the handshake with the key of its certificate. There are no
+/// exceptions.
 macro_rules! proves_its_key {
     () => {
         fn verify_tls12_signature(
@@ -356,7 +374,9 @@ impl ServerVerifier {
         provider: Arc<CryptoProvider>,
     ) -> Result<ServerVerifier, TlsError> {
         Ok(ServerVerifier {
-            trusted: trusted.map(|trusted| trusted.with_lists(&allowed)).transpose()?,
+            trusted: trusted
+                .map(|trusted| trusted.with_lists(&allowed))
+                .transpose()?,
             allowed,
             provider,
         })
@@ -375,7 +395,10 @@ impl ServerCertVerifier for ServerVerifier {
         let Some(trusted) = &self.trusted else {
             return Ok(ServerCertVerified::assertion());
         };
-        let chain = Chain { leaf, intermediates };
+        let chain = Chain {
+            leaf,
+            intermediates,
+        };
         let checked = trusted.check(chain, Purpose::Server, now, &self.provider);
         if checked == Err(CertificateError::UnknownIssuer.into()) {
             let _ = UNKNOWN_ISSUER.try_with(|name| name.replace(issuer_of(leaf)));
@@ -423,8 +446,12 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let chain = Chain { leaf, intermediates };
-        self.trusted.check(chain, Purpose::Client, now, &self.provider)?;
+        let chain = Chain {
+            leaf,
+            intermediates,
+        };
+        self.trusted
+            .check(chain, Purpose::Client, now, &self.provider)?;
         self.allowed.check(leaf)?;
         Ok(ClientCertVerified::assertion())
     }

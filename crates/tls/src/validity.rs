@@ -39,7 +39,9 @@ impl DateProblem {
         match not_after.saturating_sub(now_s) {
             ..0 => Some((DateProblem::Expired, now_s.abs_diff(not_after))),
             _ if now_s < not_before => Some((DateProblem::NotYetValid, now_s.abs_diff(not_before))),
-            left_s => (left_s <= notice_s).then_some((DateProblem::Expiring, left_s.unsigned_abs())),
+            left_s => {
+                (left_s <= notice_s).then_some((DateProblem::Expiring, left_s.unsigned_abs()))
+            }
         }
     }
 
@@ -81,7 +83,10 @@ impl Validity {
     }
 
     /// While a CA is being replaced, the file has both.
-    pub(crate) fn of_trusted(flag: &'static str, trusted: &[CertificateDer<'_>]) -> Option<Validity> {
+    pub(crate) fn of_trusted(
+        flag: &'static str,
+        trusted: &[CertificateDer<'_>],
+    ) -> Option<Validity> {
         each(flag, trusted).max_by_key(|one| one.not_after)
     }
 }

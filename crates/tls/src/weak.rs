@@ -1,4 +1,5 @@
-//! Recognizes RSA keys that are too short. The crypto library refuses them as it would a damaged key or a forged signature.
+//! Recognizes RSA keys that are too short. The crypto library refuses them as it would a damaged
+//! key or a forged signature.
 
 use rustls::pki_types::PrivateKeyDer;
 use x509_parser::{public_key::PublicKey, x509::SubjectPublicKeyInfo};
@@ -31,5 +32,6 @@ pub(crate) fn private_key(key: &PrivateKeyDer<'_>) -> Option<String> {
 pub(crate) fn modulus(number: &[u8]) -> Option<String> {
     let first = number.iter().position(|byte| *byte != 0)?;
     let bits = 8 * (number.len() - first) - number[first].leading_zeros() as usize;
-    (bits < RSA_BITS_MIN).then(|| format!("a weak RSA key of {bits} bits: use at least {RSA_BITS_MIN}"))
+    (bits < RSA_BITS_MIN)
+        .then(|| format!("a weak RSA key of {bits} bits: use at least {RSA_BITS_MIN}"))
 }

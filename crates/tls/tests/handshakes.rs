@@ -1,4 +1,5 @@
-//! Handshakes over real sockets: which clients and servers are accepted, and which errors the others get.
+//! Handshakes over real sockets: which clients and servers are accepted, and which errors the
+//! others get.
 
 // Tests and their helpers panic on the first unexpected result.
 #![allow(clippy::unwrap_used)]
@@ -6,8 +7,8 @@
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use kv_tls::{
-    Allowed, Alpn, ClientFiles, ClientTls, Connector, Flags, PeerCertificate, Protocols, RevocationFile,
-    ServerFiles, ServerTls, Version, cipher_suite, heard,
+    Allowed, Alpn, ClientFiles, ClientTls, Connector, Flags, PeerCertificate, Protocols,
+    RevocationFile, ServerFiles, ServerTls, Version, cipher_suite, heard,
     testing::{Authority, Pair, Wanted, self_signed},
 };
 use rustls::{
@@ -84,7 +85,10 @@ async fn greeting(address: &str, files: ClientFiles) -> Result<String, String> {
         server_name: None,
     };
     let url = format!("https://{address}").parse().unwrap();
-    let stream = connector.connect(&url).await.map_err(|error| error.to_string())?;
+    let stream = connector
+        .connect(&url)
+        .await
+        .map_err(|error| error.to_string())?;
     let (mut stream, first) = heard(stream);
     let mut text = String::new();
     let read = stream.read_to_string(&mut text).await;
@@ -134,12 +138,18 @@ async fn a_client_without_and_with_a_certificate() {
             ..Wanted::default()
         },
     );
-    let (address, accepted) = server(ServerTls::load(server_files(&pair, Some(ca.cert()))).unwrap()).await;
+    let (address, accepted) =
+        server(ServerTls::load(server_files(&pair, Some(ca.cert()))).unwrap()).await;
     assert_eq!(
-        greeting(&address, client_files(&ca, Some(&alice))).await.unwrap(),
+        greeting(&address, client_files(&ca, Some(&alice)))
+            .await
+            .unwrap(),
         "hello"
     );
-    assert_eq!(&*accepted.await.unwrap().unwrap().unwrap().common_name, "alice");
+    assert_eq!(
+        &*accepted.await.unwrap().unwrap().unwrap().common_name,
+        "alice"
+    );
 }
 
 #[tokio::test]
@@ -171,8 +181,13 @@ async fn servers_that_are_not_who_they_should_be() {
         (&foreign, "not from a trusted CA"),
     ] {
         let (address, accepted) = server(ServerTls::load(server_files(pair, None)).unwrap()).await;
-        let error = greeting(&address, client_files(&ca, None)).await.unwrap_err();
-        assert!(error.starts_with("TLS: ") && error.contains(expected), "{error}");
+        let error = greeting(&address, client_files(&ca, None))
+            .await
+            .unwrap_err();
+        assert!(
+            error.starts_with("TLS: ") && error.contains(expected),
+            "{error}"
+        );
         accepted.await.unwrap().unwrap_err();
 
         let (address, accepted) = server(ServerTls::load(server_files(pair, None)).unwrap()).await;
@@ -202,7 +217,11 @@ async fn clients_that_are_not_who_they_should_be() {
     );
     let foreign = other_ca.issue("foreign", Wanted::default());
     for (client, client_error, logged) in [
-        (None, "requires a client certificate", "presented no certificate"),
+        (
+            None,
+            "requires a client certificate",
+            "presented no certificate",
+        ),
         (
             Some(&expired),
             "our certificate has expired",
@@ -216,7 +235,9 @@ async fn clients_that_are_not_who_they_should_be() {
     ] {
         let tls = ServerTls::load(server_files(&pair, Some(ca.cert()))).unwrap();
         let (address, accepted) = server(tls).await;
-        let error = greeting(&address, client_files(&ca, client)).await.unwrap_err();
+        let error = greeting(&address, client_files(&ca, client))
+            .await
+            .unwrap_err();
         assert!(error.contains(client_error), "{error}");
         let error = accepted.await.unwrap().unwrap_err().to_string();
         assert!(error.contains(logged), "{error}");
@@ -257,7 +278,8 @@ async fn a_certificate_that_is_trusted_itself() {
             Err("does not trust the CA of our certificate"),
         ),
     ] {
-        // The server trusts the expired certificate too, so only its date can be the reason for an error.
+        // The server trusts the expired certificate too, so only its date can be the reason for an
+        // error.
         let both = dir.path().join("both.pem");
         let texts = [&good, &expired].map(|pair| std::fs::read_to_string(&pair.cert).unwrap());
         std::fs::write(&both, texts.concat()).unwrap();
@@ -279,7 +301,8 @@ async fn a_certificate_that_is_trusted_itself() {
     }
 }
 
-/// A listed certificate that is not a CA is trusted only for itself. Otherwise the owner of its key could impersonate anyone.
+/// A listed certificate that is not a CA is trusted only for itself. Otherwise the owner of its key
+/// could impersonate anyone.
 #[tokio::test]
 async fn a_trusted_certificate_that_is_not_a_ca_cannot_issue_others() {
     let World {
@@ -299,7 +322,8 @@ async fn a_trusted_certificate_that_is_not_a_ca_cannot_issue_others() {
     assert!(error.contains("not from a trusted CA"), "{error}");
     accepted.await.unwrap().unwrap_err();
 
-    let (address, accepted) = server(ServerTls::load(server_files(&pair, Some(leaf))).unwrap()).await;
+    let (address, accepted) =
+        server(ServerTls::load(server_files(&pair, Some(leaf))).unwrap()).await;
     let error = greeting(&address, client_files(&ca, Some(&issued)))
         .await
         .unwrap_err();
@@ -333,12 +357,17 @@ async fn a_trusted_certificate_is_of_no_use_without_its_key() {
     for version in [&TLS12, &TLS13] {
         let config = ServerConfig::builder_with_provider(provider.clone());
         let config = config.with_protocol_versions(&[version]).unwrap();
-        let config = config.with_no_client_auth().with_cert_resolver(copy.clone());
+        let config = config
+            .with_no_client_auth()
+            .with_cert_resolver(copy.clone());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let accepting = tokio::spawn(async move {
             let (stream, _) = listener.accept().await.unwrap();
-            TlsAcceptor::from(Arc::new(config)).accept(stream).await.is_ok()
+            TlsAcceptor::from(Arc::new(config))
+                .accept(stream)
+                .await
+                .is_ok()
         });
         let error = greeting(&address, trusting.clone()).await.unwrap_err();
         assert!(error.contains("BadSignature"), "{error}");
@@ -357,7 +386,9 @@ async fn a_trusted_certificate_is_of_no_use_without_its_key() {
             .with_client_cert_resolver(copy.clone());
         let stream = TcpStream::connect(&address).await.unwrap();
         let connector = TlsConnector::from(Arc::new(config));
-        let _ = connector.connect("localhost".try_into().unwrap(), stream).await;
+        let _ = connector
+            .connect("localhost".try_into().unwrap(), stream)
+            .await;
         let error = accepted.await.unwrap().unwrap_err().to_string();
         assert!(error.contains("BadSignature"), "{error}");
     }
@@ -400,10 +431,14 @@ async fn only_chosen_versions_and_cipher_suites_are_accepted() {
             .retain(|own| own.version() == &TLS13 || own.suite() == chacha);
         let config = ClientConfig::builder_with_provider(provider.into());
         let config = config.with_protocol_versions(&[client]).unwrap();
-        let config = config.with_root_certificates(roots.clone()).with_no_client_auth();
+        let config = config
+            .with_root_certificates(roots.clone())
+            .with_no_client_auth();
         let stream = TcpStream::connect(&address).await.unwrap();
         let connector = TlsConnector::from(Arc::new(config));
-        let connected = connector.connect("localhost".try_into().unwrap(), stream).await;
+        let connected = connector
+            .connect("localhost".try_into().unwrap(), stream)
+            .await;
         let found = (connected.is_ok(), accepted.await.unwrap().is_ok());
         assert_eq!(
             found,
@@ -519,7 +554,9 @@ async fn plain_http_and_tls_do_not_mix() {
         let mut rest = Vec::new();
         let _ = stream.read_to_end(&mut rest).await;
     });
-    let error = greeting(&address, client_files(&ca, None)).await.unwrap_err();
+    let error = greeting(&address, client_files(&ca, None))
+        .await
+        .unwrap_err();
     assert_eq!(error, "TLS: the other side does not speak TLS");
     answered.await.unwrap();
 }
@@ -544,7 +581,8 @@ async fn revoked_certificates_are_rejected() {
     };
     // Bob's certificate is also trusted itself, which does not help once it is revoked.
     let trusted = dir.path().join("trusted.pem");
-    let texts = [&ca.cert(), &bob.cert, &other_ca.cert()].map(|path| std::fs::read_to_string(path).unwrap());
+    let texts = [&ca.cert(), &bob.cert, &other_ca.cert()]
+        .map(|path| std::fs::read_to_string(path).unwrap());
     std::fs::write(&trusted, texts.concat()).unwrap();
     let files = |list| ServerFiles {
         allowed: revoked(list),
@@ -566,7 +604,11 @@ async fn revoked_certificates_are_rejected() {
     assert!(logged.contains("certificate has been revoked"), "{logged}");
     assert_eq!(connect(&bob).await.0.unwrap(), "hello");
     let foreign = other_ca.issue("foreign", Wanted::default());
-    assert_eq!(connect(&foreign).await.0.unwrap(), "hello", "its CA has no list");
+    assert_eq!(
+        connect(&foreign).await.0.unwrap(),
+        "hello",
+        "its CA has no list"
+    );
 
     ca.revoke(&[&alice, &bob, &pair]);
     let noticed = async {
@@ -613,7 +655,11 @@ async fn a_revocation_list_does_not_lock_out_another_ca_of_the_same_name() {
     });
     let tls = ServerTls::load(files).unwrap();
 
-    for (client, expected) in [(&old.server, "hello"), (&new.server, "hello"), (&lost, "revoked")] {
+    for (client, expected) in [
+        (&old.server, "hello"),
+        (&new.server, "hello"),
+        (&lost, "revoked"),
+    ] {
         let (address, _accepted) = server(tls.clone()).await;
         let (Ok(text) | Err(text)) = greeting(&address, client_files(&old.ca, Some(client))).await;
         assert!(text.contains(expected), "{text}");
@@ -633,14 +679,18 @@ async fn sessions_are_resumed_only_without_client_certificates() {
         for expected in [HandshakeKind::Full, second] {
             let (address, _accepted) = server(tls.clone()).await;
             let socket = TcpStream::connect(address).await.unwrap();
-            let mut stream = client.connect(socket, "localhost", Alpn::Http1).await.unwrap();
+            let mut stream = client
+                .connect(socket, "localhost", Alpn::Http1)
+                .await
+                .unwrap();
             stream.read_to_end(&mut Vec::new()).await.unwrap();
             assert_eq!(stream.get_ref().1.handshake_kind(), Some(expected));
         }
     }
 }
 
-/// Renewed files are used once both the certificate and the key are there. One of them alone does no harm.
+/// Renewed files are used once both the certificate and the key are there. One of them alone does
+/// no harm.
 #[tokio::test]
 async fn renewed_files_are_read_again() {
     let World {
@@ -725,7 +775,10 @@ fn errors_name_the_flag_and_the_file() {
     );
     assert_eq!(
         error_of(cert, key, Some(&garbage)),
-        format!("--trusted-ca-file {}: no PEM certificate found", shown(&garbage))
+        format!(
+            "--trusted-ca-file {}: no PEM certificate found",
+            shown(&garbage)
+        )
     );
     let of_flags = |cert, key, ca, auth| {
         ServerFiles::of_flags(SERVER, cert, key, ca, auth)

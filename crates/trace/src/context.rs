@@ -29,7 +29,8 @@ pub fn current() -> Option<Context> {
     CURRENT.try_with(|context| *context).ok()
 }
 
-/// Runs a future that works on a request. Requests that it sends with Quorate's client belong to the same trace.
+/// Runs a future that works on a request. Requests that it sends with Quorate's client belong to
+/// the same trace.
 pub async fn within<F: Future>(context: Context, work: F) -> F::Output {
     CURRENT.scope(context, work).await
 }
@@ -146,7 +147,10 @@ mod tests {
             (format!("cc-{ID}-00f067aa0ba902b7-01-more"), true),
             (format!("00-{ID}-00f067aa0ba902b7-01-more"), false),
             (format!("ff-{ID}-00f067aa0ba902b7-01"), false),
-            (format!("00-{}-00f067aa0ba902b7-01", ID.to_uppercase()), false),
+            (
+                format!("00-{}-00f067aa0ba902b7-01", ID.to_uppercase()),
+                false,
+            ),
             (format!("00-{ID}-0000000000000000-01"), false),
             (format!("00-{}-00f067aa0ba902b7-01", "0".repeat(32)), false),
             (format!("00-{ID}"), false),

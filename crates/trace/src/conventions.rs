@@ -1,4 +1,5 @@
-//! The names and attributes of servers' spans in OpenTelemetry's semantic conventions (<https://opentelemetry.io/docs/specs/semconv/>).
+//! The names and attributes of servers' spans in OpenTelemetry's semantic conventions
+//! (<https://opentelemetry.io/docs/specs/semconv/>).
 
 use http::header::{HOST, USER_AGENT};
 use http::uri::Authority;
@@ -6,7 +7,8 @@ use http::{Request, StatusCode, Version};
 
 use crate::span::Span;
 
-/// Replaces a method that the server does not know. Collectors index names, so clients must not be able to choose them.
+/// Replaces a method that the server does not know. Collectors index names, so clients must not be
+/// able to choose them.
 const OTHER: &str = "_OTHER";
 const HTTP_METHODS: [&str; 10] = [
     "GET", "POST", "PUT", "DELETE", "HEAD", "OPTIONS", "PATCH", "QUERY", "CONNECT", "TRACE",
@@ -33,7 +35,8 @@ const GRPC_CODES: [(&str, bool); 17] = [
 ];
 
 impl Span {
-    /// Starts the span of an HTTP request, in the trace that its headers name or in a new one. `is_secure` is whether it came over TLS.
+    /// Starts the span of an HTTP request, in the trace that its headers name or in a new one.
+    /// `is_secure` is whether it came over TLS.
     #[must_use]
     pub fn http<B>(request: &Request<B>, is_secure: bool) -> Span {
         let method = request.method().as_str();
@@ -59,7 +62,10 @@ impl Span {
         };
         span.set("network.protocol.version", version);
         if let Some(agent) = request.headers().get(USER_AGENT) {
-            span.set("user_agent.original", String::from_utf8_lossy(agent.as_bytes()));
+            span.set(
+                "user_agent.original",
+                String::from_utf8_lossy(agent.as_bytes()),
+            );
         }
         span.set_server(request, is_secure);
         span
@@ -111,11 +117,14 @@ impl Span {
     }
 }
 
-/// A query with only the names of its parameters. Any value may be a secret, and collectors often belong to somebody else.
+/// A query with only the names of its parameters. Any value may be a secret, and collectors often
+/// belong to somebody else.
 fn without_values(query: &str) -> String {
-    let parameters = query.split('&').map(|parameter| match parameter.split_once('=') {
-        Some((name, _)) => format!("{name}=REDACTED"),
-        None => "REDACTED".to_owned(),
-    });
+    let parameters = query
+        .split('&')
+        .map(|parameter| match parameter.split_once('=') {
+            Some((name, _)) => format!("{name}=REDACTED"),
+            None => "REDACTED".to_owned(),
+        });
     parameters.collect::<Vec<_>>().join("&")
 }

@@ -1,4 +1,5 @@
-//! The ID with which a request can be found in the logs of all programs, whether or not its trace is recorded.
+//! The ID with which a request can be found in the logs of all programs, whether or not its trace
+//! is recorded.
 
 use http::{HeaderMap, HeaderName};
 
@@ -7,7 +8,8 @@ pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 const BYTES_MAX: usize = 128;
 
-/// The ID of a request, if it has exactly one that is safe to write into a log: up to 128 ASCII letters, digits and `-_.:+/=`.
+/// The ID of a request, if it has exactly one that is safe to write into a log: up to 128 ASCII
+/// letters, digits and `-_.:+/=`.
 #[must_use]
 pub fn request_id(headers: &HeaderMap) -> Option<&str> {
     let mut values = headers.get_all(REQUEST_ID).iter();

@@ -9,7 +9,8 @@ use opentelemetry::{KeyValue, Value};
 use crate::context::{Context, TRACESTATE};
 use crate::export;
 
-/// Every program must accept a `tracestate` of this length. A longer one is passed on, but not recorded.
+/// Every program must accept a `tracestate` of this length. A longer one is passed on, but not
+/// recorded.
 const STATE_BYTES_MAX: usize = 512;
 
 /// The time that a program spends on a request. It ends when it is dropped.
@@ -52,7 +53,13 @@ impl Span {
         };
         let mut surrounding = opentelemetry::Context::new();
         if let Some(Context { trace, span, flags }) = parent {
-            let remote = SpanContext::new(trace.into(), span.into(), TraceFlags::new(flags), true, state());
+            let remote = SpanContext::new(
+                trace.into(),
+                span.into(),
+                TraceFlags::new(flags),
+                true,
+                state(),
+            );
             surrounding = surrounding.with_remote_span_context(remote);
         }
         let builder = pipeline.tracer.span_builder(name.to_owned());
@@ -81,15 +88,16 @@ impl Span {
         }
     }
 
-    /// The context for everything that is done during this span. If the request has no trace and none is recorded, it is made up: see
-    /// [`Span::passed_on`].
+    /// The context for everything that is done during this span. If the request has no trace and
+    /// none is recorded, it is made up: see [`Span::passed_on`].
     #[must_use]
     pub fn context(&self) -> Context {
         self.context
     }
 
-    /// Like [`Span::context`], but `None` if the request has no trace and none is recorded. Programs that receive a context follow its
-    /// decision whether to record, so one that is made up would overrule their own samplers.
+    /// Like [`Span::context`], but `None` if the request has no trace and none is recorded.
+    /// Programs that receive a context follow its decision whether to record, so one that is made
+    /// up would overrule their own samplers.
     #[must_use]
     pub fn passed_on(&self) -> Option<Context> {
         (self.has_parent || self.is_recorded()).then_some(self.context)
@@ -101,10 +109,15 @@ impl Span {
         self.record.is_some()
     }
 
-    /// Adds an attribute. Names come from OpenTelemetry's semantic conventions. A long value is cut off.
+    /// Adds an attribute. Names come from OpenTelemetry's semantic conventions. A long value is cut
+    /// off.
     pub fn set(&mut self, name: &'static str, value: impl ToString) {
         if let Some(record) = &mut self.record {
-            let value: String = value.to_string().chars().take(record.value_chars_max).collect();
+            let value: String = value
+                .to_string()
+                .chars()
+                .take(record.value_chars_max)
+                .collect();
             record.span.set_attribute(KeyValue::new(name, value));
         }
     }
@@ -135,7 +148,10 @@ impl Drop for Span {
 }
 
 fn trace_state(headers: &HeaderMap) -> Option<TraceState> {
-    let lines = headers.get_all(TRACESTATE).iter().map(|line| line.to_str().ok());
+    let lines = headers
+        .get_all(TRACESTATE)
+        .iter()
+        .map(|line| line.to_str().ok());
     let state = lines.collect::<Option<Vec<_>>>()?.join(",");
     (state.len() <= STATE_BYTES_MAX).then(|| state.parse().ok())?
 }

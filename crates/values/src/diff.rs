@@ -13,11 +13,12 @@ use crate::{kubernetes, lines};
 const CONTEXT_LINES: usize = 2;
 /// Further lines of a difference are only counted.
 const DIFF_BYTES_MAX: usize = 256 << 10;
-/// Values with many edits take quadratic time. After this time, the rest is reported as replaced, which is correct but longer.
+/// Values with many edits take quadratic time. After this time, the rest is reported as replaced,
+/// which is correct but longer.
 const SEARCH_TIME_MAX: Duration = Duration::from_millis(50);
 
-/// As in a unified diff, each line begins with `- `, `+ ` or two spaces. `…` stands for lines that are left out, and remarks have
-/// parentheses. `None` is a key that does not exist.
+/// As in a unified diff, each line begins with `- `, `+ ` or two spaces. `…` stands for lines that
+/// are left out, and remarks have parentheses. `None` is a key that does not exist.
 pub fn diff(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
     let values = [before, after];
     let [mut old, mut new] = values.map(|value| value.map(lines::of).unwrap_or_default());
@@ -28,7 +29,11 @@ pub fn diff(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
     }
 
     if values.into_iter().flatten().all(has_only_crlf) {
-        for line in old.iter_mut().chain(&mut new).filter(|line| line.ends_with('\r')) {
+        for line in old
+            .iter_mut()
+            .chain(&mut new)
+            .filter(|line| line.ends_with('\r'))
+        {
             line.pop();
         }
     }
@@ -52,7 +57,8 @@ pub fn diff(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
 
 /// If not, carriage returns are shown, because they may be what has changed.
 fn has_only_crlf(value: &[u8]) -> bool {
-    lines::text(value).is_some_and(|text| !text.split("\r\n").any(|line| line.contains(['\r', '\n'])))
+    lines::text(value)
+        .is_some_and(|text| !text.split("\r\n").any(|line| line.contains(['\r', '\n'])))
 }
 
 /// The differences between two texts that their lines do not show.
@@ -77,7 +83,8 @@ fn remarks(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
     encoding + end
 }
 
-/// The lines that an edit replaces with different ones that would look the same, and those replacements.
+/// The lines that an edit replaces with different ones that would look the same, and those
+/// replacements.
 fn lookalikes<'a>(edit: &DiffOp, old: &'a [String], new: &'a [String]) -> HashSet<&'a String> {
     if !matches!(edit, DiffOp::Replace { .. }) {
         return HashSet::new();
@@ -104,7 +111,10 @@ fn hunks(old: &[String], new: &[String]) -> String {
             out += "…\n";
         }
 
-        let unclear: HashSet<_> = hunk.iter().flat_map(|edit| lookalikes(edit, old, new)).collect();
+        let unclear: HashSet<_> = hunk
+            .iter()
+            .flat_map(|edit| lookalikes(edit, old, new))
+            .collect();
         for (tag, lines) in hunk.iter().flat_map(|edit| edit.iter_slices(old, new)) {
             for line in lines {
                 if out.len() < DIFF_BYTES_MAX {
@@ -138,7 +148,9 @@ mod tests {
     }
 
     fn changed(diff: &str) -> Vec<&str> {
-        diff.lines().filter(|line| line.starts_with(['-', '+'])).collect()
+        diff.lines()
+            .filter(|line| line.starts_with(['-', '+']))
+            .collect()
     }
 
     #[test]
@@ -178,7 +190,12 @@ mod tests {
         let after = before.replace(":3,", ":333,").replace(":900,", ":9,");
         assert_eq!(
             changed(&of(before, after)),
-            ["- \"k3\":3,", "+ \"k3\":333,", "- \"k900\":900,", "+ \"k900\":9,"]
+            [
+                "- \"k3\":3,",
+                "+ \"k3\":333,",
+                "- \"k900\":900,",
+                "+ \"k900\":9,"
+            ]
         );
     }
 
@@ -195,7 +212,10 @@ mod tests {
             of("a", "\u{feff}b"),
             "- a\n+ b\n(encoding: UTF-8 -> UTF-8 with a byte order mark)\n"
         );
-        assert_eq!(diff(None, Some(b"\xff\xfea\0")), "+ a\n(encoding: UTF-16LE)\n");
+        assert_eq!(
+            diff(None, Some(b"\xff\xfea\0")),
+            "+ a\n(encoding: UTF-16LE)\n"
+        );
         assert_eq!(of("a b", "a\u{a0}b\u{200b}"), "- a b\n+ a\\u00a0b\\u200b\n");
         assert_eq!(of("a", "a "), "- \"a\"\n+ \"a \"\n");
         assert_eq!(of("a\\r", "a\r"), "- \"a\\\\r\"\n+ \"a\\r\"\n");

@@ -1,5 +1,5 @@
-//! Splits JSON into tokens as they are written. A parser would round numbers, reorder and drop fields, and
-//! rewrite escapes.
+//! Splits JSON into tokens as they are written. A parser would round numbers, reorder and drop
+//! fields, and rewrite escapes.
 
 /// The brackets, strings and other literals of valid JSON, without commas and colons.
 #[derive(Clone)]
@@ -46,12 +46,16 @@ fn string_length(text: &str) -> Option<usize> {
     }
 }
 
-/// Removes the quotes of a string, unless it could then be mistaken for another value, as `"1"` could.
+/// Removes the quotes of a string, unless it could then be mistaken for another value, as `"1"`
+/// could.
 pub(crate) fn unquoted(token: &str) -> &str {
     let is_clear = |text: &&str| {
-        let is_literal = text.parse::<f64>().is_ok() || ["true", "false", "null", "{}", "[]"].contains(text);
+        let is_literal =
+            text.parse::<f64>().is_ok() || ["true", "false", "null", "{}", "[]"].contains(text);
         !is_literal && !text.is_empty() && !text.contains('\\') && text.trim() == *text
     };
-    let text = token.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+    let text = token
+        .strip_prefix('"')
+        .and_then(|rest| rest.strip_suffix('"'));
     text.filter(is_clear).unwrap_or(token)
 }

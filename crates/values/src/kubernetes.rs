@@ -1,7 +1,9 @@
-//! Objects as the API server of Kubernetes stores them: protocol buffers in an envelope, JSON for custom resources, or encrypted.
+//! Objects as the API server of Kubernetes stores them: protocol buffers in an envelope, JSON for
+//! custom resources, or encrypted.
 //!
-//! All kinds share their metadata, so its fields have names. The others are shown by their numbers, which are those of `generated.proto` in
-//! `k8s.io/api`. The crate with all schemas, k8s-pb, takes about a minute to compile, and would still lack the fields of later releases.
+//! All kinds share their metadata, so its fields have names. The others are shown by their numbers,
+//! which are those of `generated.proto` in `k8s.io/api`. The crate with all schemas, k8s-pb, takes
+//! about a minute to compile, and would still lack the fields of later releases.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use kv_process::{plain::plain, time};
@@ -18,7 +20,8 @@ const ENCRYPTED: &[u8] = b"k8s:enc:";
 const DEPTH_MAX: usize = 16;
 /// Every line repeats its path, so a longer one is cut.
 const PATH_CHARS_MAX: usize = 160;
-/// A line takes a hundred times the memory of the smallest field, so a value with more is shown as bytes.
+/// A line takes a hundred times the memory of the smallest field, so a value with more is shown as
+/// bytes.
 const LINES_MAX: usize = 50_000;
 const TITLE_CHARS_MAX: usize = 300;
 
@@ -60,7 +63,8 @@ const NAMES: [(&str, &[(u32, &str)]); 3] = [
 /// Which manager owns which field. It repeats each change at length, and kubectl hides it too.
 const MANAGED_FIELDS: &str = "metadata.managedFields";
 
-/// One line that says what an object is, such as `Deployment shop/web (app=web)`; `None` if the value is no object.
+/// One line that says what an object is, such as `Deployment shop/web (app=web)`; `None` if the
+/// value is no object.
 pub fn title(value: &[u8]) -> Option<String> {
     let title = match Object::parse(value)? {
         Object::Encrypted(how) => how,
@@ -96,11 +100,13 @@ pub(crate) fn fields(value: &[u8]) -> Option<Vec<String>> {
     let mut lines = Lines::default();
     match Object::parse(value)? {
         Object::Encrypted(how) => {
-            // The value ends with the authentication tag or the last cipher block, which changes whenever the plaintext does.
+            // The value ends with the authentication tag or the last cipher block, which changes
+            // whenever the plaintext does.
             let end = STANDARD.encode(&value[value.len().saturating_sub(6)..]);
-            lines
-                .0
-                .push(format!("{how}: {} bytes that end with base64:{end}", value.len()));
+            lines.0.push(format!(
+                "{how}: {} bytes that end with base64:{end}",
+                value.len()
+            ));
         }
         Object::Protobuf { types, body } => {
             lines.text("apiVersion", &types.text(1));
@@ -114,14 +120,19 @@ pub(crate) fn fields(value: &[u8]) -> Option<Vec<String>> {
 
 enum Object<'a> {
     Encrypted(String),
-    Protobuf { types: Message<'a>, body: Message<'a> },
+    Protobuf {
+        types: Message<'a>,
+        body: Message<'a>,
+    },
     Json(Value),
 }
 
 impl Object<'_> {
     fn parse(value: &[u8]) -> Option<Object<'_>> {
         if let Some(rest) = value.strip_prefix(ENCRYPTED) {
-            let mut words = rest.split(|byte| *byte == b':').map(String::from_utf8_lossy);
+            let mut words = rest
+                .split(|byte| *byte == b':')
+                .map(String::from_utf8_lossy);
             let provider = words.next()?;
             let version = words.next()?;
             let key = words.next()?;
@@ -137,12 +148,14 @@ impl Object<'_> {
                 body: Message::parse(envelope.bytes(2))?,
             });
         }
-        // The API server sorts the fields, and writes no spaces. What people have written stays text.
+        // The API server sorts the fields, and writes no spaces. What people have written stays
+        // text.
         let is_sorted = [&br#"{"apiVersion":""#[..], br#"{"kind":""#]
             .iter()
             .any(|start| value.starts_with(start));
         let object: Value = serde_json::from_slice(Some(value).filter(|_| is_sorted)?).ok()?;
-        (object["kind"].is_string() && object["metadata"].is_object()).then_some(Object::Json(object))
+        (object["kind"].is_string() && object["metadata"].is_object())
+            .then_some(Object::Json(object))
     }
 }
 
@@ -181,8 +194,11 @@ impl Lines {
     fn text(&mut self, path: &str, text: &str) {
         let text = if text.is_empty() { "\"\"" } else { text };
         let room = (LINES_MAX + 1).saturating_sub(self.0.len());
-        self.0
-            .extend(text.split('\n').take(room).map(|line| format!("{path}: {line}")));
+        self.0.extend(
+            text.split('\n')
+                .take(room)
+                .map(|line| format!("{path}: {line}")),
+        );
     }
 
     /// Adds the next value. `Object::parse` has checked its syntax, and limited its depth.
@@ -232,7 +248,8 @@ impl Lines {
     }
 
     fn bytes(&mut self, path: &str, bytes: &[u8], depth: usize) {
-        // Some texts are also valid messages, but few of them begin with a control character, as fields 1 to 3 do.
+        // Some texts are also valid messages, but few of them begin with a control character, as
+        // fields 1 to 3 do.
         let is_text = as_text(bytes).is_some() && bytes.first().is_none_or(|first| *first >= b' ');
         let message = (!is_text && depth < DEPTH_MAX)
             .then(|| Message::parse(bytes))
@@ -242,7 +259,10 @@ impl Lines {
         };
         match message.0[..] {
             [(1, Field::Number(seconds)), ..] if path.ends_with("Timestamp") => {
-                self.text(path, &time::utc(seconds.unsigned_abs().saturating_mul(1000)));
+                self.text(
+                    path,
+                    &time::utc(seconds.unsigned_abs().saturating_mul(1000)),
+                );
             }
             // An entry of a map, or a name with what belongs to it.
             [(1, Field::Bytes(name)), (2, Field::Bytes(value))]
@@ -271,8 +291,10 @@ mod tests {
     use crate::diff::diff;
 
     /// A pod as a real API server has stored it, before and after it became ready.
-    const UNREADY: &[u8] = include_bytes!("../../../kv-client/cli/src/bench/kube/samples/web-unready.bin");
-    const READY: &[u8] = include_bytes!("../../../kv-client/cli/src/bench/kube/samples/web-ready.bin");
+    const UNREADY: &[u8] =
+        include_bytes!("../../../kv-client/cli/src/bench/kube/samples/web-unready.bin");
+    const READY: &[u8] =
+        include_bytes!("../../../kv-client/cli/src/bench/kube/samples/web-ready.bin");
 
     #[test]
     fn a_pod_shows_its_metadata_and_what_has_changed() {
@@ -287,7 +309,10 @@ mod tests {
             "metadata.labels[app]: web",
             "metadata.ownerReferences.kind: ReplicaSet",
         ] {
-            assert!(lines.iter().any(|shown| shown == line), "{line}: {lines:#?}");
+            assert!(
+                lines.iter().any(|shown| shown == line),
+                "{line}: {lines:#?}"
+            );
         }
         assert!(
             lines
@@ -321,12 +346,15 @@ mod tests {
     }
 
     fn resource(fields: &str) -> Vec<u8> {
-        format!(r#"{{"kind":"A","metadata":{{"managedFields":[{{"a":1}}]}},{fields}}}"#).into_bytes()
+        format!(r#"{{"kind":"A","metadata":{{"managedFields":[{{"a":1}}]}},{fields}}}"#)
+            .into_bytes()
     }
 
     #[test]
     fn a_custom_resource_keeps_its_literals_and_their_order() {
-        let value = resource(r#""z":123456789012345678901,"a":[1.10, 1e3,{},[ ]],"a":"1","s":"\u00e9\"]\\""#);
+        let value = resource(
+            r#""z":123456789012345678901,"a":[1.10, 1e3,{},[ ]],"a":"1","s":"\u00e9\"]\\""#,
+        );
         let expected = [
             "kind: A",
             "z: 123456789012345678901",

@@ -1,5 +1,6 @@
-//! Renders values as human-readable lines, and diffs them. Nodes and the command line share this crate, so that the console and a
-//! terminal show the same output. No result contains terminal control characters other than line feeds and tabs.
+//! Renders values as human-readable lines, and diffs them. Nodes and the command line share this
+//! crate, so that the console and a terminal show the same output. No result contains terminal
+//! control characters other than line feeds and tabs.
 
 mod diff;
 mod json;

@@ -1,4 +1,5 @@
-//! Renders any value as lines: text and Kubernetes objects are decoded, and everything else is shown in base64.
+//! Renders any value as lines: text and Kubernetes objects are decoded, and everything else is
+//! shown in base64.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use kv_process::plain::plain;

@@ -28,7 +28,9 @@ impl<'a> Message<'a> {
                     ));
                     continue;
                 }
-                WireType::LengthDelimited => usize::try_from(decode_varint(&mut rest).ok()?).ok()?,
+                WireType::LengthDelimited => {
+                    usize::try_from(decode_varint(&mut rest).ok()?).ok()?
+                }
                 WireType::SixtyFourBit => 8,
                 WireType::ThirtyTwoBit => 4,
                 WireType::StartGroup | WireType::EndGroup => return None,

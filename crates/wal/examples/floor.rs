@@ -1,8 +1,10 @@
-//! The least that a replicated write costs on this machine: one client and three processes that only pass 300 bytes over TCP and sync
-//! them. The leader answers after its own sync and that of one follower.
+//! The least that a replicated write costs on this machine: one client and three processes that
+//! only pass 300 bytes over TCP and sync them. The leader answers after its own sync and that of
+//! one follower.
 //!
-//! `floor SECONDS` writes to files in the current folder, and prints its result as JSON. `scripts/bench-etcd` compares clusters with it,
-//! and compiles it alone, so it uses only the standard library.
+//! `floor SECONDS` writes to files in the current folder, and prints its result as JSON.
+//! `scripts/bench-etcd` compares clusters with it, and compiles it alone, so it uses only the
+//! standard library.
 
 use std::{
     env,
@@ -40,7 +42,10 @@ fn main() -> io::Result<()> {
 fn measure(duration: Duration) -> io::Result<()> {
     let (mut link, far) = connection()?;
     let mut leader = start("leader", far.try_clone()?, far)?;
-    let mut write = || link.write_all(&EMPTY).and_then(|()| link.read_exact(&mut [0]));
+    let mut write = || {
+        link.write_all(&EMPTY)
+            .and_then(|()| link.read_exact(&mut [0]))
+    };
     // The first write is not timed, because it waits until the logs exist.
     write()?;
     let began = Instant::now();
@@ -53,7 +58,10 @@ fn measure(duration: Duration) -> io::Result<()> {
     drop(link);
     wait(&mut leader)?;
     let cpu_us = cpu_us_of_children()? / f64::from(writes);
-    writeln!(io::stdout(), r#"{{"ops_per_s": {rate}, "cpu_us": {cpu_us}}}"#)
+    writeln!(
+        io::stdout(),
+        r#"{{"ops_per_s": {rate}, "cpu_us": {cpu_us}}}"#
+    )
 }
 
 /// Both followers confirm over one connection, so that a single read waits for either.
@@ -70,7 +78,9 @@ fn lead() -> io::Result<()> {
     let mut log = Log::create()?;
     let mut stored = [0, 0];
     serve(0, |entry| {
-        links.iter_mut().try_for_each(|link| link.write_all(entry))?;
+        links
+            .iter_mut()
+            .try_for_each(|link| link.write_all(entry))?;
         log.store(entry)?;
         while stored.iter().all(|count| *count < log.entries) {
             let mut senders = [0; 64];
@@ -113,8 +123,8 @@ struct Log {
 }
 
 impl Log {
-    /// Creates a log whose blocks are written in advance, as in a node's log, so that a sync needs no
-    /// journal.
+    /// Creates a log whose blocks are written in advance, as in a node's log, so that a sync needs
+    /// no journal.
     fn create() -> io::Result<Log> {
         let name = format!("floor-{}", process::id());
         let mut file = File::create_new(&name)?;
@@ -162,7 +172,11 @@ fn wait(child: &mut Child) -> io::Result<()> {
 /// The fields `cutime` and `cstime` of Linux, which counts in hundredths of a second.
 fn cpu_us_of_children() -> io::Result<f64> {
     let status = fs::read_to_string("/proc/self/stat")?;
-    let fields = status.rsplit(')').next().unwrap_or_default().split_whitespace();
+    let fields = status
+        .rsplit(')')
+        .next()
+        .unwrap_or_default()
+        .split_whitespace();
     let ticks: Result<f64, _> = fields.skip(13).take(2).map(str::parse::<f64>).sum();
     Ok(ticks.map_err(io::Error::other)? * 1e4)
 }

@@ -1,4 +1,5 @@
-//! The newest entries in memory, so that replication to followers that keep up never reads the disk.
+//! The newest entries in memory, so that replication to followers that keep up never reads the
+//! disk.
 
 use std::collections::VecDeque;
 
@@ -43,7 +44,8 @@ impl TailCache {
     /// The entry at `index`.
     pub(crate) fn get(&self, index: u64) -> Option<&Entry> {
         let first = self.entries.front()?.position.index;
-        self.entries.get(usize::try_from(index.checked_sub(first)?).ok()?)
+        self.entries
+            .get(usize::try_from(index.checked_sub(first)?).ok()?)
     }
 
     /// Drops entries above `last`.

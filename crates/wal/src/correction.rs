@@ -1,14 +1,14 @@
 //! Corrects one wrong bit, which a checksum can locate.
 //!
-//! Other damage can look like one wrong bit, with a probability that grows with the length: 2 in a million for 1 KiB of
-//! random bytes. So only headers, and records that are short enough to be a vote, are corrected. A longer record is an
-//! entry, which the store or other members have as well.
+//! Other damage can look like one wrong bit, with a probability that grows with the length: 2 in a
+//! million for 1 KiB of random bytes. So only headers, and records that are short enough to be a
+//! vote, are corrected. A longer record is an entry, which the store or other members have as well.
 
 use crc32c::crc32c;
 
 use crate::format::{
-    HEADER_BLOCK_BYTES, MAGIC, MAX_STATE_BYTES, RECORD_HEADER_BYTES, SegmentHeader, checksum, encoded_bytes,
-    u32_at,
+    HEADER_BLOCK_BYTES, MAGIC, MAX_STATE_BYTES, RECORD_HEADER_BYTES, SegmentHeader, checksum,
+    encoded_bytes, u32_at,
 };
 use crate::scan::ScannedRecord;
 use crate::wrong_bit::{self, CRC32C, flip};
@@ -19,7 +19,8 @@ pub(crate) const SHORT_RECORD_BYTES: u32 = RECORD_HEADER_BYTES + MAX_STATE_BYTES
 /// The bits of a record that contain its length.
 const LENGTH_BITS: std::ops::Range<usize> = 32..64;
 
-/// Corrects the record at the start of `bytes`, which are at `offset` in their segment. Returns which byte has changed.
+/// Corrects the record at the start of `bytes`, which are at `offset` in their segment. Returns
+/// which byte has changed.
 pub(crate) fn correct_record(bytes: &mut [u8], seed: u32, offset: u32) -> Option<usize> {
     let end = bytes.len().min(SHORT_RECORD_BYTES as usize);
     let bytes = &mut bytes[..end];
@@ -44,7 +45,8 @@ pub(crate) fn correct_header(segment: &mut [u8]) -> Option<usize> {
     })
 }
 
-/// The flipped bit that explains why the checksum in the first four `bytes` differs from `computed`, the checksum of the rest.
+/// The flipped bit that explains why the checksum in the first four `bytes` differs from
+/// `computed`, the checksum of the rest.
 fn locate(bytes: &[u8], computed: u32) -> Option<usize> {
     let syndrome = u32_at(bytes, 0) ^ computed;
     if syndrome == 0 {

@@ -1,8 +1,8 @@
 //! The log's interface to the disk: the operations that it needs on a directory and its files.
 //!
-//! Implemented by [`RealDisk`](crate::RealDisk) and [`SimDisk`](crate::sim::SimDisk). After a crash, the
-//! guarantees are those of POSIX and Linux: data is durable after `sync_data` of its file, a name after
-//! `sync_dir` of the directory, and nothing else is.
+//! Implemented by [`RealDisk`](crate::RealDisk) and [`SimDisk`](crate::sim::SimDisk). After a
+//! crash, the guarantees are those of POSIX and Linux: data is durable after `sync_data` of its
+//! file, a name after `sync_dir` of the directory, and nothing else is.
 
 use std::io;
 use std::ops::Range;
@@ -34,8 +34,8 @@ pub trait Disk: Send + Sync + 'static {
     /// `NotFound`, or any other I/O error.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Removes a file. Open handles can still be read. The space may be freed only some time after the last
-    /// handle is closed.
+    /// Removes a file. Open handles can still be read. The space may be freed only some time after
+    /// the last handle is closed.
     ///
     /// # Errors
     /// `NotFound`, or any other I/O error.
@@ -78,22 +78,24 @@ pub trait DiskFile: Send + Sync + 'static {
     /// `StorageFull`, or any other I/O error.
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Extends the file with zeros to `size` bytes, and reserves the space if the file system supports it.
+    /// Extends the file with zeros to `size` bytes, and reserves the space if the file system
+    /// supports it.
     ///
     /// # Errors
     /// `StorageFull`, or any other I/O error. The file may keep the space allocated so far.
     fn allocate(&self, size: u64) -> io::Result<()>;
 
-    /// Writes zeros to a range that is allocated but was never written. The contents stay the same, but a file
-    /// system that tracks which blocks were written does so now, and later syncs of writes to this range need
-    /// not wait for its journal.
+    /// Writes zeros to a range that is allocated but was never written. The contents stay the same,
+    /// but a file system that tracks which blocks were written does so now, and later syncs of
+    /// writes to this range need not wait for its journal.
     ///
     /// # Errors
     /// Any I/O error.
     fn clear(&self, range: Range<u64>) -> io::Result<()>;
 
-    /// Advises the system to drop its cached copy of the file from `offset` on, before that part is overwritten.
-    /// The kernel may cache a file in units of megabytes, and would treat a whole unit as changed by every small write.
+    /// Advises the system to drop its cached copy of the file from `offset` on, before that part is
+    /// overwritten. The kernel may cache a file in units of megabytes, and would treat a whole unit
+    /// as changed by every small write.
     fn evict_from(&self, _offset: u64) {}
 
     /// Makes data and size durable.

@@ -103,8 +103,8 @@ impl WriteError {
         }
     }
 
-    /// For a sync: always fatal, because the kernel may have dropped the pages and report success for the next
-    /// sync.
+    /// For a sync: always fatal, because the kernel may have dropped the pages and report success
+    /// for the next sync.
     pub(crate) fn of_sync(error: io::Error) -> WriteError {
         WriteError::Fatal(error)
     }

@@ -1,8 +1,8 @@
 //! The format on disk: records and segment headers.
 //!
-//! A segment is a file whose size never changes: one header block of 4096 bytes, then records at multiples of eight,
-//! then zeros. In a recycled segment, the zeros may end at [`zeros_end`], and the rest is left from the file's
-//! earlier use. All numbers are little-endian. A record:
+//! A segment is a file whose size never changes: one header block of 4096 bytes, then records at
+//! multiples of eight, then zeros. In a recycled segment, the zeros may end at [`zeros_end`], and
+//! the rest is left from the file's earlier use. All numbers are little-endian. A record:
 //!
 //! ```text
 //! 0   crc      u32  CRC32C over log id, segment number, own offset, and everything from `length` to the padding
@@ -14,8 +14,9 @@
 //! 24  payload, zero-padded to a multiple of eight
 //! ```
 //!
-//! A record is valid only where it was written: leftovers of another log, segment or offset in a reused block
-//! fail the checksum. `durable` distinguishes a torn write from damage: see [`crate::recovery`].
+//! A record is valid only where it was written: leftovers of another log, segment or offset in a
+//! reused block fail the checksum. `durable` distinguishes a torn write from damage: see
+//! [`crate::recovery`].
 
 use bytes::Bytes;
 use crc32c::{crc32c, crc32c_append};
@@ -35,9 +36,9 @@ pub(crate) const ENTRY_PREFIX_BYTES: u32 = 16;
 
 /// Largest vote or committed mark in bytes: both must fit into the header block of a segment.
 pub const MAX_STATE_BYTES: usize = 1024;
-/// The largest index of an entry, and the largest sequence number of the first record of a segment. It is low
-/// enough that no record of a segment can overflow 64 bits. At a million records per second, a log gets there
-/// after 146,000 years.
+/// The largest index of an entry, and the largest sequence number of the first record of a segment.
+/// It is low enough that no record of a segment can overflow 64 bits. At a million records per
+/// second, a log gets there after 146,000 years.
 pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 /// The largest number of a segment. `u32::MAX` is excluded because it has no successor.
 pub(crate) const SEGMENT_MAX: u32 = u32::MAX - 1;
@@ -105,7 +106,9 @@ pub(crate) struct RecordHeader {
 
 impl RecordHeader {
     /// Parses the fixed part. An error says why no record can start with these bytes.
-    pub(crate) fn parse(bytes: &[u8; RECORD_HEADER_BYTES as usize]) -> Result<RecordHeader, &'static str> {
+    pub(crate) fn parse(
+        bytes: &[u8; RECORD_HEADER_BYTES as usize],
+    ) -> Result<RecordHeader, &'static str> {
         if bytes[9..12] != MARK {
             return Err("no record starts here");
         }
@@ -120,8 +123,8 @@ impl RecordHeader {
     }
 }
 
-/// Whether a part of a payload looks like the start of a record. Clients choose these bytes, and could give them the
-/// checksum and sequence number of a later segment.
+/// Whether a part of a payload looks like the start of a record. Clients choose these bytes, and
+/// could give them the checksum and sequence number of a later segment.
 pub(crate) fn imitates_record(payload: &[u8]) -> bool {
     let (words, _) = payload.as_chunks::<8>();
     words
@@ -131,7 +134,8 @@ pub(crate) fn imitates_record(payload: &[u8]) -> bool {
 
 /// Verifies the checksum of a whole record (fixed part, payload, padding) at `offset`.
 pub(crate) fn checksum_ok(seed: u32, offset: u32, record: &[u8]) -> bool {
-    record.len() >= RECORD_HEADER_BYTES as usize && u32_at(record, 0) == checksum(seed, offset, &record[4..])
+    record.len() >= RECORD_HEADER_BYTES as usize
+        && u32_at(record, 0) == checksum(seed, offset, &record[4..])
 }
 
 /// The checksum of a record at `offset`, from all its other bytes.
@@ -174,8 +178,8 @@ pub(crate) fn encode_position(position: Position) -> [u8; 16] {
     bytes
 }
 
-/// Reads the position at the start of a payload. `None` if the payload is too short or the index exceeds
-/// [`NUMBER_MAX`].
+/// Reads the position at the start of a payload. `None` if the payload is too short or the index
+/// exceeds [`NUMBER_MAX`].
 pub(crate) fn decode_position(payload: &[u8]) -> Option<Position> {
     let bytes = payload.get(..16)?;
     let position = Position {
@@ -194,8 +198,8 @@ pub(crate) struct SegmentHeader {
     /// Where the records of the segment before end; 0 for the first segment.
     pub(crate) previous_end: u32,
     pub(crate) state: LogState,
-    /// Whether the file was another segment before. Earlier releases ignore this, and take what is left from then
-    /// for a torn write, which they overwrite with zeros.
+    /// Whether the file was another segment before. Earlier releases ignore this, and take what is
+    /// left from then for a torn write, which they overwrite with zeros.
     pub(crate) is_recycled: bool,
 }
 
@@ -253,7 +257,9 @@ impl SegmentHeader {
     /// Reads a header block.
     pub(crate) fn decode(block: &[u8]) -> Result<SegmentHeader, HeaderError> {
         if block.len() != HEADER_BLOCK_BYTES as usize || block[..8] != MAGIC {
-            return Err(HeaderError::Damaged("this is not the header of a log segment"));
+            return Err(HeaderError::Damaged(
+                "this is not the header of a log segment",
+            ));
         }
         if u32_at(block, 8) != crc32c(&block[12..]) {
             return Err(HeaderError::Damaged(
@@ -265,9 +271,9 @@ impl SegmentHeader {
             version if version > FORMAT_VERSION => return Err(HeaderError::NewerVersion(version)),
             _ => return Err(HeaderError::Damaged("unknown segment format")),
         }
-        Cursor(&block[16..])
-            .header()
-            .ok_or(HeaderError::Damaged("the segment's header cannot be decoded"))
+        Cursor(&block[16..]).header().ok_or(HeaderError::Damaged(
+            "the segment's header cannot be decoded",
+        ))
     }
 }
 
@@ -344,7 +350,8 @@ pub(crate) fn seal_header(block: &mut [u8]) {
     block[8..12].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// The payload size in the header of the record at the start of `bytes`; `None` if there is no record.
+/// The payload size in the header of the record at the start of `bytes`; `None` if there is no
+/// record.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn payload_bytes(bytes: &[u8]) -> Option<u32> {
     let header = RecordHeader::parse(bytes.first_chunk()?);
@@ -387,7 +394,10 @@ mod tests {
             let mut flipped = block.clone();
             flipped[byte] ^= 1 << (byte % 8);
             assert!(
-                matches!(SegmentHeader::decode(&flipped), Err(HeaderError::Damaged(_))),
+                matches!(
+                    SegmentHeader::decode(&flipped),
+                    Err(HeaderError::Damaged(_))
+                ),
                 "byte {byte}"
             );
         }
@@ -399,7 +409,10 @@ mod tests {
         block[12..16].copy_from_slice(&2u32.to_le_bytes());
         let crc = crc32c(&block[12..]);
         block[8..12].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(SegmentHeader::decode(&block), Err(HeaderError::NewerVersion(2)));
+        assert_eq!(
+            SegmentHeader::decode(&block),
+            Err(HeaderError::NewerVersion(2))
+        );
     }
 
     #[test]
@@ -422,9 +435,18 @@ mod tests {
         encode(&mut record, placement, Kind::Vote, &[b"ab", b"c"]);
         assert_eq!(record.len() as u32, encoded_bytes(3));
         assert!(checksum_ok(placement.seed, 4096, &record));
-        assert!(!checksum_ok(placement.seed, 4104, &record), "another offset");
-        assert!(!checksum_ok(segment_seed(7, 4), 4096, &record), "another segment");
-        assert!(!checksum_ok(segment_seed(8, 3), 4096, &record), "another log");
+        assert!(
+            !checksum_ok(placement.seed, 4104, &record),
+            "another offset"
+        );
+        assert!(
+            !checksum_ok(segment_seed(7, 4), 4096, &record),
+            "another segment"
+        );
+        assert!(
+            !checksum_ok(segment_seed(8, 3), 4096, &record),
+            "another log"
+        );
         for bit in 0..record.len() * 8 {
             let mut flipped = record.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);

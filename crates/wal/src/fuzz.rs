@@ -5,7 +5,9 @@ use std::sync::mpsc;
 
 use bytes::Bytes;
 
-use crate::format::{self, HEADER_BLOCK_BYTES, NUMBER_MAX, RECORD_HEADER_BYTES, encoded_bytes, segment_seed};
+use crate::format::{
+    self, HEADER_BLOCK_BYTES, NUMBER_MAX, RECORD_HEADER_BYTES, encoded_bytes, segment_seed,
+};
 use crate::names::file_name;
 use crate::sim::SimDisk;
 use crate::writer::OUT_OF_NUMBERS;
@@ -36,8 +38,8 @@ fn options() -> Options {
 
 /// Opens a log with the segments in the input, first unchanged and then with corrected checksums.
 ///
-/// The input consists of the used parts of the segments, one after another. Each begins with the magic bytes of
-/// its header.
+/// The input consists of the used parts of the segments, one after another. Each begins with the
+/// magic bytes of its header.
 ///
 /// # Panics
 /// If a log can be opened, but not read, opened again, or appended to.
@@ -93,7 +95,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
         |wal, entry| {
             wal.save_vote(Bytes::from_static(b"vote"), |_| {});
             wal.append(
-                (1..5).map(|index| entry(1, index, index as usize * 3)).collect(),
+                (1..5)
+                    .map(|index| entry(1, index, index as usize * 3))
+                    .collect(),
                 |_| {},
             );
             wal.save_committed(Bytes::from_static(b"mark"))

@@ -1,7 +1,8 @@
 //! Errors of real files, for the status of the node that owns them.
 //!
-//! Many operations may fail without consequences, such as the removal of a spare file, so their errors reach no caller. But they are
-//! often the first sign of a failing disk. They happen in destructors and on threads that know no node, so the list belongs to the process.
+//! Many operations may fail without consequences, such as the removal of a spare file, so their
+//! errors reach no caller. But they are often the first sign of a failing disk. They happen in
+//! destructors and on threads that know no node, so the list belongs to the process.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -9,7 +10,8 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
-/// Maximum number of incidents kept. Older ones are dropped. A program without a node never takes any.
+/// Maximum number of incidents kept. Older ones are dropped. A program without a node never takes
+/// any.
 const KEPT_MAX: usize = 64;
 
 static INCIDENTS: Mutex<VecDeque<(PathBuf, String)>> = Mutex::new(VecDeque::new());
@@ -29,7 +31,8 @@ pub fn note(path: &Path, what: String) {
     incidents.push_back((path.to_owned(), what));
 }
 
-/// Records the error of an operation, unless it can also occur on a healthy disk. A full disk is reported separately.
+/// Records the error of an operation, unless it can also occur on a healthy disk. A full disk is
+/// reported separately.
 ///
 /// # Errors
 /// Returns the error of `result` unchanged.
@@ -75,7 +78,11 @@ mod tests {
         std::fs::create_dir(other.join("spare")).unwrap();
         disk.remove("spare").unwrap_err();
         assert_eq!(take(&own), None);
-        assert!(take(&other).unwrap().contains("n10/spare: cannot remove it: "));
+        assert!(
+            take(&other)
+                .unwrap()
+                .contains("n10/spare: cannot remove it: ")
+        );
         assert_eq!(take(&other), None);
     }
 }

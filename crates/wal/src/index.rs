@@ -1,6 +1,7 @@
 //! The entries of the log and their locations.
 //!
-//! Each entry has a slot of 24 bytes. A running log and the replay use the same rules, so they cannot disagree.
+//! Each entry has a slot of 24 bytes. A running log and the replay use the same rules, so they
+//! cannot disagree.
 
 use std::collections::VecDeque;
 
@@ -9,7 +10,8 @@ use crate::types::{Location, Position};
 /// Whether an entry is on disk, and where.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Durability {
-    /// Not yet on disk. The ticket distinguishes it from an entry that gets the same index after a truncation.
+    /// Not yet on disk. The ticket distinguishes it from an entry that gets the same index after a
+    /// truncation.
     Pending { ticket: u64 },
     /// On disk.
     OnDisk(Location),
@@ -79,7 +81,8 @@ impl LogIndex {
         self.first + self.slots.len() as u64
     }
 
-    /// The index that the next entry must have; `None` for a log without a history, which accepts any.
+    /// The index that the next entry must have; `None` for a log without a history, which accepts
+    /// any.
     pub(crate) fn next_index(&self) -> Option<u64> {
         self.last().map(|last| last.index + 1)
     }
@@ -117,9 +120,15 @@ impl LogIndex {
     }
 
     /// Adds an entry at the end.
-    pub(crate) fn append(&mut self, position: Position, durability: Durability) -> Result<(), Misfit> {
+    pub(crate) fn append(
+        &mut self,
+        position: Position,
+        durability: Durability,
+    ) -> Result<(), Misfit> {
         match self.next_index() {
-            Some(expected) if expected != position.index => return Err(Misfit::NotNext { expected }),
+            Some(expected) if expected != position.index => {
+                return Err(Misfit::NotNext { expected });
+            }
             _ => {}
         }
         if self.slots.is_empty() {
@@ -139,7 +148,8 @@ impl LogIndex {
             Some(last) => last.saturating_add(1).saturating_sub(self.first),
         };
         let before = self.slots.len();
-        self.slots.truncate(usize::try_from(keep).unwrap_or(usize::MAX));
+        self.slots
+            .truncate(usize::try_from(keep).unwrap_or(usize::MAX));
         self.slots.len() < before
     }
 
@@ -224,7 +234,10 @@ mod tests {
             Err(Misfit::PurgeLeavesGap { first: 2 })
         );
         assert_eq!(index.purge(Position::new(1, 1)), Ok(true));
-        assert_eq!((index.range(), index.purged()), (2..5, Some(Position::new(1, 1))));
+        assert_eq!(
+            (index.range(), index.purged()),
+            (2..5, Some(Position::new(1, 1)))
+        );
     }
 
     #[test]

@@ -1,19 +1,20 @@
 //! The write-ahead log of a node: Raft's entries and vote on disk.
 //!
-//! A [`Wal`] is a directory of segment files. One writer appends records to them in the order of the requests:
-//! entries, votes, committed marks, truncations and purges. Requests that arrive while the disk syncs form the
-//! next batch, which needs a single sync (group commit). The file of a purged segment is recycled for a new one.
+//! A [`Wal`] is a directory of segment files. One writer appends records to them in the order of
+//! the requests: entries, votes, committed marks, truncations and purges. Requests that arrive
+//! while the disk syncs form the next batch, which needs a single sync (group commit). The file of
+//! a purged segment is recycled for a new one.
 //!
 //! Guarantees:
-//! - Acknowledged requests survive a crash of the process or a power cut. The recovered log is exactly the
-//!   result of the first requests, up to some point.
-//! - Damage to acknowledged records is detected, never served. `recovery` describes the one exception: the last
-//!   batches before a crash, if nothing is left that proves them durable.
+//! - Acknowledged requests survive a crash of the process or a power cut. The recovered log is
+//!   exactly the result of the first requests, up to some point.
+//! - Damage to acknowledged records is detected, never served. `recovery` describes the one
+//!   exception: the last batches before a crash, if nothing is left that proves them durable.
 //! - A full disk loses nothing: the writer waits for space.
 //! - After a failed sync, no request is acknowledged any more.
 //!
-//! Callers are responsible for the meaning of entries and votes, for Raft's rules on terms, for shedding load
-//! ([`Wal::queued_bytes`]), and for keeping other processes out of the directory.
+//! Callers are responsible for the meaning of entries and votes, for Raft's rules on terms, for
+//! shedding load ([`Wal::queued_bytes`]), and for keeping other processes out of the directory.
 //!
 //! ```
 //! use std::sync::{Arc, mpsc};
@@ -33,12 +34,13 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Modules, in the order of a write: `wal` (requests) → `state` (what callers see; the queue) → `writer`
-//! (batches; `shared` has its thread) → `format` (bytes) and `segment` (files) → [`Disk`]. When a log is
-//! opened: `recovery` → `scan` and `replay` → `index`. `read` returns entries from `cache` or disk. `salvage`
-//! reads and repairs a log that does not open.
+//! Modules, in the order of a write: `wal` (requests) → `state` (what callers see; the queue) →
+//! `writer` (batches; `shared` has its thread) → `format` (bytes) and `segment` (files) → [`Disk`].
+//! When a log is opened: `recovery` → `scan` and `replay` → `index`. `read` returns entries from
+//! `cache` or disk. `salvage` reads and repairs a log that does not open.
 //!
-//! New segments are filled with zeros ahead of time and in small steps, so that this work never delays a sync for long.
+//! New segments are filled with zeros ahead of time and in small steps, so that this work never
+//! delays a sync for long.
 
 #[macro_use]
 mod planted;
@@ -75,7 +77,9 @@ mod wrong_bit;
 pub use disk::{Disk, DiskFile};
 pub use error::OpenError;
 pub use format::MAX_STATE_BYTES;
-pub use options::{Drive, MAX_SEGMENT_BYTES, Options, Recovery, RequestObserver, Stats, SyncObserver, Torn};
+pub use options::{
+    Drive, MAX_SEGMENT_BYTES, Options, Recovery, RequestObserver, Stats, SyncObserver, Torn,
+};
 pub use real::RealDisk;
 pub use types::{Entry, Position};
 pub use wal::Wal;

@@ -1,6 +1,7 @@
 //! The names of the files of a log.
 
-/// Names of the files that are ready to become segments. There are several, because purges come in bursts.
+/// Names of the files that are ready to become segments. There are several, because purges come in
+/// bursts.
 pub(crate) const SPARE_NAMES: [&str; 3] = ["spare", "spare-2", "spare-3"];
 
 /// Name of the segment with this number.

@@ -1,8 +1,9 @@
-//! Records the number of the newest segment. Its loss would otherwise go unnoticed, because the earlier segments form a valid
-//! log.
+//! Records the number of the newest segment. Its loss would otherwise go unnoticed, because the
+//! earlier segments form a valid log.
 //!
-//! The note is the name of an empty file. It names only segments whose names are durable, and may lag behind, as it does
-//! after a crash or an earlier release. So it needs no sync, and an error is no reason to stop the log.
+//! The note is the name of an empty file. It names only segments whose names are durable, and may
+//! lag behind, as it does after a crash or an earlier release. So it needs no sync, and an error is
+//! no reason to stop the log.
 
 use std::io;
 use std::sync::Arc;

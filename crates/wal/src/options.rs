@@ -23,30 +23,31 @@ pub type RequestObserver = Arc<dyn Fn() + Send + Sync>;
 pub enum Drive {
     /// The log's own thread, named `wal`.
     Thread,
-    /// The caller, through [`Wal::drive`](crate::Wal::drive). For simulations and tests, which choose when each
-    /// step happens.
+    /// The caller, through [`Wal::drive`](crate::Wal::drive). For simulations and tests, which
+    /// choose when each step happens.
     Caller,
 }
 
 /// Options of a log.
 #[derive(Clone)]
 pub struct Options {
-    /// Part of all checksums and stored in every segment, so that a segment of another node's log is rejected.
-    /// Use the node's ID.
+    /// Part of all checksums and stored in every segment, so that a segment of another node's log
+    /// is rejected. Use the node's ID.
     pub log_id: u64,
-    /// Size of a segment file in bytes, a multiple of 4096 up to [`MAX_SEGMENT_BYTES`]. A new value applies to
-    /// new segments. An entry that does not fit gets a larger one.
+    /// Size of a segment file in bytes, a multiple of 4096 up to [`MAX_SEGMENT_BYTES`]. A new value
+    /// applies to new segments. An entry that does not fit gets a larger one.
     pub segment_bytes: u64,
-    /// Whether to create an empty log if there is none. Otherwise opening fails with [`OpenError::Missing`], and
-    /// nothing is written.
+    /// Whether to create an empty log if there is none. Otherwise opening fails with
+    /// [`OpenError::Missing`], and nothing is written.
     pub create: bool,
-    /// Payload bytes of recent entries kept in memory. Entries that are not yet on disk are kept even above
-    /// this limit.
+    /// Payload bytes of recent entries kept in memory. Entries that are not yet on disk are kept
+    /// even above this limit.
     pub cache_bytes: usize,
     /// Largest payload of an entry in bytes. Longer ones are rejected.
     pub max_record_bytes: usize,
-    /// Limit of the queue in bytes. A request that would exceed it fails with `ErrorKind::QuotaExceeded`.
-    /// Callers should watch [`Wal::queued_bytes`](crate::Wal::queued_bytes) and shed load much earlier.
+    /// Limit of the queue in bytes. A request that would exceed it fails with
+    /// `ErrorKind::QuotaExceeded`. Callers should watch
+    /// [`Wal::queued_bytes`](crate::Wal::queued_bytes) and shed load much earlier.
     pub queue_bytes: usize,
     /// Approximate size of a batch in bytes. A request is never split between two batches.
     pub batch_bytes: usize,
@@ -164,8 +165,8 @@ pub struct Torn {
     pub segment: String,
     /// Byte offset at which it began.
     pub offset: u64,
-    /// Bytes from there to the last one that was not zero. In a recycled segment, this includes what was left
-    /// from its earlier use.
+    /// Bytes from there to the last one that was not zero. In a recycled segment, this includes
+    /// what was left from its earlier use.
     pub bytes: u64,
 }
 
@@ -194,8 +195,8 @@ pub struct Stats {
     pub cached_bytes: usize,
     /// For how long the writer has been waiting for disk space.
     pub stalled_for: Option<Duration>,
-    /// The next segment could not be allocated: the disk is almost full, although writes may still succeed.
-    /// Also set while the writer is stalled.
+    /// The next segment could not be allocated: the disk is almost full, although writes may still
+    /// succeed. Also set while the writer is stalled.
     pub no_room_ahead: bool,
     /// Why the log no longer accepts writes.
     pub failed: Option<String>,

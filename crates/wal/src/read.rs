@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use crate::disk::DiskFile;
 use crate::format::{
-    ENTRY_PREFIX_BYTES, Kind, RECORD_HEADER_BYTES, RecordHeader, checksum_ok, decode_position, encoded_bytes,
-    entry_payload_bytes, segment_seed,
+    ENTRY_PREFIX_BYTES, Kind, RECORD_HEADER_BYTES, RecordHeader, checksum_ok, decode_position,
+    encoded_bytes, entry_payload_bytes, segment_seed,
 };
 use crate::index::Durability;
 use crate::names::file_name;
@@ -33,8 +33,8 @@ struct Wanted {
 }
 
 impl Plan {
-    /// Plans to read the entries of `range` in order, up to `max_bytes` of payload, but at least one if there
-    /// is any.
+    /// Plans to read the entries of `range` in order, up to `max_bytes` of payload, but at least
+    /// one if there is any.
     pub(crate) fn new(state: &State, range: Range<u64>, max_bytes: usize) -> io::Result<Plan> {
         let present = state.index.range();
         let mut plan = Plan {
@@ -63,7 +63,9 @@ impl Plan {
             taken_bytes += bytes.max(1);
             match (cached, durability) {
                 (Some(entry), _) => plan.cached.push(entry.clone()),
-                (None, Durability::OnDisk(location)) => plan.on_disk.push(wanted(state, position, location)?),
+                (None, Durability::OnDisk(location)) => {
+                    plan.on_disk.push(wanted(state, position, location)?)
+                }
                 (None, Durability::Pending { .. }) => {}
             }
         }

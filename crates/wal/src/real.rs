@@ -18,19 +18,20 @@ use crate::format::PAGE_BYTES;
 use crate::incidents::noted;
 use crate::waiting::{read_cached, waiting};
 
-/// The errors of a file system that lacks an operation. The first two are equal on Linux, but not on macOS.
+/// The errors of a file system that lacks an operation. The first two are equal on Linux, but not
+/// on macOS.
 const UNSUPPORTED: [Errno; 3] = [Errno::OPNOTSUPP, Errno::NOTSUP, Errno::NOSYS];
-/// How much of a removed file is freed at once, and the pause after it. With the mount option `discard`, the
-/// disk is notified of every free block and does nothing else meanwhile: for 50 to 100 ms after a segment of 64
-/// MiB.
+/// How much of a removed file is freed at once, and the pause after it. With the mount option
+/// `discard`, the disk is notified of every free block and does nothing else meanwhile: for 50 to
+/// 100 ms after a segment of 64 MiB.
 const GIVEN_BACK_BYTES: u64 = 4 << 20;
 const GIVE_BACK_PAUSE: Duration = Duration::from_millis(50);
-/// If more removed files than this are waiting, they are freed without pauses. Otherwise a log that is written
-/// very fast could fill its disk with removed segments.
+/// If more removed files than this are waiting, they are freed without pauses. Otherwise a log that
+/// is written very fast could fill its disk with removed segments.
 const GIVING_BACK_MAX: usize = 16;
 
-/// A directory in the file system. Nothing else may write to it: the owner of the data directory must keep
-/// other processes out.
+/// A directory in the file system. Nothing else may write to it: the owner of the data directory
+/// must keep other processes out.
 #[derive(Debug)]
 pub struct RealDisk {
     directory: PathBuf,
@@ -87,7 +88,8 @@ impl RealDisk {
 
 impl Disk for RealDisk {
     fn list(&self) -> io::Result<Vec<String>> {
-        let entries = fs::read_dir(&self.directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let entries =
+            fs::read_dir(&self.directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let entries = noted(&self.directory, "list", entries)?;
         // Names that are not UTF-8 do not belong to the log.
         let names = entries
@@ -144,7 +146,14 @@ impl Removed {
             .spawn(move || {
                 for file in files {
                     let too_many = waiting.load(Ordering::Relaxed) > GIVING_BACK_MAX;
-                    shorten(&file, if too_many { Duration::ZERO } else { GIVE_BACK_PAUSE });
+                    shorten(
+                        &file,
+                        if too_many {
+                            Duration::ZERO
+                        } else {
+                            GIVE_BACK_PAUSE
+                        },
+                    );
                     drop(file);
                     waiting.fetch_sub(1, Ordering::Relaxed);
                 }
@@ -173,7 +182,8 @@ struct RealFile {
     file: File,
     /// Under which it was opened.
     path: PathBuf,
-    /// Whether the file had a link when it was opened for writing. Some file systems do not count links.
+    /// Whether the file had a link when it was opened for writing. Some file systems do not count
+    /// links.
     had_name: bool,
     removed: Arc<Removed>,
 }
@@ -183,7 +193,8 @@ impl RealFile {
         noted(&self.path, "examine", self.file.metadata())
     }
 
-    /// The number of its names. Once somebody has asked for the times of a file as well, Linux updates its inode with the next write.
+    /// The number of its names. Once somebody has asked for the times of a file as well, Linux
+    /// updates its inode with the next write.
     fn links(&self) -> io::Result<u64> {
         #[cfg(target_os = "linux")]
         {
@@ -241,8 +252,8 @@ impl DiskFile for RealFile {
         let allocated = loop {
             match fallocate(&self.file, FallocateFlags::empty(), 0, size) {
                 Err(Errno::INTR) => {}
-                // If the file system cannot allocate space, the file is sparse, and only a write notices a full
-                // disk.
+                // If the file system cannot allocate space, the file is sparse, and only a write
+                // notices a full disk.
                 Err(error) if UNSUPPORTED.contains(&error) => break self.file.set_len(size),
                 done => break done.map_err(io::Error::from),
             }
@@ -256,11 +267,14 @@ impl DiskFile for RealFile {
     }
 
     fn clear(&self, range: Range<u64>) -> io::Result<()> {
-        // Page by page: Linux caches a larger write as one unit, which each record would then make dirty as a whole.
+        // Page by page: Linux caches a larger write as one unit, which each record would then make
+        // dirty as a whole.
         const ZEROS: &[u8] = &[0; PAGE_BYTES as usize];
         let mut offset = range.start;
         while offset < range.end {
-            let end = (offset + 1).next_multiple_of(ZEROS.len() as u64).min(range.end);
+            let end = (offset + 1)
+                .next_multiple_of(ZEROS.len() as u64)
+                .min(range.end);
             self.write_all_at(&ZEROS[..(end - offset) as usize], offset)?;
             offset = end;
         }
@@ -269,18 +283,24 @@ impl DiskFile for RealFile {
 
     #[cfg(target_os = "linux")]
     fn evict_from(&self, offset: u64) {
-        if let Err(error) = rustix::fs::fadvise(&self.file, offset, None, rustix::fs::Advice::DontNeed) {
+        if let Err(error) =
+            rustix::fs::fadvise(&self.file, offset, None, rustix::fs::Advice::DontNeed)
+        {
             tracing::debug!(%error, "cannot drop a segment from the page cache");
         }
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        // On macOS, `fsync` leaves the data in the drive's cache. The standard library uses `F_FULLFSYNC` there, here and in
-        // `sync_all`, which is why clippy.toml forbids other ways to sync.
+        // On macOS, `fsync` leaves the data in the drive's cache. The standard library uses
+        // `F_FULLFSYNC` there, here and in `sync_all`, which is why clippy.toml forbids other ways
+        // to sync.
         noted(&self.path, "sync", self.file.sync_data())?;
         // A deleted file is lost when this process ends, and acknowledged entries with it.
         if self.had_name && self.links()? == 0 {
-            return Err(io::Error::new(ErrorKind::NotFound, "the file has been deleted"));
+            return Err(io::Error::new(
+                ErrorKind::NotFound,
+                "the file has been deleted",
+            ));
         }
         Ok(())
     }
@@ -294,7 +314,8 @@ mod tests {
 
     const BYTES: u64 = 4 * GIVEN_BACK_BYTES + 1;
 
-    /// Whether an open file in `dir` has no links once it is deleted. On fuse-overlayfs, a storage driver of Docker and Podman, it keeps one.
+    /// Whether an open file in `dir` has no links once it is deleted. On fuse-overlayfs, a storage
+    /// driver of Docker and Podman, it keeps one.
     fn reports_deletions(dir: &Path) -> bool {
         let need = quorate_needs::Need {
             what: "a file system that reports the deletion of an open file",
@@ -312,7 +333,10 @@ mod tests {
         if !reports_deletions(dir.path()) {
             return;
         }
-        let file = RealDisk::new(dir.path()).unwrap().create("segment").unwrap();
+        let file = RealDisk::new(dir.path())
+            .unwrap()
+            .create("segment")
+            .unwrap();
         file.write_all_at(b"entry", 0).unwrap();
         file.sync_data().unwrap();
         fs::remove_file(dir.path().join("segment")).unwrap();

@@ -1,30 +1,34 @@
 //! Opens a log: reads it, finds its end, repairs the end, and rejects a damaged log.
 //!
-//! The writer syncs a batch before it begins the next one, and every record says up to which offset its segment
-//! was durable when the record was written. This tells what a broken record at offset D means:
+//! The writer syncs a batch before it begins the next one, and every record says up to which offset
+//! its segment was durable when the record was written. This tells what a broken record at offset D
+//! means:
 //!
-//! - In a segment that has a successor: damage. The successor was created after a sync of the whole segment,
-//!   and its header says where the records end.
-//! - In the last segment, if a whole record after it says that D was durable: damage. Every later batch
-//!   contains such a record. The writer also writes one (a durability mark of 24 bytes) when the log is opened
-//!   and whenever it runs out of work. It syncs this mark separately only when the log is closed.
-//! - In the last segment without such a record: a torn write. It belongs to the last batch, and nothing proves
-//!   that the sync of this batch returned. It is overwritten with zeros before anything is appended, so that it
-//!   cannot reappear.
+//! - In a segment that has a successor: damage. The successor was created after a sync of the whole
+//!   segment, and its header says where the records end.
+//! - In the last segment, if a whole record after it says that D was durable: damage. Every later
+//!   batch contains such a record. The writer also writes one (a durability mark of 24 bytes) when
+//!   the log is opened and whenever it runs out of work. It syncs this mark separately only when
+//!   the log is closed.
+//! - In the last segment without such a record: a torn write. It belongs to the last batch, and
+//!   nothing proves that the sync of this batch returned. It is overwritten with zeros before
+//!   anything is appended, so that it cannot reappear.
 //!
-//! Damage to the last batches can take these proofs with it, so a log that ends before its `watermark` is damaged
-//! too. That leaves one kind of damage unnoticed: the loss of batches that no mark and no watermark covers any more.
-//! They are removed like a torn write, and reported as [`Torn`] unless they have become zeros. Deletion of a segment is noticed, that of the newest with the help of
-//! `newest`. Damaged entries are never served: every record is verified again when it is read.
+//! Damage to the last batches can take these proofs with it, so a log that ends before its
+//! `watermark` is damaged too. That leaves one kind of damage unnoticed: the loss of batches that
+//! no mark and no watermark covers any more. They are removed like a torn write, and reported as
+//! [`Torn`] unless they have become zeros. Deletion of a segment is noticed, that of the newest
+//! with the help of `newest`. Damaged entries are never served: every record is verified again when
+//! it is read.
 //!
-//! These recovery rules also hold for a recycled segment, whose old records fail their checksums. Parts of a
-//! torn write may lie anywhere among them, so all of them are overwritten with zeros too. That is reported as
-//! [`Torn`] only if the zeros that the writer puts after its records are missing, or a whole record of this
-//! segment follows.
+//! These recovery rules also hold for a recycled segment, whose old records fail their checksums.
+//! Parts of a torn write may lie anywhere among them, so all of them are overwritten with zeros
+//! too. That is reported as [`Torn`] only if the zeros that the writer puts after its records are
+//! missing, or a whole record of this segment follows.
 //!
-//! After a crash of the process alone, the page cache may contain data that is not on disk yet. After a failed
-//! sync, it may even treat pages as clean that never reached the disk. So the last batch is written and synced
-//! again before it counts as durable.
+//! After a crash of the process alone, the page cache may contain data that is not on disk yet.
+//! After a failed sync, it may even treat pages as clean that never reached the disk. So the last
+//! batch is written and synced again before it counts as durable.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -33,8 +37,8 @@ use std::time::Instant;
 use crate::disk::{Disk, DiskFile};
 use crate::error::{OpenError, WriteError};
 use crate::format::{
-    FORMAT_VERSION, HEADER_BLOCK_BYTES, HeaderError, LogState, NUMBER_MAX, SEGMENT_MAX, SegmentHeader,
-    encoded_bytes, imitates_record, segment_seed,
+    FORMAT_VERSION, HEADER_BLOCK_BYTES, HeaderError, LogState, NUMBER_MAX, SEGMENT_MAX,
+    SegmentHeader, encoded_bytes, imitates_record, segment_seed,
 };
 use crate::index::LogIndex;
 use crate::names::{SPARE_NAMES, file_name, parse_name};
@@ -72,13 +76,19 @@ pub(crate) struct Recovered {
 /// Opens the log on `disk`, or creates one if the options allow it.
 pub(crate) fn recover(disk: &dyn Disk, options: &Options) -> Result<Recovered, OpenError> {
     let started = Instant::now();
-    let names = disk.list().map_err(OpenError::io("listing the directory"))?;
+    let names = disk
+        .list()
+        .map_err(OpenError::io("listing the directory"))?;
     let numbers = segment_numbers(&names)?;
     let mut recovered = match numbers.first() {
         None if !options.create => return Err(OpenError::Missing),
         None => {
             let watermark = names.iter().find(|name| *name == watermark::FILE);
-            for note in noted(&names).map(|(_, note)| note).into_iter().chain(watermark) {
+            for note in noted(&names)
+                .map(|(_, note)| note)
+                .into_iter()
+                .chain(watermark)
+            {
                 let removed = disk.remove(note);
                 removed.map_err(OpenError::io("removing what is left of an earlier log"))?;
             }
@@ -88,11 +98,15 @@ pub(crate) fn recover(disk: &dyn Disk, options: &Options) -> Result<Recovered, O
             let watermark = Watermark::read(disk, &names, options.log_id);
             let recovered = read(disk, options, &numbers, watermark)?;
             // The process may have ended before the name of the last segment was durable.
-            disk.sync_dir().map_err(OpenError::io("syncing the directory"))?;
+            disk.sync_dir()
+                .map_err(OpenError::io("syncing the directory"))?;
             recovered
         }
     };
-    for name in names.iter().filter(|name| SPARE_NAMES.contains(&name.as_str())) {
+    for name in names
+        .iter()
+        .filter(|name| SPARE_NAMES.contains(&name.as_str()))
+    {
         remove_spare(disk, name).map_err(OpenError::io("removing a spare segment"))?;
     }
     let purged = recovered.state.purged.map(|position| position.index);
@@ -276,11 +290,16 @@ fn open_segment(
         return Err(damaged("the segment's header has an impossible number"));
     }
     let possible = HEADER_BLOCK_BYTES..=MAX_SEGMENT_BYTES as u32;
-    if !possible.contains(&header.segment_bytes) || !header.segment_bytes.is_multiple_of(HEADER_BLOCK_BYTES) {
+    if !possible.contains(&header.segment_bytes)
+        || !header.segment_bytes.is_multiple_of(HEADER_BLOCK_BYTES)
+    {
         return Err(damaged("the segment's header has an impossible size"));
     }
     if size < u64::from(header.segment_bytes) {
-        let reason = format!("the file ends here, but must have {} bytes", header.segment_bytes);
+        let reason = format!(
+            "the file ends here, but must have {} bytes",
+            header.segment_bytes
+        );
         return Err(OpenError::damaged(number, size, reason));
     }
     Ok((file, header))
@@ -315,7 +334,8 @@ fn walk(
 ) -> Result<Walk, OpenError> {
     let seed = segment_seed(header.log_id, header.segment);
     let reading = || OpenError::io(format!("reading {}", file_name(header.segment)));
-    let damaged = |offset: u32, reason: &str| OpenError::damaged(header.segment, u64::from(offset), reason);
+    let damaged =
+        |offset: u32, reason: &str| OpenError::damaged(header.segment, u64::from(offset), reason);
     let mut scanner = Scanner::new(file, seed, header.segment_bytes);
     let start = HEADER_BLOCK_BYTES;
     let mut tail = Tail {
@@ -370,7 +390,8 @@ fn walk(
     })
 }
 
-/// Rewrites and syncs the records that may not be durable yet, and overwrites what follows them with zeros.
+/// Rewrites and syncs the records that may not be durable yet, and overwrites what follows them
+/// with zeros.
 fn repair(file: &dyn DiskFile, tail: Tail) -> std::io::Result<()> {
     let mut block = Vec::new();
     let mut offset = tail.durable;

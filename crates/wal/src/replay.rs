@@ -1,8 +1,8 @@
 //! Replays records in the order in which they were written.
 //!
-//! The oldest segment may start in the middle of the log, because earlier entries were purged and their
-//! segments deleted. The record of that purge comes later. Until then, the replay assumes that the log is
-//! purged up to the start of the segment, and it verifies this at the end.
+//! The oldest segment may start in the middle of the log, because earlier entries were purged and
+//! their segments deleted. The record of that purge comes later. Until then, the replay assumes
+//! that the log is purged up to the start of the segment, and it verifies this at the end.
 
 use bytes::Bytes;
 
@@ -129,7 +129,8 @@ impl Replay {
         self.index.truncate_after(index_of(last));
         let start = index_of(self.index.purged());
         if start > index_of(self.state.purged) && index_of(last) < start {
-            // The truncation goes back to entries of deleted segments. The log continues from there.
+            // The truncation goes back to entries of deleted segments. The log continues from
+            // there.
             self.index.force_purged(last);
         }
     }

@@ -4,7 +4,8 @@ use std::io;
 
 use crate::disk::DiskFile;
 use crate::format::{
-    HEADER_BLOCK_BYTES, Kind, RECORD_HEADER_BYTES, RecordHeader, checksum_ok, encoded_bytes, zeros_end,
+    HEADER_BLOCK_BYTES, Kind, RECORD_HEADER_BYTES, RecordHeader, checksum_ok, encoded_bytes,
+    zeros_end,
 };
 
 /// How much is read at once.
@@ -86,7 +87,10 @@ impl<'a> Scanner<'a> {
     }
 
     /// The record at `offset`; the inner error says why there is none.
-    pub(crate) fn record(&mut self, offset: u32) -> io::Result<Result<ScannedRecord<'_>, &'static str>> {
+    pub(crate) fn record(
+        &mut self,
+        offset: u32,
+    ) -> io::Result<Result<ScannedRecord<'_>, &'static str>> {
         if offset + RECORD_HEADER_BYTES > self.size {
             return Ok(Err("the segment ends here"));
         }
@@ -105,8 +109,8 @@ impl<'a> Scanner<'a> {
         Ok(record.ok_or("the checksum of a record is wrong"))
     }
 
-    /// Searches everything from `start`, where the record with the number `sequence` belongs, to the end of the
-    /// segment.
+    /// Searches everything from `start`, where the record with the number `sequence` belongs, to
+    /// the end of the segment.
     pub(crate) fn behind(&mut self, start: u32, sequence: u64) -> io::Result<Behind> {
         let first = self.bytes(start, zeros_end(start).min(self.size) - start)?;
         let mut behind = Behind {
@@ -122,7 +126,9 @@ impl<'a> Scanner<'a> {
             if let Some(end) = nonzero_end(block) {
                 behind.nonzero_end = block_start + end;
                 for offset in candidates(block, block_start, start, sequence) {
-                    let Ok(found) = self.record(offset)? else { continue };
+                    let Ok(found) = self.record(offset)? else {
+                        continue;
+                    };
                     behind.has_records = true;
                     if found.durable > start {
                         behind.proof_offset = Some(offset);
@@ -136,7 +142,8 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// End of the last byte in `block` that is not zero. Compares pages first, because most of a segment is zeros.
+/// End of the last byte in `block` that is not zero. Compares pages first, because most of a
+/// segment is zeros.
 fn nonzero_end(block: &[u8]) -> Option<u32> {
     const PAGE: usize = 4096;
     let page = block
@@ -149,8 +156,8 @@ fn nonzero_end(block: &[u8]) -> Option<u32> {
     Some((page * PAGE + last) as u32 + 1)
 }
 
-/// Offsets in `block` at which a record may start, if the one at `start` has the number `sequence`. The old
-/// records of a recycled segment have lower numbers.
+/// Offsets in `block` at which a record may start, if the one at `start` has the number `sequence`.
+/// The old records of a recycled segment have lower numbers.
 fn candidates(block: &[u8], block_start: u32, start: u32, sequence: u64) -> Vec<u32> {
     assert!(
         block_start.is_multiple_of(8) && start >= HEADER_BLOCK_BYTES,
@@ -164,9 +171,11 @@ fn candidates(block: &[u8], block_start: u32, start: u32, sequence: u64) -> Vec<
             Some(bytes) => {
                 let mut array = [0; RECORD_HEADER_BYTES as usize];
                 array.copy_from_slice(bytes);
-                let possible = sequence..=sequence + u64::from((offset - start) / RECORD_HEADER_BYTES);
-                let fits =
-                    |header: RecordHeader| possible.contains(&header.sequence) && header.durable <= offset;
+                let possible =
+                    sequence..=sequence + u64::from((offset - start) / RECORD_HEADER_BYTES);
+                let fits = |header: RecordHeader| {
+                    possible.contains(&header.sequence) && header.durable <= offset
+                };
                 if RecordHeader::parse(&array).is_ok_and(fits) {
                     offsets.push(offset);
                 }

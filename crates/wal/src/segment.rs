@@ -1,12 +1,13 @@
 //! Creates segment files, and recycles them.
 //!
-//! A segment begins as a spare: a file of full size that is either newly allocated or a purged segment. It is
-//! given its header, synced, and only then renamed to its number. So a numbered file without a complete header is
-//! damaged. Spares are deleted when the log is opened, so a crash may leave them in any state.
+//! A segment begins as a spare: a file of full size that is either newly allocated or a purged
+//! segment. It is given its header, synced, and only then renamed to its number. So a numbered file
+//! without a complete header is damaged. Spares are deleted when the log is opened, so a crash may
+//! leave them in any state.
 //!
-//! A sync of blocks that were never written also waits for the file system's journal, so a new segment is cleared
-//! ahead of the records, which doubles the bytes written. A recycled one needs no clearing. Its old records stay
-//! in the file, but their checksums are those of another segment.
+//! A sync of blocks that were never written also waits for the file system's journal, so a new
+//! segment is cleared ahead of the records, which doubles the bytes written. A recycled one needs
+//! no clearing. Its old records stay in the file, but their checksums are those of another segment.
 
 use std::io;
 use std::sync::Arc;
@@ -21,13 +22,13 @@ pub(crate) struct Segment {
     pub(crate) number: u32,
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) bytes: u32,
-    /// Largest index of any entry ever written to it. The segment can be deleted once the log is purged up to
-    /// there.
+    /// Largest index of any entry ever written to it. The segment can be deleted once the log is
+    /// purged up to there.
     pub(crate) max_index: Option<u64>,
     /// See [`SegmentHeader::is_recycled`].
     pub(crate) is_recycled: bool,
-    /// Whether a payload in it [imitates a record](crate::format::imitates_record). Left over in a recycled segment,
-    /// that could pass for the proof of a lost write, and the log would not open.
+    /// Whether a payload in it [imitates a record](crate::format::imitates_record). Left over in a
+    /// recycled segment, that could pass for the proof of a lost write, and the log would not open.
     pub(crate) has_imitation: bool,
 }
 
@@ -83,8 +84,8 @@ impl Spares {
         Ok(())
     }
 
-    /// Keeps a purged segment as a spare. Deletes it instead if there are enough, if it has another size or an
-    /// imitation, or if a reader still holds it and must find its entries there.
+    /// Keeps a purged segment as a spare. Deletes it instead if there are enough, if it has another
+    /// size or an imitation, or if a reader still holds it and must find its entries there.
     pub(crate) fn recycle(&mut self, disk: &dyn Disk, segment: &Segment) -> io::Result<()> {
         let is_fit = segment.bytes == self.segment_bytes
             && !segment.has_imitation
@@ -117,8 +118,9 @@ impl Spares {
         Ok(())
     }
 
-    /// Turns a spare, which is created if necessary, into the segment that `header` describes. The spare
-    /// determines `is_recycled`, and may be larger. Can be called again after [`WriteError::Full`].
+    /// Turns a spare, which is created if necessary, into the segment that `header` describes. The
+    /// spare determines `is_recycled`, and may be larger. Can be called again after
+    /// [`WriteError::Full`].
     pub(crate) fn activate(
         &mut self,
         disk: &dyn Disk,
@@ -161,8 +163,8 @@ pub(crate) fn remove_spare(disk: &dyn Disk, name: &str) -> io::Result<()> {
     }
 }
 
-/// Deletes a segment. The removal is durable before the next one begins, so that a crash leaves no gap in the
-/// numbers.
+/// Deletes a segment. The removal is durable before the next one begins, so that a crash leaves no
+/// gap in the numbers.
 pub(crate) fn remove_segment(disk: &dyn Disk, number: u32) -> io::Result<()> {
     disk.remove(&file_name(number))?;
     disk.sync_dir()

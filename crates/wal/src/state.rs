@@ -1,7 +1,7 @@
 //! The log as callers see it, and the queue of requests.
 //!
-//! A request updates the log and is queued under the same lock, so that both happen in the same order. The
-//! writer takes batches from the front of the queue.
+//! A request updates the log and is queued under the same lock, so that both happen in the same
+//! order. The writer takes batches from the front of the queue.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -138,7 +138,11 @@ impl State {
         }
         self.waiting += usize::from(done.is_some());
         self.queued_bytes += bytes;
-        self.queue.push_back(Request { records, bytes, done });
+        self.queue.push_back(Request {
+            records,
+            bytes,
+            done,
+        });
     }
 
     /// Whether a queued request has a callback.
@@ -146,8 +150,8 @@ impl State {
         self.waiting > 0
     }
 
-    /// Takes the next batch: whole requests until `limit` bytes are reached. With `all`, also if only a
-    /// committed mark is queued.
+    /// Takes the next batch: whole requests until `limit` bytes are reached. With `all`, also if
+    /// only a committed mark is queued.
     pub(crate) fn take_batch(&mut self, limit: usize, all: bool) -> Option<Batch> {
         if self.waiting == 0 && (self.queue.is_empty() || !all) {
             return None;
@@ -162,7 +166,8 @@ impl State {
             batch.dones.extend(request.done);
             for record in request.records {
                 match record {
-                    // Only the newest counts. It is written last, after everything that it may refer to.
+                    // Only the newest counts. It is written last, after everything that it may
+                    // refer to.
                     Record::Committed(_) => committed = Some(record),
                     record => batch.records.push(record),
                 }
@@ -172,7 +177,8 @@ impl State {
         Some(batch)
     }
 
-    /// Records that a batch is durable: its entries can be read from disk, and its bytes have left the queue.
+    /// Records that a batch is durable: its entries can be read from disk, and its bytes have left
+    /// the queue.
     pub(crate) fn mark_durable(&mut self, placed: &[(u64, u64, Location)], bytes: usize) {
         for (index, ticket, location) in placed {
             self.index.mark_durable(*index, *ticket, *location);

@@ -48,7 +48,8 @@ pub(crate) enum Record {
     Vote(Bytes),
     /// The committed mark: what the caller knows to be committed.
     Committed(Bytes),
-    /// Removes entries above this position. `None` removes all entries of a log that was never purged.
+    /// Removes entries above this position. `None` removes all entries of a log that was never
+    /// purged.
     Truncate(Option<Position>),
     /// Removes entries up to and including this position.
     Purge(Position),

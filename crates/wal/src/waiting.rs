@@ -1,6 +1,8 @@
-//! A hook that lets the async runtime move other tasks off a thread before a read blocks on the disk.
+//! A hook that lets the async runtime move other tasks off a thread before a read blocks on the
+//! disk.
 //!
-//! Calling the hook for every read would cost a thread wake-up each time, so a read first tries the page cache.
+//! Calling the hook for every read would cost a thread wake-up each time, so a read first tries the
+//! page cache.
 
 use std::fs::File;
 use std::sync::OnceLock;
@@ -10,20 +12,24 @@ pub type Wait = fn(&mut dyn FnMut());
 
 static WAIT: OnceLock<Wait> = OnceLock::new();
 
-/// From now on, reads of real files that may have to wait go through `wait`. Only the first call counts.
+/// From now on, reads of real files that may have to wait go through `wait`. Only the first call
+/// counts.
 pub fn wait_through(wait: Wait) {
     WAIT.get_or_init(|| wait);
 }
 
 /// Calls `work`, which may wait for the disk.
 pub(crate) fn waiting<T>(mut work: impl FnMut() -> T) -> T {
-    let Some(wait) = WAIT.get() else { return work() };
+    let Some(wait) = WAIT.get() else {
+        return work();
+    };
     let mut result = None;
     wait(&mut || result = Some(work()));
     result.expect("`wait` calls its argument")
 }
 
-/// Fills `buffer` from the kernel's cache. Returns `false` if that lacks a part, and on file systems that cannot tell.
+/// Fills `buffer` from the kernel's cache. Returns `false` if that lacks a part, and on file
+/// systems that cannot tell.
 #[cfg(target_os = "linux")]
 pub(crate) fn read_cached(file: &File, buffer: &mut [u8], offset: u64) -> bool {
     use rustix::io::{IoSliceMut, ReadWriteFlags, preadv2};
@@ -61,7 +67,8 @@ mod tests {
         let bytes = b"0123456".repeat(4 << 20);
         file.write_all_at(&bytes, 0).unwrap();
         file.sync_data().unwrap();
-        // Asking the cache starts readahead. If the disk is quick, or this thread is preempted, that read finds all pages cached.
+        // Asking the cache starts readahead. If the disk is quick, or this thread is preempted,
+        // that read finds all pages cached.
         let misses_the_cache = |_| {
             file.evict_from(0);
             assert!(file.read_vec_at(bytes.len() - 3, 3).unwrap() == bytes[3..]);

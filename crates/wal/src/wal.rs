@@ -26,20 +26,20 @@ use crate::writer::{Driven, Writer};
 
 /// The log of a node. Clones share it; dropping the last one closes it.
 ///
-/// A write request takes effect in memory before the call returns. It is queued, and its `done` is called once
-/// it is durable. The writer calls these callbacks in the order of the requests. They must return quickly, and
-/// can use the log except for [`Wal::drive`]. A rejected request changes nothing: its `done` receives the error
-/// on the caller's thread before the call returns.
+/// A write request takes effect in memory before the call returns. It is queued, and its `done` is
+/// called once it is durable. The writer calls these callbacks in the order of the requests. They
+/// must return quickly, and can use the log except for [`Wal::drive`]. A rejected request changes
+/// nothing: its `done` receives the error on the caller's thread before the call returns.
 ///
-/// - `InvalidInput`: the request does not fit the log (it leaves a gap, is too long, or exceeds the largest
-///   index);
+/// - `InvalidInput`: the request does not fit the log (it leaves a gap, is too long, or exceeds the
+///   largest index);
 /// - `QuotaExceeded`: the queue would exceed [`Options::queue_bytes`];
 /// - `NotConnected`: the log is closed;
 /// - any other error: the log has failed.
 ///
-/// A failed sync, or any other I/O error except a full disk, is permanent: all waiting and later requests get
-/// the error, and the node must stop. If the writer panics, the callbacks of the batch that it was writing are
-/// dropped without being called, and all other requests get an error.
+/// A failed sync, or any other I/O error except a full disk, is permanent: all waiting and later
+/// requests get the error, and the node must stop. If the writer panics, the callbacks of the batch
+/// that it was writing are dropped without being called, and all other requests get an error.
 #[derive(Clone)]
 pub struct Wal {
     inner: Arc<Inner>,
@@ -51,7 +51,8 @@ struct Inner {
     thread_id: Option<ThreadId>,
 }
 
-/// Like [`Wal::open`], for a log that notes how far it is durable: before a vote is acknowledged, and otherwise within `interval`.
+/// Like [`Wal::open`], for a log that notes how far it is durable: before a vote is acknowledged,
+/// and otherwise within `interval`.
 ///
 /// # Errors
 /// See [`Wal::open`].
@@ -84,13 +85,23 @@ impl Wal {
         state.vote = recovered.state.vote.clone();
         state.committed = recovered.state.committed.clone();
         for segment in &recovered.segments {
-            state.files.insert(segment.number, Arc::clone(&segment.file));
+            state
+                .files
+                .insert(segment.number, Arc::clone(&segment.file));
             state.counters.disk_bytes += u64::from(segment.bytes);
         }
         state.counters.segments = recovered.segments.len();
-        let mut writer = Writer::new(disk, &options, recovered.segments, recovered.end, recovered.state);
+        let mut writer = Writer::new(
+            disk,
+            &options,
+            recovered.segments,
+            recovered.end,
+            recovered.state,
+        );
         writer.watermark = watermark;
-        writer.mark().map_err(OpenError::io("writing the first mark"))?;
+        writer
+            .mark()
+            .map_err(OpenError::io("writing the first mark"))?;
         let shared = Arc::new(SharedLog {
             state: Mutex::new(state),
             wake: Condvar::new(),
@@ -99,7 +110,9 @@ impl Wal {
         });
         let thread = match shared.options.drive {
             Drive::Caller => None,
-            Drive::Thread => Some(spawn(&shared).map_err(OpenError::io("starting the log's thread"))?),
+            Drive::Thread => {
+                Some(spawn(&shared).map_err(OpenError::io("starting the log's thread"))?)
+            }
         };
         let thread_id = thread.as_ref().map(|handle| handle.thread().id());
         let inner = Arc::new(Inner {
@@ -110,7 +123,8 @@ impl Wal {
         Ok((Wal { inner }, recovered.report))
     }
 
-    /// Appends entries with consecutive indexes. The first entry ever written to a log can have any index.
+    /// Appends entries with consecutive indexes. The first entry ever written to a log can have any
+    /// index.
     pub fn append(&self, entries: Vec<Entry>, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         let bytes = entries.iter().map(|entry| entry.payload.len()).sum();
         let max_record_bytes = self.inner.shared.options.max_record_bytes;
@@ -119,7 +133,9 @@ impl Wal {
             let mut records = Vec::with_capacity(entries.len());
             for entry in entries {
                 let ticket = state.ticket();
-                let fits = state.index.append(entry.position, Durability::Pending { ticket });
+                let fits = state
+                    .index
+                    .append(entry.position, Durability::Pending { ticket });
                 assert!(fits.is_ok(), "entries were checked");
                 state.cache.push(entry.clone());
                 records.push(Record::Entry { ticket, entry });
@@ -138,10 +154,10 @@ impl Wal {
         });
     }
 
-    /// Saves the committed mark, which tells the caller what is committed: up to [`MAX_STATE_BYTES`] bytes,
-    /// which the log does not interpret. It is written with the next batch, after all earlier requests, and
-    /// never causes a sync itself. After a crash an older mark may be restored, but never one that refers to
-    /// lost entries.
+    /// Saves the committed mark, which tells the caller what is committed: up to
+    /// [`MAX_STATE_BYTES`] bytes, which the log does not interpret. It is written with the next
+    /// batch, after all earlier requests, and never causes a sync itself. After a crash an older
+    /// mark may be restored, but never one that refers to lost entries.
     ///
     /// # Errors
     /// If it is too long, the queue is full, or the log is closed or has failed.
@@ -154,9 +170,13 @@ impl Wal {
         Ok(())
     }
 
-    /// Removes entries with an index above `last`, or all entries if it is `None`. Purged entries do not come
-    /// back: an index below [`Wal::purged`] has the same effect as that one.
-    pub fn truncate_after(&self, last: Option<u64>, done: impl FnOnce(io::Result<()>) + Send + 'static) {
+    /// Removes entries with an index above `last`, or all entries if it is `None`. Purged entries
+    /// do not come back: an index below [`Wal::purged`] has the same effect as that one.
+    pub fn truncate_after(
+        &self,
+        last: Option<u64>,
+        done: impl FnOnce(io::Result<()>) + Send + 'static,
+    ) {
         self.submit(0, Box::new(done), |state| {
             if !state.index.truncate_after(last) {
                 return Ok(Vec::new());
@@ -167,8 +187,9 @@ impl Wal {
         });
     }
 
-    /// Removes entries up to and including `upto`. If that is beyond the last entry, the log continues after
-    /// it. The purge is durable before any file is deleted. Purging less than before has no effect.
+    /// Removes entries up to and including `upto`. If that is beyond the last entry, the log
+    /// continues after it. The purge is durable before any file is deleted. Purging less than
+    /// before has no effect.
     pub fn purge(&self, upto: Position, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         self.submit(0, Box::new(done), |state| {
             check_index(upto)?;
@@ -184,8 +205,14 @@ impl Wal {
         });
     }
 
-    /// Submits a request. `change` updates the state that callers see, and returns the records to write.
-    fn submit(&self, bytes: usize, done: Done, change: impl FnOnce(&mut State) -> io::Result<Vec<Record>>) {
+    /// Submits a request. `change` updates the state that callers see, and returns the records to
+    /// write.
+    fn submit(
+        &self,
+        bytes: usize,
+        done: Done,
+        change: impl FnOnce(&mut State) -> io::Result<Vec<Record>>,
+    ) {
         let shared = &self.inner.shared;
         let mut state = shared.state.lock();
         let changed = state
@@ -232,19 +259,19 @@ impl Wal {
         self.inner.shared.state.lock().index.position(index)
     }
 
-    /// Index of the last entry that is followed by at least this many bytes of payload on disk. Purging up to
-    /// it keeps them.
+    /// Index of the last entry that is followed by at least this many bytes of payload on disk.
+    /// Purging up to it keeps them.
     pub fn last_before(&self, bytes: u64) -> Option<u64> {
         self.inner.shared.state.lock().index.last_before(bytes)
     }
 
-    /// Reads entries of `range` in order, up to `max_bytes` of payload, but at least one if there is any. Skips
-    /// entries that are purged or do not exist yet. May read from disk, so async code should only read recent
-    /// entries.
+    /// Reads entries of `range` in order, up to `max_bytes` of payload, but at least one if there
+    /// is any. Skips entries that are purged or do not exist yet. May read from disk, so async code
+    /// should only read recent entries.
     ///
     /// # Errors
-    /// `InvalidData` if a record on disk is damaged; the message contains the segment and offset. Otherwise any
-    /// I/O error.
+    /// `InvalidData` if a record on disk is damaged; the message contains the segment and offset.
+    /// Otherwise any I/O error.
     pub fn read(&self, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
         let plan = Plan::new(&self.inner.shared.state.lock(), range, max_bytes)?;
         plan.run(self.inner.shared.options.log_id)
@@ -290,8 +317,8 @@ impl Wal {
             .step(&self.inner.shared.state, false)
     }
 
-    /// Writes and syncs all queued requests, and stops the thread. If the disk is full, these requests fail
-    /// instead. Later requests are rejected, but entries can still be read.
+    /// Writes and syncs all queued requests, and stops the thread. If the disk is full, these
+    /// requests fail instead. Later requests are rejected, but entries can still be read.
     pub fn close(&self) {
         self.inner.close();
     }
@@ -305,8 +332,8 @@ impl Inner {
         };
         self.shared.wake.notify_all();
         match self.thread_id {
-            // During a panic the writer may be in the middle of a step, so nothing more is written, as after a
-            // power cut.
+            // During a panic the writer may be in the middle of a step, so nothing more is written,
+            // as after a power cut.
             None if first && !thread::panicking() => self.shared.drain(),
             None => {}
             // Called from a callback: the thread ends once the callback has returned.
@@ -371,7 +398,9 @@ fn check_state(bytes: &Bytes, what: &str) -> io::Result<()> {
 
 fn refuse_misfit(position: Position, misfit: Misfit) -> io::Error {
     refuse(match misfit {
-        Misfit::NotNext { expected } => format!("entry {position} would leave a gap: {expected} is next"),
+        Misfit::NotNext { expected } => {
+            format!("entry {position} would leave a gap: {expected} is next")
+        }
         Misfit::PurgeLeavesGap { first } => {
             format!("a purge up to {position} would leave a gap: the first entry is {first}")
         }

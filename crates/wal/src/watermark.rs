@@ -1,8 +1,9 @@
-//! Notes in a file of its own how far the log is durable, so that the loss of its end is noticed: zeros in place of the last
-//! records look as if those had never been written.
+//! Notes in a file of its own how far the log is durable, so that the loss of its end is noticed:
+//! zeros in place of the last records look as if those had never been written.
 //!
-//! The watermark is written only after the records that it covers are durable, and may lag behind them, as it does after a power
-//! cut or an earlier release. So it needs no sync, a damaged one counts as none, and an error is no reason to stop the log.
+//! The watermark is written only after the records that it covers are durable, and may lag behind
+//! them, as it does after a power cut or an earlier release. So it needs no sync, a damaged one
+//! counts as none, and an error is no reason to stop the log.
 
 use std::io;
 use std::sync::Arc;
@@ -91,7 +92,10 @@ impl Keeper {
         };
         self.next = Instant::now() + self.interval;
         let bytes = watermark.encode(self.log_id);
-        if let Err(error) = self.file(disk).and_then(|file| file.write_all_at(&bytes, 0)) {
+        if let Err(error) = self
+            .file(disk)
+            .and_then(|file| file.write_all_at(&bytes, 0))
+        {
             tracing::debug!(%error, "cannot record how far the log is durable");
         }
     }

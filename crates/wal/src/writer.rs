@@ -1,10 +1,12 @@
-//! The writer of the log: takes a batch of requests, writes it to disk, syncs, and then calls the callbacks.
+//! The writer of the log: takes a batch of requests, writes it to disk, syncs, and then calls the
+//! callbacks.
 //!
-//! No callback reports success before the sync of its records has returned. Every step can be repeated: if the
-//! disk is full, the batch is kept, and the next step writes the same bytes at the same offset. After any other
-//! error, the log accepts no more writes.
+//! No callback reports success before the sync of its records has returned. Every step can be
+//! repeated: if the disk is full, the batch is kept, and the next step writes the same bytes at the
+//! same offset. After any other error, the log accepts no more writes.
 //!
-//! The log does not use `O_DIRECT` or `O_DSYNC`, which are not measurably faster on a disk without FUA (`crates/wal/examples/floor.rs`).
+//! The log does not use `O_DIRECT` or `O_DSYNC`, which are not measurably faster on a disk without
+//! FUA (`crates/wal/examples/floor.rs`).
 
 mod upkeep;
 
@@ -17,8 +19,9 @@ use parking_lot::Mutex;
 use crate::disk::Disk;
 use crate::error::{Failure, WriteError};
 use crate::format::{
-    HEADER_BLOCK_BYTES, Kind, LogState, NUMBER_MAX, PAGE_BYTES, Placement, SEGMENT_MAX, SegmentHeader,
-    encode, encode_position, encoded_bytes, entry_payload_bytes, imitates_record, segment_seed, zeros_end,
+    HEADER_BLOCK_BYTES, Kind, LogState, NUMBER_MAX, PAGE_BYTES, Placement, SEGMENT_MAX,
+    SegmentHeader, encode, encode_position, encoded_bytes, entry_payload_bytes, imitates_record,
+    segment_seed, zeros_end,
 };
 use crate::options::{Options, SyncObserver};
 use crate::recovery::End;
@@ -29,7 +32,8 @@ use crate::watermark::Keeper;
 
 /// Size of a write. A batch may need several writes before its sync.
 const WRITE_BYTES: usize = 4 << 20;
-/// The vote is written again after this many bytes, which shows that damage before it hides no later vote.
+/// The vote is written again after this many bytes, which shows that damage before it hides no
+/// later vote.
 const REPEAT_VOTE_BYTES: u32 = 64 << 10;
 /// Interval between warnings about a full disk.
 const STALL_WARNING_EVERY: Duration = Duration::from_secs(10);
@@ -133,7 +137,8 @@ impl Writer {
         &self.segments[self.segments.len() - 1]
     }
 
-    /// Writes one batch if there is one. With `all`, also a committed mark that no caller is waiting for.
+    /// Writes one batch if there is one. With `all`, also a committed mark that no caller is
+    /// waiting for.
     pub(crate) fn step(&mut self, shared: &Mutex<State>, all: bool) -> Driven {
         if shared.lock().failure().is_some() {
             return self.abandon(shared);
@@ -187,7 +192,9 @@ impl Writer {
             }
             let location = self.encode(record);
             if let Record::Entry { ticket, entry } = record {
-                progress.placed.push((entry.position.index, *ticket, location));
+                progress
+                    .placed
+                    .push((entry.position.index, *ticket, location));
             }
             progress.encoded += 1;
             if self.buffer.len() >= WRITE_BYTES {
@@ -291,16 +298,17 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes the buffer, whose records end at `end`, to a recycled segment. Adds zeros up to the end of a page,
-    /// with room for a durability mark: they show recovery that nothing is torn, and the system would read a page
-    /// from the disk before it changes only a part of it.
+    /// Writes the buffer, whose records end at `end`, to a recycled segment. Adds zeros up to the
+    /// end of a page, with room for a durability mark: they show recovery that nothing is torn, and
+    /// the system would read a page from the disk before it changes only a part of it.
     fn write_with_zeros(&mut self, end: u32) -> std::io::Result<()> {
         let start = self.end.written;
         let cleared = zeros_end(end + encoded_bytes(0)).min(self.active().bytes);
         if cleared > self.cleared {
             self.buffer.resize((cleared - start) as usize, 0);
         }
-        // The next batch changes the last page again, so it must not be cached in one unit with the pages before it.
+        // The next batch changes the last page again, so it must not be cached in one unit with the
+        // pages before it.
         let last_page = end - end % PAGE_BYTES;
         let is_long = last_page >= start + PAGE_BYTES;
         let split = if is_long { last_page } else { start };
@@ -320,7 +328,10 @@ impl Writer {
             return Ok(());
         }
         let started = Instant::now();
-        self.active().file.sync_data().map_err(WriteError::of_sync)?;
+        self.active()
+            .file
+            .sync_data()
+            .map_err(WriteError::of_sync)?;
         self.last_sync = started.elapsed();
         self.syncs += 1;
         self.end.durable = self.end.written;
@@ -357,7 +368,8 @@ impl Writer {
         Ok(())
     }
 
-    /// The batch is durable: notifies callers in order, and then does work that no caller is waiting for.
+    /// The batch is durable: notifies callers in order, and then does work that no caller is
+    /// waiting for.
     fn finish(&mut self, shared: &Mutex<State>, progress: Progress) -> Driven {
         self.stall_warned_at = None;
         self.purged = self.state.purged.map(|position| position.index);
@@ -367,7 +379,9 @@ impl Writer {
                 if state.files.contains_key(&segment.number) {
                     break;
                 }
-                state.files.insert(segment.number, Arc::clone(&segment.file));
+                state
+                    .files
+                    .insert(segment.number, Arc::clone(&segment.file));
             }
             state.mark_durable(&progress.placed, progress.batch.bytes);
             state.stalled_since = None;
@@ -387,7 +401,11 @@ impl Writer {
 
     fn publish(&self, counters: &mut crate::state::Counters) {
         counters.segments = self.segments.len();
-        counters.disk_bytes = self.segments.iter().map(|segment| u64::from(segment.bytes)).sum();
+        counters.disk_bytes = self
+            .segments
+            .iter()
+            .map(|segment| u64::from(segment.bytes))
+            .sum();
         counters.syncs = self.syncs;
         counters.last_sync = self.last_sync;
     }
@@ -429,7 +447,8 @@ impl Writer {
             dones.extend(state.abandon());
             state.failure().cloned()
         };
-        let failure = failure.unwrap_or_else(|| Failure::text(std::io::ErrorKind::NotConnected, "closed"));
+        let failure =
+            failure.unwrap_or_else(|| Failure::text(std::io::ErrorKind::NotConnected, "closed"));
         for done in dones {
             done(Err(failure.to_io()));
         }

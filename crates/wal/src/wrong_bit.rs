@@ -1,11 +1,13 @@
-//! Locates a single flipped bit from a 32-bit CRC. The log and the store both use this to correct damage.
+//! Locates a single flipped bit from a 32-bit CRC. The log and the store both use this to correct
+//! damage.
 
 /// The reflected polynomial of CRC-32, which sled uses.
 pub const CRC32: u32 = 0xedb8_8320;
 /// The reflected polynomial of CRC-32C.
 pub const CRC32C: u32 = 0x82f6_3b78;
 
-/// The bit of a message of length `bytes` whose flip explains `syndrome`, the XOR of the stored and the computed checksum.
+/// The bit of a message of length `bytes` whose flip explains `syndrome`, the XOR of the stored and
+/// the computed checksum.
 pub fn find(polynomial: u32, syndrome: u32, bytes: usize) -> Option<usize> {
     // A CRC is linear: the effect of a bit depends only on its distance from the end.
     let mut change = 1_u32;

@@ -19,7 +19,9 @@ PASSWORD = "a: $(secret)"
 
 def install(values):
     command = [programs.helm(), "install", "--dry-run=client", "quorate", CHART, f"--set={values}"]
-    return subprocess.run(command, env={"KUBECONFIG": "/dev/null"}, text=True, capture_output=True, check=False)
+    return subprocess.run(
+        command, env={"KUBECONFIG": "/dev/null"}, text=True, capture_output=True, check=False
+    )
 
 
 class Values(unittest.TestCase):
@@ -48,31 +50,49 @@ class Values(unittest.TestCase):
         self.assertIn("secureTransprot", install("auth.client.secureTransprot=true").stderr)
 
     def test_what_has_no_effect_or_risks_data_is_a_warning(self):
-        notes = install("persistence.enabled=false,defrag.enabled=true,auth.rbac.rootPassword=x").stdout
-        self.assertEqual(re.findall(r"^WARNING: (\S+)", notes, re.MULTILINE), ["persistence.enabled", "defrag"])
+        notes = install(
+            "persistence.enabled=false,defrag.enabled=true,auth.rbac.rootPassword=x"
+        ).stdout
+        self.assertEqual(
+            re.findall(r"^WARNING: (\S+)", notes, re.MULTILINE), ["persistence.enabled", "defrag"]
+        )
 
     def test_the_alerts_are_those_of_the_release_alone(self):
-        rendered = install("metrics.podMonitor.enabled=true,metrics.prometheusRule.enabled=true").stdout
+        rendered = install(
+            "metrics.podMonitor.enabled=true,metrics.prometheusRule.enabled=true"
+        ).stdout
         rules = (ROOT / "deploy/observe/rules.yml").read_text()
         self.assertEqual(rendered.count("- alert:"), rules.count("- alert:"))
-        self.assertEqual(rendered.count('cluster="default/quorate"'), len(re.findall(r'job="|cluster:\w+:\w+ ', rules)))
+        self.assertEqual(
+            rendered.count('cluster="default/quorate"'),
+            len(re.findall(r'job="|cluster:\w+:\w+ ', rules)),
+        )
 
     def test_nodes_and_balancers_get_the_revocation_list(self) -> None:
         tls = "secureTransport=true existingSecret=tls caFilename=ca clientCertFilename=cert clientKeyFilename=key crlFilename=crl"
-        rendered = install(",".join(["balancer.enabled=true", *(f"auth.client.{value}" for value in tls.split())])).stdout
+        rendered = install(
+            ",".join(["balancer.enabled=true", *(f"auth.client.{value}" for value in tls.split())])
+        ).stdout
         for kind in ("StatefulSet", "Deployment"):
             manifest = next(part for part in rendered.split("\n---\n") if f"\nkind: {kind}" in part)
             self.assertIn("QUORATE_CLIENT_CRL_FILE, value: /certs/client/client-crl.pem", manifest)
             self.assertIn('{key: "crl", path: client-crl.pem}', manifest)
 
     def test_an_alert_covers_the_backup_job(self) -> None:
-        rendered = install("disasterRecovery.enabled=true,metrics.prometheusRule.enabled=true").stdout
+        rendered = install(
+            "disasterRecovery.enabled=true,metrics.prometheusRule.enabled=true"
+        ).stdout
         job = re.search(r'kind: CronJob\nmetadata:\n  name: (".*")', rendered)[1]
-        self.assertIn(f'kube_cronjob_status_last_successful_time{{namespace="default", cronjob={job}}}', rendered)
+        self.assertIn(
+            f'kube_cronjob_status_last_successful_time{{namespace="default", cronjob={job}}}',
+            rendered,
+        )
 
     def test_passwords_are_the_same_at_each_rendering_or_cannot_be_replaced(self):
         def secret(values):
-            return next(part for part in install(values).stdout.split("\n---\n") if "kind: Secret" in part)
+            return next(
+                part for part in install(values).stdout.split("\n---\n") if "kind: Secret" in part
+            )
 
         self.assertEqual(secret("auth.rbac.rootPassword=x"), secret("auth.rbac.rootPassword=x"))
         self.assertNotIn("immutable", secret("auth.rbac.rootPassword=x"))
@@ -80,9 +100,17 @@ class Values(unittest.TestCase):
 
     def test_the_restore_from_an_archive_gets_its_point_and_the_credentials_of_the_nodes(self):
         source = "startFromArchive.enabled=true,startFromArchive.url=s3://b/q,startFromArchive.to=1000000000123,startFromArchive.timeline=2"
-        rendered = install(f"{source},extraEnvVarsSecret=s3,extraEnvVars[0].name=AWS_REGION,extraVolumeMounts[0].name=key").stdout
+        rendered = install(
+            f"{source},extraEnvVarsSecret=s3,extraEnvVars[0].name=AWS_REGION,extraVolumeMounts[0].name=key"
+        ).stdout
         prepare, node = rendered.split("initContainers:")[1].split("containers:")
-        for expected in ['TO, value: "1000000000123"', 'BUMP, value: "1000000000"', 'secretRef: {name: "s3"}', "AWS_REGION", "name: key"]:
+        for expected in [
+            'TO, value: "1000000000123"',
+            'BUMP, value: "1000000000"',
+            'secretRef: {name: "s3"}',
+            "AWS_REGION",
+            "name: key",
+        ]:
             self.assertIn(expected, prepare)
         self.assertIn('TIMELINE, value: "2"', prepare)
         self.assertIn("restore.quorate", node)
@@ -90,11 +118,17 @@ class Values(unittest.TestCase):
     def test_every_container_has_one_temporary_directory(self) -> None:
         all_pods = "balancer.enabled=true,webapp.enabled=true,disasterRecovery.enabled=true"
         own_mount = "extraVolumeMounts[0].name=own,extraVolumeMounts[0].mountPath=/tmp"
-        restore = "startFromArchive.enabled=true,startFromArchive.url=s3://b/q,startFromArchive.to=5"
+        restore = (
+            "startFromArchive.enabled=true,startFromArchive.url=s3://b/q,startFromArchive.to=5"
+        )
         for values in [all_pods, f"{all_pods},{own_mount}", f"{all_pods},{own_mount},{restore}"]:
             done = install(values)
             containers = done.stdout.split("imagePullPolicy:")[1:]
-            self.assertEqual([container.count("mountPath: /tmp") for container in containers], [1] * 6, done.stderr)
+            self.assertEqual(
+                [container.count("mountPath: /tmp") for container in containers],
+                [1] * 6,
+                done.stderr,
+            )
             self.assertEqual(done.stdout.count("{name: quorate-tmp, emptyDir: {}}"), 4)
 
     def test_at_every_size_the_founders_are_a_majority_and_know_all_pods(self):
@@ -106,22 +140,44 @@ class Values(unittest.TestCase):
             self.assertTrue(size <= 2 * founders - 1 <= len(peers), size)
 
     def test_it_takes_the_values_that_apisix_and_milvus_keep_in_its_section(self):
-        apisix = {"prefix": "/apisix", "timeout": 30, "auth": {"tls": {"enabled": False}}, "service": {"port": 2479}}
-        milvus = {"name": "etcd", "service": {"port": 2479, "peerPort": 2380}, "persistence": {"accessMode": "ReadWriteOncePod"}}
+        apisix = {
+            "prefix": "/apisix",
+            "timeout": 30,
+            "auth": {"tls": {"enabled": False}},
+            "service": {"port": 2479},
+        }
+        milvus = {
+            "name": "etcd",
+            "service": {"port": 2479, "peerPort": 2380},
+            "persistence": {"accessMode": "ReadWriteOncePod"},
+        }
         milvus["persistence"]["storageClass"] = None
         parent = Path(self.enterContext(tempfile.TemporaryDirectory()))
         shutil.copytree(CHART, parent / "charts/quorate")
         dependency = {"name": "quorate", "alias": "etcd", "version": "*"}
-        (parent / "Chart.yaml").write_text(json.dumps({"apiVersion": "v2", "name": "p", "version": "1.0.0", "dependencies": [dependency]}))
+        (parent / "Chart.yaml").write_text(
+            json.dumps(
+                {"apiVersion": "v2", "name": "p", "version": "1.0.0", "dependencies": [dependency]}
+            )
+        )
         for values, mode in [(apisix, "ReadWriteOnce"), (milvus, "ReadWriteOncePod")]:
             (parent / "values.yaml").write_text(json.dumps({"etcd": values}))
-            done = subprocess.run([programs.helm(), "template", "r", parent], text=True, capture_output=True, check=False)
+            done = subprocess.run(
+                [programs.helm(), "template", "r", parent],
+                text=True,
+                capture_output=True,
+                check=False,
+            )
             for expected in ['name: "r-etcd-headless"', "port: 2479", f'accessModes: ["{mode}"]']:
                 self.assertIn(expected, done.stdout, done.stderr)
 
     def test_the_chart_has_the_version_of_the_program(self):
-        version = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)[1]
-        self.assertIn(f"\nversion: {version}\nappVersion: {version}\n", (CHART / "Chart.yaml").read_text())
+        version = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)[
+            1
+        ]
+        self.assertIn(
+            f"\nversion: {version}\nappVersion: {version}\n", (CHART / "Chart.yaml").read_text()
+        )
 
 
 class Scripts(unittest.TestCase):
@@ -131,13 +187,24 @@ class Scripts(unittest.TestCase):
         for name in ["bin", "passwords", "backups", "first", "second"]:
             (self.folder / name).mkdir()
         (self.folder / "bin/quorate").symlink_to(binaries.quorate())
-        self.env = {"PATH": f"{self.folder}/bin:/usr/bin:/bin", "ETCDCTL_DIAL_TIMEOUT": "60s", "ETCDCTL_COMMAND_TIMEOUT": "60s"}
+        self.env = {
+            "PATH": f"{self.folder}/bin:/usr/bin:/bin",
+            "ETCDCTL_DIAL_TIMEOUT": "60s",
+            "ETCDCTL_COMMAND_TIMEOUT": "60s",
+        }
 
     def url(self):
         return f"http://{HOST}:{self.processes.reserve_port()}"
 
     def run_program(self, *command, **env):
-        return subprocess.run(command, cwd=self.folder, env=self.env | env, text=True, capture_output=True, check=False)
+        return subprocess.run(
+            command,
+            cwd=self.folder,
+            env=self.env | env,
+            text=True,
+            capture_output=True,
+            check=False,
+        )
 
     def script(self, name, **env):
         return self.run_program("sh", CHART / f"files/{name}.sh", **env)
@@ -145,12 +212,27 @@ class Scripts(unittest.TestCase):
     def start_node(self, name, peer_url, **more_flags):
         url = self.env["ETCDCTL_ENDPOINTS"] = self.url()
         node = self.processes.add(name)
-        flags = {"NAME": name, "DATA_DIR": self.folder / name, "SHARED_DATA_DIR": "true", "JOIN": peer_url, "BOOTSTRAP_EXPECT": 1}
+        flags = {
+            "NAME": name,
+            "DATA_DIR": self.folder / name,
+            "SHARED_DATA_DIR": "true",
+            "JOIN": peer_url,
+            "BOOTSTRAP_EXPECT": 1,
+        }
         flags |= {"LISTEN_CLIENT_URLS": url, "LISTEN_PEER_URLS": peer_url} | more_flags
         variables = [f"QUORATE_{flag}={value}" for flag, value in flags.items()]
-        node.command = ["/usr/bin/env", f"PATH={self.env['PATH']}", *variables, "sh", CHART / "files/start.sh"]
+        node.command = [
+            "/usr/bin/env",
+            f"PATH={self.env['PATH']}",
+            *variables,
+            "sh",
+            CHART / "files/start.sh",
+        ]
         node.start()
-        self.processes.wait_until(f"{name} is ready", lambda: self.run_program("quorate", "health", f"{url}/readyz").returncode == 0)
+        self.processes.wait_until(
+            f"{name} is ready",
+            lambda: self.run_program("quorate", "health", f"{url}/readyz").returncode == 0,
+        )
         return url
 
     def create_users(self, password):
@@ -162,25 +244,45 @@ class Scripts(unittest.TestCase):
         variables = self.env | {"PASSWORDS": self.folder / "passwords", "READY": ready}
         # Without the last lines, which only keep the container running.
         script = (CHART / "files/users.sh").read_text().split("sleep infinity")[0]
-        done = subprocess.run(["sh", "-c", script], env=variables, text=True, capture_output=True, timeout=240, check=True)
+        done = subprocess.run(
+            ["sh", "-c", script],
+            env=variables,
+            text=True,
+            capture_output=True,
+            timeout=240,
+            check=True,
+        )
         self.assertTrue(ready.exists())
         return done.stdout + done.stderr
 
     def test_a_store_is_closed_saved_and_restored(self):
         url = self.start_node("first", self.url())
         self.create_users(PASSWORD)
-        self.assertEqual(self.create_users(PASSWORD), "Authentication is enabled.\n", "a restart changes nothing")
+        self.assertEqual(
+            self.create_users(PASSWORD), "Authentication is enabled.\n", "a restart changes nothing"
+        )
         self.assertIn("user name is empty", self.run_program("quorate", "get", "names/ada").stderr)
         webapp = {"ETCDCTL_USER": "webapp", "ETCDCTL_PASSWORD": PASSWORD}
-        self.assertEqual(self.run_program("quorate", "put", "names/ada", "here", **webapp).stdout, "OK\n")
-        self.assertIn("permission denied", self.run_program("quorate", "put", "other", "key", **webapp).stderr)
+        self.assertEqual(
+            self.run_program("quorate", "put", "names/ada", "here", **webapp).stdout, "OK\n"
+        )
+        self.assertIn(
+            "permission denied", self.run_program("quorate", "put", "other", "key", **webapp).stderr
+        )
 
         backups = self.folder / "backups"
-        older, old, foreign = (backups / name for name in ["q-20010101T000000Z.db", "q-20020101T000000Z.db", "q-by-hand.db"])
+        older, old, foreign = (
+            backups / name
+            for name in ["q-20010101T000000Z.db", "q-20020101T000000Z.db", "q-by-hand.db"]
+        )
         for file in [older, old, foreign]:
-            self.run_program("quorate", "snapshot", "save", file, ETCDCTL_USER="root", ETCDCTL_PASSWORD=PASSWORD).check_returncode()
+            self.run_program(
+                "quorate", "snapshot", "save", file, ETCDCTL_USER="root", ETCDCTL_PASSWORD=PASSWORD
+            ).check_returncode()
         job = {"BACKUPS": backups, "PREFIX": "q", "KEEP": "2", "ETCDCTL_USER": "root"}
-        self.assertNotEqual(self.script("backup", NODES=url, ETCDCTL_PASSWORD="wrong", **job).returncode, 0)
+        self.assertNotEqual(
+            self.script("backup", NODES=url, ETCDCTL_PASSWORD="wrong", **job).returncode, 0
+        )
         self.assertTrue(older.exists())
         # Nothing listens at the first address.
         done = self.script("backup", NODES=f"{self.url()},{url}", ETCDCTL_PASSWORD=PASSWORD, **job)
@@ -189,22 +291,39 @@ class Scripts(unittest.TestCase):
         self.assertTrue(old.exists() and foreign.exists() and backup != older)
 
         volume, peer_url = self.folder / "second", self.url()
-        restore = {"DATA": volume, "SNAPSHOT": backup, "POD": "q-0", "FOUNDERS": "1", "PEER_URL": peer_url, "MEMBERS": f"q-0={peer_url}"}
-        self.assertIn("already runs", self.script("prepare", PROBE_URLS=f"{url}/readyz", **restore).stdout)
+        restore = {
+            "DATA": volume,
+            "SNAPSHOT": backup,
+            "POD": "q-0",
+            "FOUNDERS": "1",
+            "PEER_URL": peer_url,
+            "MEMBERS": f"q-0={peer_url}",
+        }
+        self.assertIn(
+            "already runs", self.script("prepare", PROBE_URLS=f"{url}/readyz", **restore).stdout
+        )
         self.assertEqual(list(volume.iterdir()), [])
         for _start_of_the_pod in range(2):
             done = self.script("prepare", PROBE_URLS=f"{self.url()}/readyz", **restore)
             self.assertEqual(done.returncode, 0, done.stderr)
         self.start_node("second", peer_url)
         self.assertIn("does not have root's password", self.create_users("that of a new release"))
-        self.assertEqual(self.run_program("quorate", "get", "names/ada", **webapp).stdout, "names/ada\nhere\n")
+        self.assertEqual(
+            self.run_program("quorate", "get", "names/ada", **webapp).stdout, "names/ada\nhere\n"
+        )
 
     def test_the_last_backup_of_lost_data_stays(self) -> None:
         lost = self.folder / "backups/q-20010101T000000Z.db"
         self.start_node("first", self.url())
         self.run_program("quorate", "snapshot", "save", lost).check_returncode()
 
-        done = self.script("backup", NODES=self.start_node("second", self.url()), BACKUPS=lost.parent, PREFIX="q", KEEP="1")
+        done = self.script(
+            "backup",
+            NODES=self.start_node("second", self.url()),
+            BACKUPS=lost.parent,
+            PREFIX="q",
+            KEEP="1",
+        )
         self.assertEqual(done.returncode, 0, done.stderr)
         self.assertTrue(lost.exists())
 
@@ -219,11 +338,27 @@ class Scripts(unittest.TestCase):
         archive = (self.folder / "backups").as_uri()
         self.start_node("first", self.url(), ARCHIVE=archive)
         self.processes.wait_until("the archive has a backup", lambda: has_archived(1))
-        early, late = (reported("put", "key", value)["header"]["revision"] for value in ["early", "late"])
+        early, late = (
+            reported("put", "key", value)["header"]["revision"] for value in ["early", "late"]
+        )
         self.processes.wait_until("the archive has both writes", lambda: has_archived(late))
         peer_url = self.url()
-        pod = {"DATA": "second", "POD": "q-0", "FOUNDERS": "1", "PEER_URL": peer_url, "MEMBERS": f"q-0={peer_url}"}
-        done = self.script("prepare", SNAPSHOT=archive, TO=str(early), TIMELINE="1", BUMP="1000", PROBE_URLS=f"{self.url()}/readyz", **pod)
+        pod = {
+            "DATA": "second",
+            "POD": "q-0",
+            "FOUNDERS": "1",
+            "PEER_URL": peer_url,
+            "MEMBERS": f"q-0={peer_url}",
+        }
+        done = self.script(
+            "prepare",
+            SNAPSHOT=archive,
+            TO=str(early),
+            TIMELINE="1",
+            BUMP="1000",
+            PROBE_URLS=f"{self.url()}/readyz",
+            **pod,
+        )
         self.assertEqual(done.returncode, 0, done.stderr)
         self.start_node("second", peer_url)
         self.assertEqual(self.run_program("quorate", "get", "key").stdout, "key\nearly\n")
@@ -231,14 +366,20 @@ class Scripts(unittest.TestCase):
 
     def test_balancers_and_web_apps_listen_on_the_family_of_their_pod(self):
         def settings(script, address, **env):
-            return dict(line.split("=", 1) for line in self.script(script, POD_IP=address, **env).stdout.split())
+            return dict(
+                line.split("=", 1)
+                for line in self.script(script, POD_IP=address, **env).stdout.split()
+            )
 
         program = self.folder / "bin/quorate"
         program.unlink()
         program.write_text("#!/bin/sh\nenv | sed -n s/^QUORATE_//p\n")
         program.chmod(0o755)
         self.assertEqual(settings("web", "10.0.0.5"), {"WEB_ADVERTISE": "http://10.0.0.5:3000"})
-        self.assertEqual(settings("web", "fd00::5"), {"WEB_ADVERTISE": "http://[fd00::5]:3000", "WEB_LISTEN": "[::]:3000"})
+        self.assertEqual(
+            settings("web", "fd00::5"),
+            {"WEB_ADVERTISE": "http://[fd00::5]:3000", "WEB_LISTEN": "[::]:3000"},
+        )
         self.assertEqual(settings("balancer", "10.0.0.5"), {})
         listens = {"LISTEN_CLIENT": "[::]:2379", "LISTEN_HTTP": "own", "LISTEN_STATS": "[::]:8404"}
         self.assertEqual(settings("balancer", "fd00::5", QUORATE_LISTEN_HTTP="own"), listens)
@@ -248,8 +389,18 @@ class Scripts(unittest.TestCase):
 
     def test_only_the_first_pods_may_found_a_cluster(self):
         def prepare(pod, founders, url):
-            command = ["timeout", "3", "sh", CHART / "files/prepare.sh"] if url is None else ["sh", CHART / "files/prepare.sh"]
-            return self.run_program(*command, DATA="second", POD=pod, FOUNDERS=founders, PROBE_URLS=f"{url or self.url()}/readyz")
+            command = (
+                ["timeout", "3", "sh", CHART / "files/prepare.sh"]
+                if url is None
+                else ["sh", CHART / "files/prepare.sh"]
+            )
+            return self.run_program(
+                *command,
+                DATA="second",
+                POD=pod,
+                FOUNDERS=founders,
+                PROBE_URLS=f"{url or self.url()}/readyz",
+            )
 
         self.assertEqual(prepare("q-2", "3", self.url()).returncode, 0)
         self.assertEqual(prepare("q-3", "3", None).returncode, 124, "it waits")
@@ -258,7 +409,11 @@ class Scripts(unittest.TestCase):
         for pod, founders in [("q-1", "1"), ("q-5", "3")]:
             self.assertIn("Raise replicaCount", prepare(pod, founders, running_url).stderr)
         (self.folder / "second/node-1").mkdir()
-        self.assertEqual(prepare("q-1", "1", self.url()).returncode, 0, "a member that has joined earlier still starts")
+        self.assertEqual(
+            prepare("q-1", "1", self.url()).returncode,
+            0,
+            "a member that has joined earlier still starts",
+        )
 
     def test_a_volume_of_etcd_is_refused(self):
         (self.folder / "first/data/member").mkdir(parents=True)

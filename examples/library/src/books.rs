@@ -9,10 +9,12 @@
 //! | `PUT /books/{id}/loans/{loan}/lent` | 204: lends the reserved copy |
 //! | `PUT /books/{id}/loans/{loan}/returned` | 204: takes it back |
 //!
-//! The last three are only for the service `loans`, which sends a password. Otherwise, anybody could take copies without a loan.
+//! The last three are only for the service `loans`, which sends a password. Otherwise, anybody
+//! could take copies without a loan.
 //!
-//! Copies have numbers. A copy is taken as long as there is a document with its number, and documents are created only if there is none,
-//! so two users never get the same copy. The document of a reservation belongs to a lease, with which it disappears.
+//! Copies have numbers. A copy is taken as long as there is a document with its number, and
+//! documents are created only if there is none, so two users never get the same copy. The document
+//! of a reservation belongs to a lease, with which it disappears.
 
 use std::collections::HashMap;
 
@@ -73,7 +75,10 @@ impl Book {
             }
         }
         if !(1..=COPIES_MAX).contains(&self.copies) {
-            return Err(Problem::invalid("copies", format!("expected 1 to {COPIES_MAX}")));
+            return Err(Problem::invalid(
+                "copies",
+                format!("expected 1 to {COPIES_MAX}"),
+            ));
         }
         Ok(())
     }
@@ -152,7 +157,12 @@ impl Books {
     }
 
     /// Moves the copy of a loan to a stage. It is safe to repeat.
-    pub(crate) async fn move_copy(&self, id: &str, loan_id: &str, stage: Stage) -> Result<(), Problem> {
+    pub(crate) async fn move_copy(
+        &self,
+        id: &str,
+        loan_id: &str,
+        stage: Stage,
+    ) -> Result<(), Problem> {
         match stage {
             Stage::Reserved => self.reserve(id, loan_id).await,
             Stage::Lent => self.lend(id, loan_id).await,
@@ -244,7 +254,10 @@ impl Books {
         // All at once: a request for each book would take seconds.
         let holders = select(&self.copies, |_| true, usize::MAX).await?;
         let mut taken = HashMap::new();
-        for (book, _copy) in holders.iter().filter_map(|holder| holder.name.split_once('/')) {
+        for (book, _copy) in holders
+            .iter()
+            .filter_map(|holder| holder.name.split_once('/'))
+        {
             *taken.entry(book).or_default() += 1;
         }
         let view = |book: Document<Book>| {
@@ -267,7 +280,9 @@ async fn select<T: Serialize + DeserializeOwned>(
         let page = documents.list(after.as_deref(), PAGE).await?;
         let is_last = page.len() < PAGE as usize;
         after = page.last().map(|last| last.name.clone());
-        let wanted = page.into_iter().filter(|document| is_wanted(&document.value));
+        let wanted = page
+            .into_iter()
+            .filter(|document| is_wanted(&document.value));
         selected.extend(wanted.take(limit - selected.len()));
         if is_last || selected.len() == limit {
             return Ok(selected);
@@ -303,7 +318,10 @@ async fn move_copy(
     headers: HeaderMap,
 ) -> Result<StatusCode, Problem> {
     let expected = authorization(&books.store).await?;
-    if headers.get(AUTHORIZATION).is_none_or(|sent| *sent != expected) {
+    if headers
+        .get(AUTHORIZATION)
+        .is_none_or(|sent| *sent != expected)
+    {
         let message = "only the service for loans may do this: use /loans";
         return Err(Problem::new(StatusCode::FORBIDDEN, message));
     }

@@ -7,8 +7,9 @@
 //! | `DELETE /loans/{user}/{book}` | returns the book |
 //! | `GET /loans/overdue` | loans of all users that should have been returned |
 //!
-//! All loans of a user are one document, so five is the limit even if requests arrive at the same time. The copies belong to another
-//! service, and no transaction covers both. So a loan records its [`Stage`], and what a request leaves unfinished is finished later.
+//! All loans of a user are one document, so five is the limit even if requests arrive at the same
+//! time. The copies belong to another service, and no transaction covers both. So a loan records
+//! its [`Stage`], and what a request leaves unfinished is finished later.
 
 use axum::extract::{Path, State};
 use axum::routing::{delete, get, post};
@@ -80,7 +81,8 @@ impl Loans {
             .with_state(self)
     }
 
-    /// Applies a rule to the loans of a user. It starts over if somebody else changes them at the same time.
+    /// Applies a rule to the loans of a user. It starts over if somebody else changes them at the
+    /// same time.
     async fn change<T>(
         &self,
         user: &str,
@@ -110,14 +112,19 @@ impl Loans {
         let admitted = self.change(&new.user_id, |loans| admit(loans, &new)).await;
         // After an error of the store, the loan may exist, and needs its reservation.
         let is_refusal = |problem: &Problem| problem.status == StatusCode::CONFLICT;
-        if admitted.as_ref().map_or_else(is_refusal, |loan| *loan != new) {
-            // Another request of the user was faster. If this fails, the reservation ends with its lease.
+        if admitted
+            .as_ref()
+            .map_or_else(is_refusal, |loan| *loan != new)
+        {
+            // Another request of the user was faster. If this fails, the reservation ends with its
+            // lease.
             let _ = self.neighbours.move_copy(&new, Stage::Returned).await;
         }
         admitted
     }
 
-    /// Does what the stage of a loan calls for, and tells whether the user has the copy. It is safe to repeat.
+    /// Does what the stage of a loan calls for, and tells whether the user has the copy. It is safe
+    /// to repeat.
     async fn finish(&self, loan: &Loan) -> Result<bool, Problem> {
         let has_copy = match loan.stage {
             Stage::Reserved => match self.neighbours.move_copy(loan, Stage::Lent).await {
@@ -182,7 +189,10 @@ async fn borrow(
     Ok((StatusCode::CREATED, Json(loan.into())))
 }
 
-async fn list(State(service): State<Loans>, Path(user): Path<String>) -> Result<Json<Vec<View>>, Problem> {
+async fn list(
+    State(service): State<Loans>,
+    Path(user): Path<String>,
+) -> Result<Json<Vec<View>>, Problem> {
     Ok(Json(lent(service.loans.get(&user).await?).collect()))
 }
 

@@ -1,4 +1,5 @@
-//! A lending library: users, books and loans. README.md shows how it grows from one program to services on several machines.
+//! A lending library: users, books and loans. README.md shows how it grows from one program to
+//! services on several machines.
 //!
 //! | module | requests | documents |
 //! | --- | --- | --- |
@@ -6,8 +7,9 @@
 //! | [`books`] | `/books` | `library/books/`, `library/copies/` |
 //! | [`loans`] | `/loans` | `library/loans/` |
 //!
-//! No module reads the documents of another one. What loans need of users and books is in [`neighbours`]: function calls as long as
-//! everything is one program, and HTTP requests afterwards. The rules of lending are in [`rules`].
+//! No module reads the documents of another one. What loans need of users and books is in
+//! [`neighbours`]: function calls as long as everything is one program, and HTTP requests
+//! afterwards. The rules of lending are in [`rules`].
 
 mod books;
 mod loans;
@@ -89,7 +91,9 @@ async fn run(command: Command, args: Args) -> anyhow::Result<()> {
             };
             let loans = Loans::start(&service.store, neighbours, days);
             let router = users.router().merge(books.router()).merge(loans.router());
-            service.serve_api(&["/users", "/books", "/loans"], router).await
+            service
+                .serve_api(&["/users", "/books", "/loans"], router)
+                .await
         }
         Command::Samples => {
             let service = Service::open(&args, "samples")?;

@@ -1,4 +1,5 @@
-//! What loans need of users and books. This is the only file that knows whether they are in the same program.
+//! What loans need of users and books. This is the only file that knows whether they are in the
+//! same program.
 
 use std::time::Duration;
 
@@ -54,7 +55,12 @@ impl Neighbours {
 }
 
 /// Sends a request without a body. The first part of the path names the service.
-async fn send(http: &Http, method: Method, path: &[&str], password: Option<String>) -> Result<(), Problem> {
+async fn send(
+    http: &Http,
+    method: Method,
+    path: &[&str],
+    password: Option<String>,
+) -> Result<(), Problem> {
     let segments = path
         .iter()
         .map(|part| format!("/{}", utf8_percent_encode(part, NON_ALPHANUMERIC)));
@@ -66,15 +72,17 @@ async fn send(http: &Http, method: Method, path: &[&str], password: Option<Strin
         let message = format!("the service for {} {why}", path[0]);
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, message)
     };
-    let response = http
-        .send(request, Vec::new())
-        .await
-        .map_err(|error| unavailable(format!("does not respond through --balancer {error}; try again")))?;
+    let response = http.send(request, Vec::new()).await.map_err(|error| {
+        unavailable(format!(
+            "does not respond through --balancer {error}; try again"
+        ))
+    })?;
     if response.status().is_success() {
         return Ok(());
     }
     let reported = Problem::reported(&response);
-    Err(reported.unwrap_or_else(|| unavailable("is not available: try again in a moment".to_owned())))
+    Err(reported
+        .unwrap_or_else(|| unavailable("is not available: try again in a moment".to_owned())))
 }
 
 #[cfg(test)]
@@ -87,7 +95,8 @@ mod tests {
         let store = Client::new(kv_client::Config::new(["127.0.0.1:1"])).unwrap();
         let neighbours = Neighbours::behind("http://127.0.0.1:1", &store);
         let problem = neighbours.check_user("ada").await.unwrap_err();
-        let expected = "the service for users does not respond through --balancer http://127.0.0.1:1: ";
+        let expected =
+            "the service for users does not respond through --balancer http://127.0.0.1:1: ";
         assert!(problem.message.starts_with(expected), "{problem}");
     }
 }

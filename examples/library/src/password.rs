@@ -3,7 +3,8 @@
 use example_service::{Problem, new_secret};
 use kv_client::{Client, Documents};
 
-/// The header with the password that the services share. It is kept in the store, which visitors cannot reach. The first call creates it.
+/// The header with the password that the services share. It is kept in the store, which visitors
+/// cannot reach. The first call creates it.
 pub(crate) async fn authorization(store: &Client) -> Result<String, Problem> {
     let secrets: Documents<String> = Documents::new(store, "library/secrets/");
     loop {
@@ -11,6 +12,8 @@ pub(crate) async fn authorization(store: &Client) -> Result<String, Problem> {
             return Ok(format!("Bearer {}", password.value));
         }
         let new = vec![secrets.put("password", &new_secret())?];
-        store.change_if(vec![secrets.absent("password")], new).await?;
+        store
+            .change_if(vec![secrets.absent("password")], new)
+            .await?;
     }
 }

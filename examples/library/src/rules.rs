@@ -38,7 +38,8 @@ pub(crate) fn admit(loans: &mut Vec<Loan>, new: &Loan) -> Result<Loan, Problem> 
         return Ok(known.clone());
     }
     if open().count() >= LOANS_MAX {
-        let message = format!("a user can borrow {LOANS_MAX} books at the same time: return one first");
+        let message =
+            format!("a user can borrow {LOANS_MAX} books at the same time: return one first");
         return Err(Problem::new(StatusCode::CONFLICT, message));
     }
     loans.push(new.clone());
@@ -54,7 +55,8 @@ pub(crate) fn hand_in(loans: &mut [Loan], book_id: &str) -> Result<Loan, Problem
     Ok(loan.clone())
 }
 
-/// Marks a loan as lent if it has a copy, and removes it if not. Does nothing if the loan has moved on in the meantime.
+/// Marks a loan as lent if it has a copy, and removes it if not. Does nothing if the loan has moved
+/// on in the meantime.
 pub(crate) fn conclude(loans: &mut Vec<Loan>, loan: &Loan, has_copy: bool) {
     match loans.iter().position(|known| known == loan) {
         Some(at) if has_copy => loans[at].stage = Stage::Lent,

@@ -19,7 +19,9 @@ impl Search {
             return Err(Problem::invalid("q", message));
         }
         let words = folded(text);
-        Ok(Search(words.split_whitespace().map(str::to_owned).collect()))
+        Ok(Search(
+            words.split_whitespace().map(str::to_owned).collect(),
+        ))
     }
 
     /// Whether each word is part of one of these texts.
@@ -29,11 +31,14 @@ impl Search {
     }
 }
 
-/// A text without case and accents, and with spaces for punctuation: phones type `’` where keyboards type `'`.
+/// A text without case and accents, and with spaces for punctuation: phones type `’` where
+/// keyboards type `'`.
 fn folded(text: &str) -> String {
     let letters = text.nfkd().filter(|c| !is_combining_mark(*c));
     // By way of capitals, `ß` becomes `ss`, and both forms of sigma become one.
-    let letters = letters.flat_map(char::to_uppercase).flat_map(char::to_lowercase);
+    let letters = letters
+        .flat_map(char::to_uppercase)
+        .flat_map(char::to_lowercase);
     letters
         .map(|c| if PUNCTUATION.contains(c) { ' ' } else { c })
         .collect()

@@ -1,5 +1,5 @@
-//! The library as one program, and as three services behind the balancer: both do the same. The steps of the README lead from one to the
-//! other.
+//! The library as one program, and as three services behind the balancer: both do the same. The
+//! steps of the README lead from one to the other.
 
 // Tests and their helpers panic on the first unexpected result.
 #![allow(clippy::unwrap_used)]
@@ -33,7 +33,8 @@ struct Library {
 }
 
 impl Library {
-    /// Starts a store, a balancer, and these parts of the library, which lends books for so many days.
+    /// Starts a store, a balancer, and these parts of the library, which lends books for so many
+    /// days.
     async fn open(parts: &[&str], days: u32) -> Library {
         let library = Path::new(env!("CARGO_BIN_EXE_library"));
         let quorate = programs::beside(library, "quorate");
@@ -43,7 +44,10 @@ impl Library {
         let flags = ["demo", "--no-web-apps", "--ephemeral", "--nodes=1"];
         let mut arguments = flags.map(str::to_owned).to_vec();
         arguments.push(format!("--base-port={port}"));
-        arguments.push(format!("--web-files=/={}/public", env!("CARGO_MANIFEST_DIR")));
+        arguments.push(format!(
+            "--web-files=/={}/public",
+            env!("CARGO_MANIFEST_DIR")
+        ));
         for part in parts {
             let days = if ["all", "loans"].contains(part) {
                 format!("--days {days}")
@@ -78,7 +82,9 @@ impl Library {
         for path in ["/users", "/books", "/loans/overdue"] {
             eventually(path, || async {
                 let (status, _) = library.send("GET", path, Value::Null).await;
-                (status == 200).then_some(()).ok_or(format!("status {status}"))
+                (status == 200)
+                    .then_some(())
+                    .ok_or(format!("status {status}"))
             })
             .await;
         }
@@ -106,7 +112,9 @@ impl Library {
     }
 
     async fn available(&self, book: &str) -> Value {
-        let (_, mut book) = self.send("GET", &format!("/books/{book}"), Value::Null).await;
+        let (_, mut book) = self
+            .send("GET", &format!("/books/{book}"), Value::Null)
+            .await;
         book["available"].take()
     }
 
@@ -142,11 +150,15 @@ impl Library {
     async fn borrow(&self, user: &str, book: &str) -> (u16, String) {
         let wish = json!({"user_id": user, "book_id": book});
         let (status, answer) = self.send("POST", "/loans", wish).await;
-        (status, answer["error"].as_str().unwrap_or_default().to_owned())
+        (
+            status,
+            answer["error"].as_str().unwrap_or_default().to_owned(),
+        )
     }
 }
 
-/// Several users want the only copy of a book. One gets it, until the lease of the reservation ends.
+/// Several users want the only copy of a book. One gets it, until the lease of the reservation
+/// ends.
 async fn reserves(library: &Library, book: &str) {
     let before = library.leases().await;
     let reserve = async |loan: u32| library.reserve(book, &loan.to_string()).await;
@@ -162,7 +174,8 @@ async fn reserves(library: &Library, book: &str) {
     assert_eq!(library.available(book).await, 1);
 }
 
-/// Requests have stopped halfway: one after its reservation, one whose reservation has ended since, and one while returning a book.
+/// Requests have stopped halfway: one after its reservation, one whose reservation has ended since,
+/// and one while returning a book.
 async fn finishes_what_was_interrupted(library: &Library, unreserved: &str) {
     let eve = library.add("/users", json!({"name": "Eve"})).await;
     let reserved = library.add_book("Kim").await;
@@ -186,7 +199,8 @@ async fn finishes_what_was_interrupted(library: &Library, unreserved: &str) {
     })
     .await;
     assert_eq!(library.available(&returned).await, 1);
-    // The copy is still taken after all reservations have ended. Announcements have much shorter leases.
+    // The copy is still taken after all reservations have ended. Announcements have much shorter
+    // leases.
     for lease in leases {
         if library
             .store
@@ -202,7 +216,8 @@ async fn finishes_what_was_interrupted(library: &Library, unreserved: &str) {
     assert_eq!(library.available(&reserved).await, 0);
 }
 
-/// The books become unreachable between the two steps of a loan. That is not reported as a failure, because the loan is finished later.
+/// The books become unreachable between the two steps of a loan. That is not reported as a failure,
+/// because the loan is finished later.
 async fn does_not_deny_an_unfinished_loan(library: &Library) {
     let ida = library.add("/users", json!({"name": "Ida"})).await;
     let book = library.add_book("Erewhon").await;
@@ -212,7 +227,9 @@ async fn does_not_deny_an_unfinished_loan(library: &Library) {
     documents.create("services/other", elsewhere).await.unwrap();
     eventually("the books are unreachable", || async {
         let (status, _) = library.send("GET", "/books", Value::Null).await;
-        (status != 200).then_some(()).ok_or(format!("status {status}"))
+        (status != 200)
+            .then_some(())
+            .ok_or(format!("status {status}"))
     })
     .await;
     let begun = json!([{"loan_id": "d", "user_id": ida, "book_id": book, "due_at": "2100-01-01T00:00:00Z", "stage": "reserved"}]);
@@ -252,7 +269,14 @@ async fn lends(library: &Library) {
     let ada = library.add("/users", json!({"name": "Ada"})).await;
     let bob = library.add("/users", json!({"name": "Bob"})).await;
     let mut books = Vec::new();
-    for title in ["Emma", "Ulysses", "Dracula", "Walden", "Middlemarch", "Moby-Dick"] {
+    for title in [
+        "Emma",
+        "Ulysses",
+        "Dracula",
+        "Walden",
+        "Middlemarch",
+        "Moby-Dick",
+    ] {
         books.push(library.add_book(title).await);
     }
 
@@ -264,7 +288,10 @@ async fn lends(library: &Library) {
     );
     assert_eq!(library.available(&books[0]).await, 0);
     let (status, error) = library.borrow(&bob, &books[0]).await;
-    assert!(status == 409 && error.contains("all copies are taken"), "{error}");
+    assert!(
+        status == 409 && error.contains("all copies are taken"),
+        "{error}"
+    );
     for (user, book) in [("nobody", &*books[1]), (&ada, "nothing")] {
         assert_eq!(library.borrow(user, book).await.0, 404);
     }
@@ -276,14 +303,19 @@ async fn lends(library: &Library) {
     let answers = futures::future::join_all(rest).await;
     let lent = answers.iter().filter(|(status, _)| *status == 201).count();
     assert_eq!(lent, 4, "{answers:?}");
-    let (_, loans) = library.send("GET", &format!("/loans/{ada}"), Value::Null).await;
+    let (_, loans) = library
+        .send("GET", &format!("/loans/{ada}"), Value::Null)
+        .await;
     assert_eq!(loans.as_array().unwrap().len(), 5);
     // Books are lent for no days here.
     let (_, overdue) = library.send("GET", "/loans/overdue", Value::Null).await;
     assert_eq!(overdue, loans);
     assert_eq!(loans[0]["overdue"], true);
     // The copy that she did not get is not left reserved.
-    let refused = answers.iter().position(|(status, _)| *status == 409).unwrap();
+    let refused = answers
+        .iter()
+        .position(|(status, _)| *status == 409)
+        .unwrap();
     assert_eq!(library.available(&books[1 + refused]).await, 1);
     copies_need_loans(library, &loans[0], &books[1 + refused]).await;
 
@@ -308,7 +340,8 @@ async fn three_services_lend_books() {
     does_not_deny_an_unfinished_loan(&library).await;
 }
 
-/// A list has the first 1,000 books, but a search covers all of them, and so does the count of the copies that are taken.
+/// A list has the first 1,000 books, but a search covers all of them, and so does the count of the
+/// copies that are taken.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_search_finds_books_beyond_the_list() {
     let library = Library::open(&["all"], 14).await;
@@ -323,11 +356,28 @@ async fn a_search_finds_books_beyond_the_list() {
                 documents.put(&format!("copies/{number:04}/1"), &holder).unwrap(),
             ]
         });
-        library.store.change_if(vec![], puts.collect()).await.unwrap();
+        library
+            .store
+            .change_if(vec![], puts.collect())
+            .await
+            .unwrap();
     }
-    let find = async |query: &str| library.send("GET", &format!("/books{query}"), Value::Null).await;
-    for (query, count) in [("", 1000), ("?q=", 1000), ("?q=zola", 1000), ("?q=austen", 0)] {
-        assert_eq!(find(query).await.1.as_array().unwrap().len(), count, "{query}");
+    let find = async |query: &str| {
+        library
+            .send("GET", &format!("/books{query}"), Value::Null)
+            .await
+    };
+    for (query, count) in [
+        ("", 1000),
+        ("?q=", 1000),
+        ("?q=zola", 1000),
+        ("?q=austen", 0),
+    ] {
+        assert_eq!(
+            find(query).await.1.as_array().unwrap().len(),
+            count,
+            "{query}"
+        );
     }
     let last = json!({"book_id": "1049", "title": "Volume 1049", "author": "Émile Zola", "copies": 3, "available": 2});
     assert_eq!(find("?q=emile+1049").await, (200, json!([last])));
@@ -345,8 +395,8 @@ curl -fs --cacert certs/client-ca.pem https://localhost:8443/ | cmp - examples/l
 until grep -q 'GET /books' access.log; do sleep 0.1; done
 "#;
 
-/// Runs the commands of the README as they are, up to the first one that needs container images. They use fixed ports, so they get a
-/// network of their own.
+/// Runs the commands of the README as they are, up to the first one that needs container images.
+/// They use fixed ports, so they get a network of their own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_steps_of_the_readme_work() {
     let own_network = ["--net", "--map-root-user"];
@@ -365,7 +415,9 @@ async fn the_steps_of_the_readme_work() {
     let (_, steps) = include_str!("../README.md").split_once("\n## 1.").unwrap();
     let (steps, _) = steps.split_once("\n## 4.").unwrap();
     let blocks = steps.split("```").skip(1).step_by(2);
-    let commands: String = blocks.map(|block| block.strip_prefix("sh").unwrap()).collect();
+    let commands: String = blocks
+        .map(|block| block.strip_prefix("sh").unwrap())
+        .collect();
 
     // This folder looks like the project after a build.
     let dir = tempfile::tempdir().unwrap();
@@ -376,7 +428,8 @@ async fn the_steps_of_the_readme_work() {
     symlink(binaries, dir.path().join("target/debug")).unwrap();
     symlink(examples, dir.path().join("examples")).unwrap();
     let folder = dir.path().display();
-    // With -m, programs in the background keep their standard input, and so notice the end of the test.
+    // With -m, programs in the background keep their standard input, and so notice the end of the
+    // test.
     let before = format!("set -meuo pipefail; ip link set lo up; cd {folder}; cargo() {{ :; }}");
     let program = Program {
         binary: "unshare".into(),

@@ -1,4 +1,5 @@
-//! The library opens what earlier builds have stored, and continues to lend. tests/fixtures/README.md describes the data.
+//! The library opens what earlier builds have stored, and continues to lend.
+//! tests/fixtures/README.md describes the data.
 
 // Tests and their helpers panic on the first unexpected result.
 #![allow(clippy::unwrap_used)]
@@ -41,9 +42,15 @@ impl Library {
         let data = dir.path().to_str().unwrap();
         let program = Program {
             binary: Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/example"),
-            arguments: ["library", "--data-dir", data, "--base-port", &port.to_string()]
-                .map(str::to_owned)
-                .into(),
+            arguments: [
+                "library",
+                "--data-dir",
+                data,
+                "--base-port",
+                &port.to_string(),
+            ]
+            .map(str::to_owned)
+            .into(),
             environment: vec![("EXAMPLE_BINARIES".to_owned(), binaries)],
             ..Program::default()
         };
@@ -58,7 +65,11 @@ impl Library {
         let wait = Wait::new("the library answers", DEADLINE);
         for path in ["/users", "/books", "/loans/overdue"] {
             while !matches!(library.send("GET", path, Value::Null).await, Ok((200, _))) {
-                assert_eq!(library.script.ended().unwrap(), None, "the library has ended");
+                assert_eq!(
+                    library.script.ended().unwrap(),
+                    None,
+                    "the library has ended"
+                );
                 wait.pause(format!("{path} is not there")).await.unwrap();
             }
         }
@@ -95,8 +106,15 @@ impl Library {
     /// The ID of the user or book that has this text in a field.
     async fn id(&self, kind: &str, field: &str, text: &str) -> String {
         let all = self.get(&format!("/{kind}s")).await;
-        let found = all.as_array().unwrap().iter().find(|one| one[field] == text);
-        found.unwrap()[format!("{kind}_id")].as_str().unwrap().to_owned()
+        let found = all
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|one| one[field] == text);
+        found.unwrap()[format!("{kind}_id")]
+            .as_str()
+            .unwrap()
+            .to_owned()
     }
 
     async fn borrow(&self, status: u16, user: &str, book: &str) -> Value {
@@ -109,7 +127,11 @@ impl Drop for Library {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let logs = fs::read_dir(self.dir.path().join("cluster/logs"));
-            let logs = logs.into_iter().flatten().flatten().map(|entry| entry.path());
+            let logs = logs
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(|entry| entry.path());
             for log in logs.chain([self.dir.path().join("script.log")]) {
                 let text = fs::read_to_string(&log).unwrap_or_default();
                 eprintln!("--- {} ---\n{text}", log.display());

@@ -1,4 +1,5 @@
-//! Serves the bytes of one file, as fast as axum can: `static_page ADDR:PORT FILE`. `scripts/bench-web` compares with it.
+//! Serves the bytes of one file, as fast as axum can: `static_page ADDR:PORT FILE`.
+//! `scripts/bench-web` compares with it.
 
 use axum::{Router, body::Bytes, response::Html, routing::get};
 

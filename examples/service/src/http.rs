@@ -47,10 +47,12 @@ impl Http {
         Request::builder().method(method).uri(url)
     }
 
-    /// Sends a request, with JSON unless the body is empty. It has the trace and the ID of the request that this task is working on.
+    /// Sends a request, with JSON unless the body is empty. It has the trace and the ID of the
+    /// request that this task is working on.
     ///
     /// # Errors
-    /// With the URL of the server, if there is no complete response in time. The server may have done its work or not.
+    /// With the URL of the server, if there is no complete response in time. The server may have
+    /// done its work or not.
     pub async fn send(&self, request: Builder, body: Vec<u8>) -> anyhow::Result<Response<Bytes>> {
         let request = request.header(CONTENT_TYPE, "application/json");
         let mut request = request.body(Full::from(body))?;

@@ -7,8 +7,9 @@ use serde::de::DeserializeOwned;
 
 use crate::Problem;
 
-/// The largest body in bytes. `Service::serve` enforces it. It is much larger than any valid request, so that clients learn which field is
-/// too long: a service that leaves much unread may close the connection before its response arrives.
+/// The largest body in bytes. `Service::serve` enforces it. It is much larger than any valid
+/// request, so that clients learn which field is too long: a service that leaves much unread may
+/// close the connection before its response arrives.
 pub const BODY_BYTES_MAX: usize = 512 << 10;
 
 /// The JSON body of a request. If it does not fit the type, the client learns which field is wrong.
@@ -19,32 +20,42 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Input<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, state: &S) -> Result<Input<T>, Problem> {
-        let body = Bytes::from_request(request, state).await.map_err(|rejection| {
-            let message = format!("the body cannot be read; it may have up to {BODY_BYTES_MAX} bytes");
-            Problem::new(rejection.status(), message)
-        })?;
+        let body = Bytes::from_request(request, state)
+            .await
+            .map_err(|rejection| {
+                let message =
+                    format!("the body cannot be read; it may have up to {BODY_BYTES_MAX} bytes");
+                Problem::new(rejection.status(), message)
+            })?;
         parse(&body)
     }
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<Input<T>, Problem> {
-    let not_json =
-        |error: serde_json::Error| Problem::new(StatusCode::BAD_REQUEST, format!("not JSON: {error}"));
+    let not_json = |error: serde_json::Error| {
+        Problem::new(StatusCode::BAD_REQUEST, format!("not JSON: {error}"))
+    };
     // Windows PowerShell saves files with a byte order mark.
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let mut json = serde_json::Deserializer::from_slice(body);
     match serde_path_to_error::deserialize(&mut json) {
         Ok(value) => json.end().map(|()| Input(value)).map_err(not_json),
-        Err(error) if error.inner().is_data() => Err(invalid(&error.path().to_string(), error.inner())),
+        Err(error) if error.inner().is_data() => {
+            Err(invalid(&error.path().to_string(), error.inner()))
+        }
         Err(error) => Err(not_json(error.into_inner())),
     }
 }
 
-/// What is wrong with the value at a path. People see it beside the field, where serde's "u32 at line 1 column 137" would confuse them.
+/// What is wrong with the value at a path. People see it beside the field, where serde's "u32 at
+/// line 1 column 137" would confuse them.
 fn invalid(path: &str, error: &serde_json::Error) -> Problem {
     let position = format!(" at line {} column {}", error.line(), error.column());
     let message = error.to_string().replace(&position, "");
-    let message = message.replace("expected u32", "expected a whole number that is not negative");
+    let message = message.replace(
+        "expected u32",
+        "expected a whole number that is not negative",
+    );
     // The path of a missing field is that of its object, and that of the whole document is a dot.
     let missing = message
         .strip_prefix("missing field `")
@@ -87,7 +98,11 @@ mod tests {
                 (status, field),
                 "{text}"
             );
-            assert_eq!(problem.message.contains(" at line "), status == 400, "{problem}");
+            assert_eq!(
+                problem.message.contains(" at line "),
+                status == 400,
+                "{problem}"
+            );
         }
     }
 }

@@ -15,8 +15,8 @@ use crate::{Problem, RequestId, logging};
 /// The longest explanation that is taken from axum. It may quote the request.
 const REASON_BYTES_MAX: usize = 500;
 
-/// Middleware that traces and logs a request. The requests that its handler sends get the same trace and the same ID.
-/// [`Service`](crate::Service) adds it by itself.
+/// Middleware that traces and logs a request. The requests that its handler sends get the same
+/// trace and the same ID. [`Service`](crate::Service) adds it by itself.
 pub async fn observe(request: Request, next: Next) -> Response {
     let method = request.method().clone();
     let uri = request.uri().clone();
@@ -54,10 +54,15 @@ pub(crate) async fn json_errors(request: Request, next: Next) -> Response {
     let (head, body) = response.into_parts();
     let message = match status {
         StatusCode::NOT_FOUND => "there is no such path".to_owned(),
-        StatusCode::METHOD_NOT_ALLOWED => format!("this path does not take {method}: see the header Allow"),
+        StatusCode::METHOD_NOT_ALLOWED => {
+            format!("this path does not take {method}: see the header Allow")
+        }
         _ => match to_bytes(body, REASON_BYTES_MAX).await {
             Ok(reason) if !reason.is_empty() => {
-                format!("the request is not valid: {}", String::from_utf8_lossy(&reason))
+                format!(
+                    "the request is not valid: {}",
+                    String::from_utf8_lossy(&reason)
+                )
             }
             _ => "the request is not valid".to_owned(),
         },

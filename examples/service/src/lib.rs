@@ -1,6 +1,8 @@
-//! What the services of the examples have in common: flags, logs, errors as JSON, and the life of a service from start to end.
+//! What the services of the examples have in common: flags, logs, errors as JSON, and the life of a
+//! service from start to end.
 //!
-//! A service connects to the store, listens on a port, and announces its address in the store. The balancer finds it there.
+//! A service connects to the store, listens on a port, and announces its address in the store. The
+//! balancer finds it there.
 //!
 //! ```no_run
 //! use axum::{Router, routing::get};

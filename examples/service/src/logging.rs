@@ -44,7 +44,8 @@ enum Format {
 }
 
 impl LogArgs {
-    /// Like [`log`], in the chosen format. JSON lines name the host, so that those of all instances can be merged.
+    /// Like [`log`], in the chosen format. JSON lines name the host, so that those of all instances
+    /// can be merged.
     pub fn start(&self, host: &str) {
         if self.log_format == Format::Text {
             return log();
@@ -56,10 +57,14 @@ impl LogArgs {
             .log_internal_errors(false)
             .event_format(JsonLines { host });
         let filter = kv_process::log_filter_of_env(LevelFilter::INFO);
-        tracing_subscriber::registry().with(lines).with(filter).init();
+        tracing_subscriber::registry()
+            .with(lines)
+            .with(filter)
+            .init();
     }
 
-    /// Call this last in `main`: it sends the spans that still wait, reports an error in the chosen format, and returns the exit code.
+    /// Call this last in `main`: it sends the spans that still wait, reports an error in the chosen
+    /// format, and returns the exit code.
     pub fn finish(&self, outcome: anyhow::Result<()>) -> ExitCode {
         quorate_trace::shutdown();
         let Err(error) = outcome else {
@@ -105,7 +110,12 @@ where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
 {
-    fn format_event(&self, _: &FmtContext<'_, S, N>, mut out: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+    fn format_event(
+        &self,
+        _: &FmtContext<'_, S, N>,
+        mut out: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
         let mut fields = Map::new();
         for (name, value) in event_fields::<Value>(event) {
             fields.insert(name.to_owned(), value);

@@ -62,8 +62,9 @@ impl Problem {
         Problem::new(StatusCode::INTERNAL_SERVER_ERROR, message)
     }
 
-    /// The problem that another service has reported. None if the response did not come from that service: while it has no instance, the
-    /// balancer answers itself, with more fields, or asks the service with the next shorter path, which does not know the request.
+    /// The problem that another service has reported. None if the response did not come from that
+    /// service: while it has no instance, the balancer answers itself, with more fields, or asks
+    /// the service with the next shorter path, which does not know the request.
     pub fn reported(response: &http::Response<Bytes>) -> Option<Problem> {
         let problem: Problem = serde_json::from_slice(response.body()).ok()?;
         Some(Problem {
@@ -75,7 +76,8 @@ impl Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let challenge = (self.status == StatusCode::UNAUTHORIZED).then_some([("www-authenticate", "Bearer")]);
+        let challenge =
+            (self.status == StatusCode::UNAUTHORIZED).then_some([("www-authenticate", "Bearer")]);
         // Services with pages use the extension to show the problem as a page.
         (self.status, challenge, Extension(self.clone()), Json(&self)).into_response()
     }
@@ -115,7 +117,9 @@ impl From<DocumentError> for Problem {
             DocumentError::Exists(_) | DocumentError::Changed(_) => {
                 Problem::new(StatusCode::CONFLICT, error.to_string())
             }
-            DocumentError::Json { .. } => Problem::internal(&error, "a stored document cannot be read"),
+            DocumentError::Json { .. } => {
+                Problem::internal(&error, "a stored document cannot be read")
+            }
         }
     }
 }
@@ -133,8 +137,7 @@ mod tests {
         };
         let of_service = r#"{"error": "there is no such order"}"#;
         assert_eq!(reported(of_service), Some(Problem::not_found("such order")));
-        let of_balancer =
-            r#"{"error": "no service has announced this path", "code": 12, "outcome": "not_executed"}"#;
+        let of_balancer = r#"{"error": "no service has announced this path", "code": 12, "outcome": "not_executed"}"#;
         assert_eq!(reported(of_balancer), None);
         let of_another_service = "";
         assert_eq!(reported(of_another_service), None);

@@ -11,7 +11,8 @@ tokio::task_local! {
     static CURRENT: RequestId;
 }
 
-/// The ID of a request, from its header `x-request-id`. Store it with work that is done later, and do that work in [`RequestId::scope`].
+/// The ID of a request, from its header `x-request-id`. Store it with work that is done later, and
+/// do that work in [`RequestId::scope`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestId(String);
 
@@ -21,7 +22,8 @@ impl RequestId {
         CURRENT.try_with(RequestId::clone).ok()
     }
 
-    /// Runs work for a request. What it logs has the ID, and so have the requests that it sends with [`Http`](crate::Http).
+    /// Runs work for a request. What it logs has the ID, and so have the requests that it sends
+    /// with [`Http`](crate::Http).
     pub async fn scope<F: Future>(id: Option<RequestId>, work: F) -> F::Output {
         let Some(id) = id else {
             return work.await;

@@ -23,7 +23,8 @@ use crate::layers::{json_errors, observe};
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the balancer waits for a response, unless the service changes it.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Balancers learn within this time that the service has left, and may still send requests until then.
+/// Balancers learn within this time that the service has left, and may still send requests until
+/// then.
 const LEAVE_PAUSE: Duration = Duration::from_millis(500);
 /// Pause before something that has failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -59,7 +60,8 @@ pub struct Args {
     )]
     pub listen: SocketAddr,
 
-    /// Name of this host, shown on pages and used by the balancer to connect if the service listens on 0.0.0.0
+    /// Name of this host, shown on pages and used by the balancer to connect if the service listens
+    /// on 0.0.0.0
     #[arg(
         long,
         global = true,
@@ -142,18 +144,20 @@ impl Service {
         Ok(service)
     }
 
-    /// Waits until the store has enabled authentication and has logged this service in, or until the process is asked to stop.
+    /// Waits until the store has enabled authentication and has logged this service in, or until
+    /// the process is asked to stop.
     ///
-    /// A service that began before that would have to log in later, within what is left of its leases. Passwords are checked slowly
-    /// and one at a time, so on a busy machine it would lose them.
+    /// A service that began before that would have to log in later, within what is left of its
+    /// leases. Passwords are checked slowly and one at a time, so on a busy machine it would lose
+    /// them.
     pub async fn wait_for_login(&self) {
         let started = Instant::now();
         let logged_in = async {
             while retry("log in", || self.store.token()).await.is_none() {
                 // Otherwise the client remembers that it needs no token.
                 self.store.give_up_token();
-                // Back off in proportion to the wait so far, so that polling adds little load to a slow
-                // machine.
+                // Back off in proportion to the wait so far, so that polling adds little load to a
+                // slow machine.
                 let pause = (started.elapsed() / 5).clamp(RETRY_PAUSE, LOGIN_PAUSE_MAX);
                 tokio::time::sleep(pause).await;
             }
@@ -161,7 +165,8 @@ impl Service {
         self.stop.run_until_cancelled(logged_in).await;
     }
 
-    /// The name on the balancer's page, such as `storefront-1`. The host of a container is only a number.
+    /// The name on the balancer's page, such as `storefront-1`. The host of a container is only a
+    /// number.
     fn instance_name(&self) -> String {
         if self.host.contains(self.name) {
             self.host.clone()
@@ -170,8 +175,8 @@ impl Service {
         }
     }
 
-    /// Keeps a copy of documents in memory. The service announces itself only after it has read them: a restarted instance would
-    /// otherwise get requests that it cannot answer yet.
+    /// Keeps a copy of documents in memory. The service announces itself only after it has read
+    /// them: a restarted instance would otherwise get requests that it cannot answer yet.
     pub fn mirror<T>(&self, documents: &Documents<T>) -> Mirror<T>
     where
         T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static,
@@ -182,8 +187,8 @@ impl Service {
         mirror
     }
 
-    /// Like [`Service::serve`], for a service that programs call: unknown paths, wrong methods and malformed queries are answered with
-    /// a [`Problem`](crate::Problem) too.
+    /// Like [`Service::serve`], for a service that programs call: unknown paths, wrong methods and
+    /// malformed queries are answered with a [`Problem`](crate::Problem) too.
     ///
     /// # Errors
     /// If the address is in use.
@@ -192,8 +197,9 @@ impl Service {
         self.serve(paths, router).await
     }
 
-    /// Serves HTTP until the process is asked to stop, and then finishes requests in progress. The balancer passes requests
-    /// for `paths` on to the service; without any, only other services reach it.
+    /// Serves HTTP until the process is asked to stop, and then finishes requests in progress. The
+    /// balancer passes requests for `paths` on to the service; without any, only other services
+    /// reach it.
     ///
     /// # Errors
     /// If the address is in use.
@@ -231,7 +237,11 @@ impl Service {
         let stop = self.stop.clone();
         let leaving = async move {
             self.loading.close();
-            if stop.run_until_cancelled(self.loading.wait()).await.is_some() {
+            if stop
+                .run_until_cancelled(self.loading.wait())
+                .await
+                .is_some()
+            {
                 announcement.keep(self.store, stop.cancelled()).await;
             }
             tokio::time::sleep(LEAVE_PAUSE).await;
@@ -249,9 +259,11 @@ impl Service {
     }
 }
 
-/// Kubernetes stops an old instance once its replacement is ready, so that must have read its documents by then.
+/// Kubernetes stops an old instance once its replacement is ready, so that must have read its
+/// documents by then.
 async fn readiness(State(loading): State<TaskTracker>) -> impl IntoResponse {
-    // Tells the balancer that slow requests never delay this response, so an instance that does not send it is frozen.
+    // Tells the balancer that slow requests never delay this response, so an instance that does not
+    // send it is frozen.
     let headers = [("quorate-concurrent", "1")];
 
     if loading.is_empty() {
@@ -267,7 +279,8 @@ async fn readiness(State(loading): State<TaskTracker>) -> impl IntoResponse {
 
 fn login(secrets: &Path, name: &str) -> anyhow::Result<Credentials> {
     let file = secrets.join(name);
-    let password = crate::read_password(&file).with_context(|| format!("--secrets: {}", file.display()))?;
+    let password =
+        crate::read_password(&file).with_context(|| format!("--secrets: {}", file.display()))?;
     Ok(Credentials {
         name: name.to_owned(),
         password,

@@ -51,7 +51,8 @@ pub(crate) struct Account {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Session {
     username: String,
-    /// The store deletes the session when this lease ends. All its refresh tokens name the same lease.
+    /// The store deletes the session when this lease ends. All its refresh tokens name the same
+    /// lease.
     lease: i64,
     /// The refresh token that has replaced this one.
     successor: Option<String>,
@@ -156,7 +157,8 @@ async fn register(
         DocumentError::Exists(_) => taken(),
         error => error.into(),
     })?;
-    let registered = serde_json::json!({ "user_id": user_id, "message": "your account has been created" });
+    let registered =
+        serde_json::json!({ "user_id": user_id, "message": "your account has been created" });
     Ok((StatusCode::CREATED, Json(registered)))
 }
 
@@ -169,7 +171,8 @@ fn check(new: &Registration) -> Result<(), Problem> {
     if !PASSWORD_CHARS.contains(&new.password.chars().count()) {
         return Err(Problem::invalid("password", "expected 8 to 200 characters"));
     }
-    let is_email = |(name, host): (&str, &str)| !name.is_empty() && host.contains('.') && !host.contains('@');
+    let is_email =
+        |(name, host): (&str, &str)| !name.is_empty() && host.contains('.') && !host.contains('@');
     let is_text = new.email.len() <= 254
         && !new
             .email
@@ -186,7 +189,11 @@ async fn login(
     Input(login): Input<Login>,
 ) -> Result<Json<LoggedIn>, Problem> {
     let username = login.username.to_lowercase();
-    let known = service.accounts.get(&username).await?.map(|known| known.value);
+    let known = service
+        .accounts
+        .get(&username)
+        .await?
+        .map(|known| known.value);
     let expected = known
         .as_ref()
         .map_or(&*service.no_account, |known| &known.password_hash)
@@ -197,7 +204,9 @@ async fn login(
     let wrong = || Problem::new(StatusCode::UNAUTHORIZED, "wrong user name or password");
     let account = known.filter(|_| is_right).ok_or_else(wrong)?;
     let refresh_token = service.start_session(username.clone()).await?;
-    service.logged_in(username, account, refresh_token).map(Json)
+    service
+        .logged_in(username, account, refresh_token)
+        .map(Json)
 }
 
 async fn refresh(
@@ -218,13 +227,17 @@ fn ended() -> Problem {
     Problem::new(StatusCode::UNAUTHORIZED, message)
 }
 
-async fn logout(State(service): State<Accounts>, Input(old): Input<Refresh>) -> Result<StatusCode, Problem> {
+async fn logout(
+    State(service): State<Accounts>,
+    Input(old): Input<Refresh>,
+) -> Result<StatusCode, Problem> {
     if let Some(old) = service.sessions.get(&old.refresh_token).await? {
         match service.store.lease_revoke(old.value.lease).await {
             // A replaced token outlives its session by some seconds.
             Ok(_)
             | Err(Error::Rejected {
-                code: Code::NotFound, ..
+                code: Code::NotFound,
+                ..
             }) => {}
             Err(error) => return Err(error.into()),
         }
@@ -267,8 +280,8 @@ impl Accounts {
         })
     }
 
-    /// The refresh token that replaces this one. A browser may have sent several requests with the old token, so it works for a few
-    /// more seconds, and they all get the same successor.
+    /// The refresh token that replaces this one. A browser may have sent several requests with the
+    /// old token, so it works for a few more seconds, and they all get the same successor.
     async fn successor(&self, mut old: Document<Session>) -> Result<String, Problem> {
         if old.value.successor.is_none() {
             let token = new_secret();
@@ -298,7 +311,8 @@ impl Accounts {
     ) -> Result<T, Problem> {
         let message = "too many logins: try again in a moment";
         let busy = || Problem::new(StatusCode::SERVICE_UNAVAILABLE, message);
-        let turn = tokio::time::timeout(TURN_TIMEOUT, Arc::clone(&self.turns).acquire_owned()).await;
+        let turn =
+            tokio::time::timeout(TURN_TIMEOUT, Arc::clone(&self.turns).acquire_owned()).await;
         let turn = turn.ok().and_then(Result::ok).ok_or_else(busy)?;
         let done = tokio::task::spawn_blocking(move || {
             let _turn = turn;

@@ -1,4 +1,5 @@
-//! The service `admin`: the page on which staff add and update products. The service `catalogue-admin` stores them.
+//! The service `admin`: the page on which staff add and update products. The service
+//! `catalogue-admin` stores them.
 //!
 //! | request | response |
 //! | --- | --- |
@@ -59,7 +60,8 @@ struct Typed {
     quantity: String,
     expected_quantity: String,
     expected_price: String,
-    /// The form has shown the values of the product, so an empty description or URL removes it. Otherwise empty fields change nothing.
+    /// The form has shown the values of the product, so an empty description or URL removes it.
+    /// Otherwise empty fields change nothing.
     is_edit: bool,
 }
 
@@ -113,7 +115,10 @@ async fn show(
         admin.goods.reach(version).await;
         if let Some(id) = edit {
             let item = admin.goods.item(&id)?;
-            typed = Typed::edit(item.ok_or_else(|| Problem::not_found("such product"))?.product);
+            typed = Typed::edit(
+                item.ok_or_else(|| Problem::not_found("such product"))?
+                    .product,
+            );
         }
     }
     admin.page(&visitor, typed, saved, None)
@@ -136,12 +141,18 @@ async fn save(
     Form(typed): Form<Typed>,
 ) -> Result<Response, Problem> {
     if visitor.user.is_none() {
-        let problem = Problem::new(StatusCode::UNAUTHORIZED, "nothing was saved: log in again first");
+        let problem = Problem::new(
+            StatusCode::UNAUTHORIZED,
+            "nothing was saved: log in again first",
+        );
         return admin.page(&visitor, typed, String::new(), Some(problem));
     }
     let is_from_list = !typed.expected_quantity.is_empty();
     match admin.store(&visitor, &typed).await {
-        Ok(Saved { product_id, revision }) => {
+        Ok(Saved {
+            product_id,
+            revision,
+        }) => {
             let version = Version {
                 products: revision,
                 stock: revision,
@@ -152,15 +163,21 @@ async fn save(
             Ok(Redirect::to(&back).into_response())
         }
         Err(problem) => {
-            // The form for new products sets the stock whatever was sold in the meantime. So a change to the list is not copied there.
-            let typed = if is_from_list { Typed::default() } else { typed };
+            // The form for new products sets the stock whatever was sold in the meantime. So a
+            // change to the list is not copied there.
+            let typed = if is_from_list {
+                Typed::default()
+            } else {
+                typed
+            };
             admin.page(&visitor, typed, String::new(), Some(problem))
         }
     }
 }
 
 impl Typed {
-    /// The form for a product. Price and quantity are changed in the list, which notices what has happened in the meantime.
+    /// The form for a product. Price and quantity are changed in the list, which notices what has
+    /// happened in the meantime.
     fn edit(product: Product) -> Typed {
         let has_image = product.image_url != product.picture;
         Typed {
@@ -178,7 +195,8 @@ impl Typed {
         }
     }
 
-    /// The paths to choose from, with their labels. Programs may have given the product another one.
+    /// The paths to choose from, with their labels. Programs may have given the product another
+    /// one.
     fn pictures(&self) -> Vec<(&str, &str)> {
         let own = Some(&*self.picture).filter(|own| !own.is_empty() && !PICTURES.contains(own));
         let label = |path| {
@@ -194,9 +212,13 @@ impl Typed {
         let text = |text: &str| Some(text.trim().to_owned()).filter(|text| !text.is_empty());
         let removable = |typed: &str| text(typed).or_else(|| self.is_edit.then(String::new));
         // What is not a number stays text, so that the service rejects it and says what it expects.
-        let number =
-            |typed: &str| text(typed).map(|text| text.parse().map_or(Value::String(text), Value::Number));
-        let price = text(&self.price).as_deref().map(Cents::from_typed).transpose();
+        let number = |typed: &str| {
+            text(typed).map(|text| text.parse().map_or(Value::String(text), Value::Number))
+        };
+        let price = text(&self.price)
+            .as_deref()
+            .map(Cents::from_typed)
+            .transpose();
         let price = price.map_err(|cause| Problem::invalid("price", cause))?;
         Ok(json!({
             "name": self.name.trim(),
@@ -219,7 +241,10 @@ impl Admin {
             ..call("Changing products")
         };
         let delivery = typed.delivery()?;
-        self.web.backend.post("/admin/products", &delivery, call).await
+        self.web
+            .backend
+            .post("/admin/products", &delivery, call)
+            .await
     }
 
     fn page(
@@ -230,7 +255,11 @@ impl Admin {
         problem: Option<Problem>,
     ) -> Result<Response, Problem> {
         let is_staff = visitor.is_staff();
-        let items = if is_staff { self.goods.items()? } else { Vec::new() };
+        let items = if is_staff {
+            self.goods.items()?
+        } else {
+            Vec::new()
+        };
         let admin = AdminPage {
             frame: self.web.frame(visitor, 0),
             is_staff,

@@ -8,11 +8,13 @@ use http::{HeaderValue, Method, StatusCode};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// A little longer than the balancer waits for a service, so that its more precise error arrives first.
+/// A little longer than the balancer waits for a service, so that its more precise error arrives
+/// first.
 const TIMEOUT: Duration = Duration::from_secs(12);
 /// Pause before a request is repeated.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long the balancer waits for a page: longer, so that the page can say which service does not respond.
+/// How long the balancer waits for a page: longer, so that the page can say which service does not
+/// respond.
 pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Flags of services with pages.
@@ -40,7 +42,8 @@ pub(crate) struct Call<'a> {
     pub(crate) purpose: &'a str,
     /// The access token.
     pub(crate) token: Option<&'a str>,
-    /// Makes a repeated call harmless. So the call is repeated until it is known what happened, or the time is up.
+    /// Makes a repeated call harmless. So the call is repeated until it is known what happened, or
+    /// the time is up.
     pub(crate) idempotency_key: Option<&'a str>,
 }
 
@@ -51,7 +54,11 @@ impl Backend {
     }
 
     /// Sends a GET request.
-    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str, call: Call<'_>) -> Result<T, Problem> {
+    pub(crate) async fn get<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        call: Call<'_>,
+    ) -> Result<T, Problem> {
         self.send(Method::GET, path, &[], &call).await
     }
 
@@ -95,7 +102,8 @@ impl Backend {
         }
         if let Some(key) = call.idempotency_key {
             let key = HeaderValue::from_str(key);
-            let key = key.map_err(|_| Problem::invalid("order_id", "this is not the ID of an order"))?;
+            let key =
+                key.map_err(|_| Problem::invalid("order_id", "this is not the ID of an order"))?;
             request = request.header("idempotency-key", key);
         }
         let response = self.0.send(request, body.to_vec()).await;
@@ -104,10 +112,14 @@ impl Backend {
             StatusCode::NO_CONTENT => parse(b"null", call),
             status if status.is_success() => parse(response.body(), call),
             StatusCode::SERVICE_UNAVAILABLE => Err(not_available(call)),
-            StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => Err(no_answer(call, &response.status())),
+            StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => {
+                Err(no_answer(call, &response.status()))
+            }
             status => Err(match Problem::reported(&response) {
                 Some(problem) => problem,
-                None if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].contains(&status) => {
+                None if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED]
+                    .contains(&status) =>
+                {
                     not_available(call)
                 }
                 None => no_answer(call, &status),

@@ -1,4 +1,5 @@
-//! The goods in memory. Watches keep them up to date, so reading them needs no request to the store.
+//! The goods in memory. Watches keep them up to date, so reading them needs no request to the
+//! store.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use crate::rules::goods::{Item, Product, Stock};
 /// The longest that the staff page waits for changes that are known elsewhere.
 const REACH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The revisions of the newest product and the newest stock. In the query of a page, they say what it must show.
+/// The revisions of the newest product and the newest stock. In the query of a page, they say what
+/// it must show.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub(crate) struct Version {
@@ -36,7 +38,8 @@ fn newest<T>(mirror: &Mirror<T>) -> i64 {
     revisions.max().unwrap_or_default()
 }
 
-/// All goods in memory, kept up to date by watches. Asking for them fails until they have been read for the first time.
+/// All goods in memory, kept up to date by watches. Asking for them fails until they have been read
+/// for the first time.
 #[derive(Clone, Debug)]
 pub(crate) struct Goods {
     products: Mirror<Product>,
@@ -52,7 +55,8 @@ impl Goods {
         }
     }
 
-    /// Like [`Goods::follow`], for a service that answers from the store meanwhile, and therefore need not wait for them.
+    /// Like [`Goods::follow`], for a service that answers from the store meanwhile, and therefore
+    /// need not wait for them.
     pub(crate) fn follow_in_background(store: &Client) -> Goods {
         Goods {
             products: products(store).mirror(),

@@ -6,8 +6,8 @@
 //! | `GET /products?q=WORDS&category=NAME` | those with all the words in their name or description, and in this category |
 //! | `GET /products/{id}` | one product in the same form |
 //!
-//! Answers come from memory, where a watch keeps all goods fresh (`x-cache: hit`). The store is asked only for a product that is not there
-//! yet (`x-cache: miss`).
+//! Answers come from memory, where a watch keeps all goods fresh (`x-cache: hit`). The store is
+//! asked only for a product that is not there yet (`x-cache: miss`).
 
 use axum::extract::{Path, Query, State};
 use axum::{Json, Router, routing::get};
@@ -60,11 +60,17 @@ async fn list(
     Ok(([(X_CACHE, "hit")], Json(Listing { products })))
 }
 
-async fn show(State(catalogue): State<Catalogue>, Path(id): Path<String>) -> Result<Cached<Item>, Problem> {
+async fn show(
+    State(catalogue): State<Catalogue>,
+    Path(id): Path<String>,
+) -> Result<Cached<Item>, Problem> {
     if let Some(item) = catalogue.goods.item(&id).unwrap_or_default() {
         return Ok(([(X_CACHE, "hit")], Json(item)));
     }
     let (product, stock) = tokio::try_join!(catalogue.products.get(&id), catalogue.stock.get(&id))?;
     let product = product.ok_or_else(|| Problem::not_found("such product"))?;
-    Ok(([(X_CACHE, "miss")], Json(Item::new(&product, stock.as_ref()))))
+    Ok((
+        [(X_CACHE, "miss")],
+        Json(Item::new(&product, stock.as_ref())),
+    ))
 }

@@ -1,13 +1,15 @@
 //! The service `catalogue-admin`: lets staff change what there is to buy.
 //!
-//! `POST /admin/products` `{"name", "category", "price", "quantity", "picture", "description", "image_url"}` adds a product, or updates
-//! the one with this name. It answers 201 or 200 with `{"product_id", "revision"}`, and needs the access token of a member of staff.
-//! A new product needs the first four fields. An update needs only the name, and keeps what it leaves out. An empty `"description"` or
-//! `"image_url"` removes it.
+//! `POST /admin/products` `{"name", "category", "price", "quantity", "picture", "description",
+//! "image_url"}` adds a product, or updates the one with this name. It answers 201 or 200 with
+//! `{"product_id", "revision"}`, and needs the access token of a member of staff. A new product
+//! needs the first four fields. An update needs only the name, and keeps what it leaves out. An
+//! empty `"description"` or `"image_url"` removes it.
 //!
-//! With `"expected_quantity"`, the stock changes only if exactly so many pieces are there, so that sales in the meantime are not lost. If it is
-//! the same as `"quantity"`, the stock stays as it is. `"expected_price"` does the same for the price, and then name, category and picture
-//! do not change.
+//! With `"expected_quantity"`, the stock changes only if exactly so many pieces are there, so that
+//! sales in the meantime are not lost. If it is the same as `"quantity"`, the stock stays as it is.
+//! `"expected_price"` does the same for the price, and then name, category and picture do not
+//! change.
 
 use axum::extract::{FromRef, State};
 use axum::{Json, Router, routing::post};

@@ -12,10 +12,12 @@
 //! | [`orders`] | places orders | orders, stock |
 //! | [`payments`] | charges and ships orders | order status |
 //!
-//! [`setup`] gives each of them a user of the store that can write nothing else. [`provider`] stands for another company.
+//! [`setup`] gives each of them a user of the store that can write nothing else. [`provider`]
+//! stands for another company.
 //!
-//! The services share the rest: the [`rules`] of the shop, its [`documents`] in the store, a [`cache`] of the goods, and [`token`], which
-//! checks who sends a request. [`web`] and [`backend`] are for the two services with pages.
+//! The services share the rest: the [`rules`] of the shop, its [`documents`] in the store, a
+//! [`cache`] of the goods, and [`token`], which checks who sends a request. [`web`] and [`backend`]
+//! are for the two services with pages.
 
 mod accounts;
 mod admin;
@@ -56,7 +58,8 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Create the services' users, enable authentication, and fill the shelves; once, before anything else
+    /// Create the services' users, enable authentication, and fill the shelves; once, before
+    /// anything else
     Setup,
     /// Create the passwords only, for a store that needs them to start
     Passwords,

@@ -6,9 +6,10 @@
 //! | `GET /orders/{id}` | `{"order_id", "user_id", "products": […], "total_price", "created_at", "status"}` |
 //! | `GET /orders` | the newest 50 orders of the user, in the same form |
 //!
-//! All requests need an access token. Stock and order change in one transaction, so nothing is sold twice. A client that sets the
-//! header `Idempotency-Key` can repeat an order after an error: the key becomes the ID of the order, and there is only one. With `"total_price"`, an
-//! order is placed only if it costs exactly that.
+//! All requests need an access token. Stock and order change in one transaction, so nothing is sold
+//! twice. A client that sets the header `Idempotency-Key` can repeat an order after an error: the
+//! key becomes the ID of the order, and there is only one. With `"total_price"`, an order is placed
+//! only if it costs exactly that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,8 +86,8 @@ struct Orders {
     statuses: Documents<Status>,
     tasks: Documents<Queued>,
     verifier: Verifier,
-    /// Held by the one order that tries again after a conflict. Otherwise many buyers of one product would make each
-    /// other fail over and over.
+    /// Held by the one order that tries again after a conflict. Otherwise many buyers of one
+    /// product would make each other fail over and over.
     contended: Arc<Mutex<()>>,
 }
 
@@ -137,10 +138,12 @@ async fn place(
     let order_id = order_id(&headers)?;
     let name = format!("{}/{order_id}", user.id);
     let placing = service.place(&name, &new);
-    let order = tokio::time::timeout(PLACE_TIMEOUT, placing).await.map_err(|_| {
-        let message = format!("the store did not answer in time: check GET /orders/{order_id}");
-        Problem::new(StatusCode::GATEWAY_TIMEOUT, message)
-    })??;
+    let order = tokio::time::timeout(PLACE_TIMEOUT, placing)
+        .await
+        .map_err(|_| {
+            let message = format!("the store did not answer in time: check GET /orders/{order_id}");
+            Problem::new(StatusCode::GATEWAY_TIMEOUT, message)
+        })??;
     tracing::info!(order = name, total_price = %order.total_price, "placed");
     let placed = Placed {
         order_id,
@@ -158,7 +161,8 @@ fn order_id(headers: &HeaderMap) -> Result<String, Problem> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '-';
     let key = key.to_str().unwrap_or_default();
     if key.is_empty() || key.len() > KEY_BYTES_MAX || !key.chars().all(is_plain) {
-        let message = format!("Idempotency-Key: expected up to {KEY_BYTES_MAX} letters, digits and hyphens");
+        let message =
+            format!("Idempotency-Key: expected up to {KEY_BYTES_MAX} letters, digits and hyphens");
         return Err(Problem::new(StatusCode::BAD_REQUEST, message));
     }
     Ok(key.to_owned())
@@ -174,7 +178,10 @@ async fn show(
     service.view(&user, order).await.map(Json)
 }
 
-async fn history(State(service): State<Orders>, user: User) -> Result<Json<Vec<OrderView>>, Problem> {
+async fn history(
+    State(service): State<Orders>,
+    user: User,
+) -> Result<Json<Vec<OrderView>>, Problem> {
     let orders = service.orders.below(&user.id).newest(HISTORY_MAX).await?;
     let views = orders.into_iter().map(|order| service.view(&user, order));
     futures::future::try_join_all(views).await.map(Json)
@@ -197,11 +204,20 @@ impl Shelf {
     ) -> Result<Shelf, Problem> {
         let Some((product, stock)) = found else {
             let message = format!("there is no product {:?}", wish.product_id);
-            return Err(Problem::invalid(format!("products[{at}].product_id"), message));
+            return Err(Problem::invalid(
+                format!("products[{at}].product_id"),
+                message,
+            ));
         };
         let field = format!("products[{at}].quantity");
-        let left = stock.value.sell(wish.quantity, &product.value.name, &field)?;
-        Ok(Shelf { product, stock, left })
+        let left = stock
+            .value
+            .sell(wish.quantity, &product.value.name, &field)?;
+        Ok(Shelf {
+            product,
+            stock,
+            left,
+        })
     }
 }
 
@@ -211,7 +227,10 @@ impl NewOrder {
         let products = shelves.iter().map(|shelf| &shelf.product);
         let pieces = self.products.iter().map(|wish| wish.quantity);
         let order = Order::new(products.zip(pieces), chrono::Utc::now())?;
-        if self.total_price.is_some_and(|seen| seen != order.total_price) {
+        if self
+            .total_price
+            .is_some_and(|seen| seen != order.total_price)
+        {
             let message = format!("the price has changed: it is €{} now", order.total_price);
             return Err(Problem::conflict("total_price", message));
         }
@@ -220,8 +239,8 @@ impl NewOrder {
 }
 
 impl Orders {
-    /// Places an order, at most once for each name. It tries again when somebody else has bought the same product, and when the
-    /// outcome is unknown.
+    /// Places an order, at most once for each name. It tries again when somebody else has bought
+    /// the same product, and when the outcome is unknown.
     async fn place(&self, name: &str, new: &NewOrder) -> Result<Order, Problem> {
         let mut turn = None;
         let mut may_be_placed = false;
@@ -234,9 +253,14 @@ impl Orders {
                 Ok(Some(order)) => return Ok(order),
                 Ok(None) if turn.is_none() => turn = Some(self.contended.lock().await),
                 Ok(None) => {}
-                // The answer of the store was lost. Keep trying until the outcome is known, or the caller gives up.
-                Err(problem) if problem.status == StatusCode::GATEWAY_TIMEOUT => may_be_placed = true,
-                Err(problem) if may_be_placed && problem.status == StatusCode::SERVICE_UNAVAILABLE => {
+                // The answer of the store was lost. Keep trying until the outcome is known, or the
+                // caller gives up.
+                Err(problem) if problem.status == StatusCode::GATEWAY_TIMEOUT => {
+                    may_be_placed = true
+                }
+                Err(problem)
+                    if may_be_placed && problem.status == StatusCode::SERVICE_UNAVAILABLE =>
+                {
                     tokio::time::sleep(PAUSE).await;
                 }
                 Err(problem) => return Err(problem),
@@ -245,11 +269,17 @@ impl Orders {
         }
     }
 
-    /// Most orders need no reads, because the goods in memory are current. The transaction checks that. None if they are not, or if
-    /// they speak against the order: only the store can tell for sure.
-    async fn place_from_memory(&self, name: &str, new: &NewOrder) -> Result<Option<Order>, Problem> {
+    /// Most orders need no reads, because the goods in memory are current. The transaction checks
+    /// that. None if they are not, or if they speak against the order: only the store can tell for
+    /// sure.
+    async fn place_from_memory(
+        &self,
+        name: &str,
+        new: &NewOrder,
+    ) -> Result<Option<Order>, Problem> {
         let wishes = new.products.iter().enumerate();
-        let shelves = wishes.map(|(at, wish)| Shelf::new(at, wish, self.goods.shelf(&wish.product_id)));
+        let shelves =
+            wishes.map(|(at, wish)| Shelf::new(at, wish, self.goods.shelf(&wish.product_id)));
         let Ok(shelves) = shelves.collect::<Result<Vec<_>, _>>() else {
             return Ok(None);
         };
@@ -259,8 +289,8 @@ impl Orders {
         }
     }
 
-    /// Takes the goods and stores the order in one transaction, unless it is there already. None if something has changed
-    /// meanwhile.
+    /// Takes the goods and stores the order in one transaction, unless it is there already. None if
+    /// something has changed meanwhile.
     async fn try_place(&self, name: &str, new: &NewOrder) -> Result<Option<Order>, Problem> {
         let wishes = &new.products;
         let (placed, shelves) = tokio::join!(self.orders.get(name), self.shelves(wishes));
@@ -290,20 +320,39 @@ impl Orders {
         futures::future::try_join_all(wishes.iter().enumerate().map(shelf)).await
     }
 
-    /// Stores an order, and takes its products from the shelves. None if something has changed in the meantime.
-    async fn enter(&self, name: &str, order: Order, shelves: &[Shelf]) -> Result<Option<Order>, Problem> {
+    /// Stores an order, and takes its products from the shelves. None if something has changed in
+    /// the meantime.
+    async fn enter(
+        &self,
+        name: &str,
+        order: Order,
+        shelves: &[Shelf],
+    ) -> Result<Option<Order>, Problem> {
         let amount = order.total_price;
         let mut conditions = vec![self.orders.absent(name)];
         let mut changes = vec![
             self.orders.put(name, &order)?,
             self.statuses.put(name, &Status::New)?,
-            self.tasks.put(name, &Queued::new(Task::Charge { amount }))?,
+            self.tasks
+                .put(name, &Queued::new(Task::Charge { amount }))?,
         ];
-        for Shelf { product, stock, left } in shelves {
-            conditions.extend([self.products.unchanged(product), self.stock.unchanged(stock)]);
+        for Shelf {
+            product,
+            stock,
+            left,
+        } in shelves
+        {
+            conditions.extend([
+                self.products.unchanged(product),
+                self.stock.unchanged(stock),
+            ]);
             changes.push(self.stock.put(&stock.name, left)?);
         }
-        Ok(self.store.change_if(conditions, changes).await?.map(|_| order))
+        Ok(self
+            .store
+            .change_if(conditions, changes)
+            .await?
+            .map(|_| order))
     }
 
     /// An order of this user, named by its ID alone, with its status.
@@ -317,8 +366,8 @@ impl Orders {
         })
     }
 
-    /// Returns the goods of declined orders to the stock. All instances do this, and the transaction makes sure that it happens
-    /// once.
+    /// Returns the goods of declined orders to the stock. All instances do this, and the
+    /// transaction makes sure that it happens once.
     async fn return_goods(&self) {
         let mut tasks = self.tasks.mirror();
         loop {
@@ -333,7 +382,8 @@ impl Orders {
 
     async fn return_order(&self, task: &Document<Queued>) -> Result<(), Problem> {
         loop {
-            let (now, order) = tokio::try_join!(self.tasks.get(&task.name), self.orders.get(&task.name))?;
+            let (now, order) =
+                tokio::try_join!(self.tasks.get(&task.name), self.orders.get(&task.name))?;
             let is_due = now.is_some_and(|now| now.revision == task.revision);
             let Some(order) = order.filter(|_| is_due) else {
                 return Ok(());
@@ -362,11 +412,13 @@ impl Orders {
 
 /// An order that was placed before, if it is for the same products.
 fn same_order(placed: Order, wishes: &[Wish]) -> Result<Order, Problem> {
-    let is_same =
-        |(line, wish): (&Line, &Wish)| line.product_id == wish.product_id && line.quantity == wish.quantity;
+    let is_same = |(line, wish): (&Line, &Wish)| {
+        line.product_id == wish.product_id && line.quantity == wish.quantity
+    };
     if placed.products.len() == wishes.len() && placed.products.iter().zip(wishes).all(is_same) {
         return Ok(placed);
     }
-    let message = "there is another order with this Idempotency-Key: check your orders, and use a new key";
+    let message =
+        "there is another order with this Idempotency-Key: check your orders, and use a new key";
     Err(Problem::conflict(KEY_FIELD, message))
 }

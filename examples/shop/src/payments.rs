@@ -1,8 +1,9 @@
 //! The service `payments`: charges each order once, and has it shipped.
 //!
-//! All instances run for leader, and the leader works on what is due. If it dies or is paused for too long, another one takes
-//! over. Two things make sure that nobody pays twice: the provider knows the ID of each order and does not charge it again, and a
-//! leader can only write to the store while it leads.
+//! All instances run for leader, and the leader works on what is due. If it dies or is paused for
+//! too long, another one takes over. Two things make sure that nobody pays twice: the provider
+//! knows the ID of each order and does not charge it again, and a leader can only write to the
+//! store while it leads.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -160,12 +161,16 @@ impl Payments {
         match (self.store.change_if(conditions, changes).await?, status) {
             (Some(_), Some(status)) => tracing::info!(order, "{status}"),
             (Some(_), None) => tracing::info!(order, "declined"),
-            (None, _) => tracing::info!(order, "this step is already stored, or left to the next leader"),
+            (None, _) => tracing::info!(
+                order,
+                "this step is already stored, or left to the next leader"
+            ),
         }
         Ok(())
     }
 
-    /// Asks the provider until it gives a verdict. It charges an order once, however often it is asked.
+    /// Asks the provider until it gives a verdict. It charges an order once, however often it is
+    /// asked.
     async fn charge(&self, order: &str, amount: Cents) -> Verdict {
         // The semaphore is never closed.
         let _turn = self.turns.acquire().await;
@@ -192,7 +197,10 @@ impl Payments {
             amount,
         };
         let request = self.provider.request(Method::POST, "/charges");
-        let response = self.provider.send(request, serde_json::to_vec(&charge)?).await?;
+        let response = self
+            .provider
+            .send(request, serde_json::to_vec(&charge)?)
+            .await?;
         anyhow::ensure!(response.status().is_success(), "{}", response.status());
         Ok(serde_json::from_slice(response.body())?)
     }

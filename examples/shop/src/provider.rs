@@ -1,7 +1,8 @@
 //! A payment provider, as another company would run it: slow, and sometimes failing.
 //!
-//! `POST /charges` `{"order_id", "amount"}` answers `"approved"` or `"declined"`. An order is charged once, however often the request
-//! is repeated. `GET /charges` lists all charges. They are kept in memory only.
+//! `POST /charges` `{"order_id", "amount"}` answers `"approved"` or `"declined"`. An order is
+//! charged once, however often the request is repeated. `GET /charges` lists all charges. They are
+//! kept in memory only.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -39,7 +40,8 @@ pub(crate) struct Args {
 /// A request to charge a customer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Charge {
-    /// Requests with the same ID are the same charge. Customers choose the IDs of their orders, so this contains the user's ID too.
+    /// Requests with the same ID are the same charge. Customers choose the IDs of their orders, so
+    /// this contains the user's ID too.
     pub(crate) order_id: String,
     /// How much.
     pub(crate) amount: Cents,
@@ -75,8 +77,9 @@ struct Provider {
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let address = args.listen_provider;
     let listener = tokio::net::TcpListener::bind(address).await;
-    let listener = listener
-        .with_context(|| format!("cannot listen on {address}: choose another port with --listen-provider"))?;
+    let listener = listener.with_context(|| {
+        format!("cannot listen on {address}: choose another port with --listen-provider")
+    })?;
     tracing::info!(%address, "the payment provider is open");
     let provider = Provider {
         args,
@@ -87,7 +90,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         .layer(middleware::from_fn(observe))
         .with_state(Arc::new(provider));
     let stop = kv_process::lifeline::shutdown()?;
-    Ok(axum::serve(listener, router).with_graceful_shutdown(stop).await?)
+    Ok(axum::serve(listener, router)
+        .with_graceful_shutdown(stop)
+        .await?)
 }
 
 async fn charge(
@@ -96,7 +101,10 @@ async fn charge(
 ) -> Result<Json<Verdict>, Problem> {
     let out_of_order = || Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "something went wrong");
     let luck = rand::random_range(0..100);
-    tokio::time::sleep(Duration::from_millis(rand::random_range(0..=provider.args.slow))).await;
+    tokio::time::sleep(Duration::from_millis(rand::random_range(
+        0..=provider.args.slow,
+    )))
+    .await;
     if luck < provider.args.fail / 2 {
         return Err(out_of_order());
     }
@@ -126,7 +134,9 @@ impl Provider {
         });
         entry.requests += 1;
         match entry.requests {
-            1 => tracing::info!(order, amount = %entry.amount, verdict = ?entry.verdict, "a new charge"),
+            1 => {
+                tracing::info!(order, amount = %entry.amount, verdict = ?entry.verdict, "a new charge")
+            }
             requests => tracing::info!(order, requests, "asked again, and not charged again"),
         }
         entry.verdict

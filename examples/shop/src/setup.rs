@@ -1,12 +1,15 @@
-//! Prepares the store for the shop: users and their permissions, public paths, a member of staff, and sample goods.
+//! Prepares the store for the shop: users and their permissions, public paths, a member of staff,
+//! and sample goods.
 //!
-//! The setup is idempotent: another run reserves the same paths, and changes nothing else that exists.
+//! The setup is idempotent: another run reserves the same paths, and changes nothing else that
+//! exists.
 //!
-//! The last step of the setup enables authentication. So it needs no login itself, and a service that can log
-//! in knows that everything is prepared.
+//! The last step of the setup enables authentication. So it needs no login itself, and a service
+//! that can log in knows that everything is prepared.
 //!
-//! Services wait for that. Nodes check passwords one at a time and with a low priority, so services that started earlier
-//! would all have to log in at once, within what is left of their leases, and in competition with the setup.
+//! Services wait for that. Nodes check passwords one at a time and with a low priority, so services
+//! that started earlier would all have to log in at once, within what is left of their leases, and
+//! in competition with the setup.
 
 use std::io;
 use std::path::Path;
@@ -16,7 +19,9 @@ use anyhow::Context;
 use example_service::{Args, new_id, new_secret, read_password, retry};
 use futures::future::try_join_all;
 use kv_client::proto::authpb::{Permission, permission::Type};
-use kv_client::proto::etcdserverpb::{AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest};
+use kv_client::proto::etcdserverpb::{
+    AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
+};
 use kv_client::{Client, Config, Credentials, DocumentError, Documents, Error, prefix_end};
 use kv_process::private;
 
@@ -27,27 +32,37 @@ use crate::rules::money::Cents;
 
 /// The longest that the store may take to start.
 const STORE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The longest that a request may take. A node hashes one password at a time, with a low priority: on a busy machine, the usual timeout
-/// would end requests that are about to succeed.
+/// The longest that a request may take. A node hashes one password at a time, with a low priority:
+/// on a busy machine, the usual timeout would end requests that are about to succeed.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Each service with the documents that it can read, and those that it can also write. `orders` stands for the prefix `shop/orders/`.
+/// Each service with the documents that it can read, and those that it can also write. `orders`
+/// stands for the prefix `shop/orders/`.
 const SERVICES: [(&str, &[&str], &[&str]); 7] = [
     ("storefront", &["products", "stock", "keys"], &[]),
     ("admin", &["products", "stock", "keys"], &[]),
     ("catalogue", &["products", "stock"], &[]),
     ("catalogue-admin", &["keys"], &["products", "stock"]),
-    ("accounts", &[], &["users", "sessions", "keys", "private-keys"]),
+    (
+        "accounts",
+        &[],
+        &["users", "sessions", "keys", "private-keys"],
+    ),
     (
         "orders",
         &["products", "keys"],
         &["stock", "orders", "order-status", "tasks"],
     ),
-    ("payments", &[], &["order-status", "tasks", "payments-leader"]),
+    (
+        "payments",
+        &[],
+        &["order-status", "tasks", "payments-leader"],
+    ),
 ];
 
-/// The public paths of each service. They are reserved, and so is everything below them: otherwise any service could claim
-/// `/account/login` and get the customers' passwords. A new service with public paths needs an entry here.
+/// The public paths of each service. They are reserved, and so is everything below them: otherwise
+/// any service could claim `/account/login` and get the customers' passwords. A new service with
+/// public paths needs an entry here.
 const PATHS: [(&str, &[&str]); 6] = [
     ("storefront", &["/"]),
     ("admin", &["/admin"]),
@@ -77,8 +92,8 @@ const GOODS: [(&str, &str, u64, &str, u32, &str); 12] = [
 /// Runs the setup.
 pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
     let secrets = args.secrets.as_deref();
-    let secrets =
-        secrets.context("--secrets is missing: specify a folder for the passwords of the services")?;
+    let secrets = secrets
+        .context("--secrets is missing: specify a folder for the passwords of the services")?;
     write_passwords(secrets)?;
     let root = Credentials {
         name: "root".to_owned(),
@@ -127,8 +142,8 @@ fn password(secrets: &Path, name: &str) -> anyhow::Result<String> {
         known => return known.with_context(|| format!("cannot read {}", file.display())),
     }
     let password = new_secret();
-    // Services wait for the file, so it must appear complete. It must also survive a power failure, because the store remembers the user:
-    // without the password, the service would be locked out.
+    // Services wait for the file, so it must appear complete. It must also survive a power failure,
+    // because the store remembers the user: without the password, the service would be locked out.
     private::create_dir(secrets)
         .and_then(|()| private::replace(&file, password.as_bytes()))
         .with_context(|| format!("cannot write {}", file.display()))?;
@@ -137,7 +152,9 @@ fn password(secrets: &Path, name: &str) -> anyhow::Result<String> {
 
 async fn add_users(store: &Client, secrets: &Path) -> anyhow::Result<()> {
     let roles = SERVICES.map(|(name, reads, writes)| {
-        let reads = reads.iter().map(|kind| (format!("shop/{kind}/"), Type::Read));
+        let reads = reads
+            .iter()
+            .map(|kind| (format!("shop/{kind}/"), Type::Read));
         let writes = writes
             .iter()
             .map(|kind| (format!("shop/{kind}/"), Type::Readwrite));
@@ -200,7 +217,8 @@ fn unless_known<T>(added: Result<T, Error>) -> Result<(), Error> {
 /// Only `root` can write these keys: the services' own permissions begin at `services/NAME/`.
 async fn reserve_paths(store: &Client) -> Result<(), DocumentError> {
     let reservations = Documents::new(store, "services/");
-    let reserve = |(service, paths)| reservations.put(service, &serde_json::json!({ "path": paths }));
+    let reserve =
+        |(service, paths)| reservations.put(service, &serde_json::json!({ "path": paths }));
     // All at once, or else `/` would take the paths of the others for a moment.
     let all = PATHS.into_iter().map(reserve).collect::<Result<_, _>>()?;
     store.change_if(Vec::new(), all).await?;

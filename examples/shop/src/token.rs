@@ -1,4 +1,5 @@
-//! Access tokens: the service `accounts` signs them, and every other service checks them with the public key.
+//! Access tokens: the service `accounts` signs them, and every other service checks them with the
+//! public key.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -73,7 +74,9 @@ impl Issuer {
                 public_keys(store).put(KEY, &Pem { pem: public })?,
             ];
             // Changes nothing if another instance was faster.
-            store.change_if(vec![private_keys.absent(KEY)], both).await?;
+            store
+                .change_if(vec![private_keys.absent(KEY)], both)
+                .await?;
         }
     }
 

@@ -1,4 +1,5 @@
-//! What all pages share: the login of a visitor in cookies, errors as pages, and files such as pictures.
+//! What all pages share: the login of a visitor in cookies, errors as pages, and files such as
+//! pictures.
 
 use std::sync::Arc;
 
@@ -21,7 +22,8 @@ use crate::token::{User, Verifier};
 
 /// How long a browser keeps cookies, in seconds: as long as a refresh token.
 const COOKIE_MAX_AGE_S: u32 = 30 * 24 * 3600;
-/// Only the images of products are loaded from elsewhere, nothing inline runs, and no other site can frame the pages.
+/// Only the images of products are loaded from elsewhere, nothing inline runs, and no other site
+/// can frame the pages.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
                       img-src 'self' http: https:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 /// The message for a request that none of the pages would send.
@@ -31,8 +33,16 @@ pub(crate) const UNREADABLE: &str =
 const SVG: &str = "image/svg+xml";
 const FILES: [(&str, &str, &str); 13] = [
     ("style.css", "text/css", include_str!("../assets/style.css")),
-    ("live.js", "text/javascript", include_str!("../assets/live.js")),
-    ("order.js", "text/javascript", include_str!("../assets/order.js")),
+    (
+        "live.js",
+        "text/javascript",
+        include_str!("../assets/live.js"),
+    ),
+    (
+        "order.js",
+        "text/javascript",
+        include_str!("../assets/order.js"),
+    ),
     ("icon.svg", SVG, include_str!("../assets/icon.svg")),
     ("hanger.svg", SVG, include_str!("../assets/hanger.svg")),
     ("shirt.svg", SVG, include_str!("../assets/shirt.svg")),
@@ -108,7 +118,10 @@ impl Web {
 
     /// Logs a visitor in; the response must set the cookies.
     pub(crate) async fn log_in(&self, login: &Login) -> Result<Cookies, Problem> {
-        let logged_in: LoggedIn = self.backend.post("/login", login, call("Logging in")).await?;
+        let logged_in: LoggedIn = self
+            .backend
+            .post("/login", login, call("Logging in"))
+            .await?;
         Ok(cookies(&logged_in.access_token, &logged_in.refresh_token))
     }
 
@@ -117,7 +130,10 @@ impl Web {
         if let Some(refresh_token) = &visitor.refresh_token {
             let old = serde_json::json!({ "refresh_token": refresh_token });
             // The browser forgets its tokens in any case.
-            let _: Result<(), Problem> = self.backend.post("/logout", &old, call("Logging out")).await;
+            let _: Result<(), Problem> = self
+                .backend
+                .post("/logout", &old, call("Logging out"))
+                .await;
         }
         cookies("", "")
     }
@@ -152,7 +168,10 @@ impl Web {
         };
         // The access token has expired.
         let old = serde_json::json!({ "refresh_token": old });
-        let refreshed = self.backend.post("/refresh", &old, call("Logging in")).await;
+        let refreshed = self
+            .backend
+            .post("/refresh", &old, call("Logging in"))
+            .await;
         match refreshed {
             Ok(LoggedIn {
                 access_token,
@@ -182,41 +201,48 @@ pub(crate) fn call(purpose: &str) -> Call<'_> {
     }
 }
 
-/// Finds out who the visitor is, shows problems as pages, and rejects forms that other sites send on a visitor's behalf.
+/// Finds out who the visitor is, shows problems as pages, and rejects forms that other sites send
+/// on a visitor's behalf.
 pub(crate) async fn visit(State(web): State<Web>, mut request: Request, next: Next) -> Response {
-    let mut response = if !request.method().is_safe() && origin::is_another(request.uri(), request.headers())
-    {
-        let message = "this form was sent by another site";
-        web.problem(&Visitor::default(), Problem::new(StatusCode::FORBIDDEN, message))
-    } else {
-        let (visitor, cookies) = web.visitor(request.headers()).await;
-        request.extensions_mut().insert(visitor.clone());
-        let mut response = next.run(request).await;
-        if let Some(problem) = problem_of(&mut response) {
-            response = web.problem(&visitor, problem);
-        }
-        let mut set = response.headers().get_all(SET_COOKIE).iter();
-        // Unless the visitor has just logged in or out.
-        let is_login = set.any(|cookie| cookie.as_bytes().starts_with(b"access="));
-        if is_login {
-            response
+    let mut response =
+        if !request.method().is_safe() && origin::is_another(request.uri(), request.headers()) {
+            let message = "this form was sent by another site";
+            web.problem(
+                &Visitor::default(),
+                Problem::new(StatusCode::FORBIDDEN, message),
+            )
         } else {
-            with_cookies(response, cookies)
-        }
-    };
+            let (visitor, cookies) = web.visitor(request.headers()).await;
+            request.extensions_mut().insert(visitor.clone());
+            let mut response = next.run(request).await;
+            if let Some(problem) = problem_of(&mut response) {
+                response = web.problem(&visitor, problem);
+            }
+            let mut set = response.headers().get_all(SET_COOKIE).iter();
+            // Unless the visitor has just logged in or out.
+            let is_login = set.any(|cookie| cookie.as_bytes().starts_with(b"access="));
+            if is_login {
+                response
+            } else {
+                with_cookies(response, cookies)
+            }
+        };
     let headers = response.headers_mut();
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     // The servers of images need not know which page shows them.
     headers.insert(REFERRER_POLICY, HeaderValue::from_static("same-origin"));
-    headers.insert("x-content-type-options", HeaderValue::from_static("nosniff"));
+    headers.insert(
+        "x-content-type-options",
+        HeaderValue::from_static("nosniff"),
+    );
     headers
         .entry(CACHE_CONTROL)
         .or_insert(HeaderValue::from_static("no-store"));
     response
 }
 
-/// The problem that a handler has returned, or that axum has found: it rejects unreadable forms and queries in plain text, and wrong
-/// methods without any.
+/// The problem that a handler has returned, or that axum has found: it rejects unreadable forms and
+/// queries in plain text, and wrong methods without any.
 fn problem_of(response: &mut Response) -> Option<Problem> {
     let content_type = response.headers().get(CONTENT_TYPE);
     let is_plain = content_type.is_some_and(|it| it.as_bytes().starts_with(b"text/plain"));
@@ -295,9 +321,14 @@ pub(crate) fn cookie(headers: &HeaderMap, name: &str) -> Option<String> {
     Some(value.to_owned())
 }
 
-/// The header that sets a cookie, or deletes it if the value is empty. Scripts cannot read it, and other sites cannot use it.
+/// The header that sets a cookie, or deletes it if the value is empty. Scripts cannot read it, and
+/// other sites cannot use it.
 pub(crate) fn set_cookie(name: &str, value: &str) -> Option<HeaderValue> {
-    let age_s = if value.is_empty() { 0 } else { COOKIE_MAX_AGE_S };
+    let age_s = if value.is_empty() {
+        0
+    } else {
+        COOKIE_MAX_AGE_S
+    };
     format!("{name}={value}; Path=/; Max-Age={age_s}; HttpOnly; SameSite=Lax")
         .parse()
         .ok()

@@ -7,10 +7,10 @@ use kv_process::plain::{Plain, plain};
 use kv_proto::authpb::permission::Type;
 use kv_proto::authpb::{Permission, UserAddOptions};
 use kv_proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleListRequest,
-    AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
-    AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListRequest,
-    AuthUserRevokeRoleRequest, ResponseHeader,
+    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGetResponse,
+    AuthRoleListRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
+    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
+    AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest, ResponseHeader,
 };
 use prost::Message;
 
@@ -149,7 +149,12 @@ pub struct KeysArgs {
 
 impl KeysArgs {
     fn bounds(&self) -> (Bytes, Bytes) {
-        bounds(&self.key, self.range_end.as_ref(), self.prefix, self.from_key)
+        bounds(
+            &self.key,
+            self.range_end.as_ref(),
+            self.prefix,
+            self.from_key,
+        )
     }
 }
 
@@ -230,7 +235,11 @@ impl Session {
                 };
                 self.warn_of_empty_password(&request.name, &request.password);
                 let answer = self.client.user_change_password(request).await?;
-                self.done(answer.header.as_ref(), &answer, "Password updated".to_owned())
+                self.done(
+                    answer.header.as_ref(),
+                    &answer,
+                    "Password updated".to_owned(),
+                )
             }
             UserCommand::GrantRole { user, role } => {
                 let said = format!("Role {role} is granted to user {user}");
@@ -318,12 +327,18 @@ impl Session {
         match command.clone() {
             RoleCommand::Add { role } => {
                 let said = format!("Role {role} created");
-                let answer = self.client.role_add(AuthRoleAddRequest { name: role }).await?;
+                let answer = self
+                    .client
+                    .role_add(AuthRoleAddRequest { name: role })
+                    .await?;
                 self.done(answer.header.as_ref(), &answer, said)
             }
             RoleCommand::Delete { role } => {
                 let said = format!("Role {role} deleted");
-                let answer = self.client.role_delete(AuthRoleDeleteRequest { role }).await?;
+                let answer = self
+                    .client
+                    .role_delete(AuthRoleDeleteRequest { role })
+                    .await?;
                 self.done(answer.header.as_ref(), &answer, said)
             }
             RoleCommand::Get { role } => self.role_get(role).await,
@@ -359,14 +374,22 @@ impl Session {
                     range_end,
                 };
                 let answer = self.client.role_grant_permission(&role, permission).await?;
-                self.done(answer.header.as_ref(), &answer, format!("Role {role} updated"))
+                self.done(
+                    answer.header.as_ref(),
+                    &answer,
+                    format!("Role {role} updated"),
+                )
             }
             RoleCommand::RevokePermission { role, keys } => {
                 let (key, range_end) = keys.bounds();
                 let which = if range_end.is_empty() { "key" } else { "range" };
                 let range = range_text(&key, &range_end);
                 let said = format!("Permission of {which} {range} is revoked from role {role}");
-                let request = AuthRoleRevokePermissionRequest { role, key, range_end };
+                let request = AuthRoleRevokePermissionRequest {
+                    role,
+                    key,
+                    range_end,
+                };
                 let answer = self.client.role_revoke_permission(request).await?;
                 self.done(answer.header.as_ref(), &answer, said)
             }

@@ -1,5 +1,5 @@
-//! Guards the commands in which an empty key selects all keys. In `del "$UNSET" --prefix`, that is an
-//! accident.
+//! Guards the commands in which an empty key selects all keys. In `del "$UNSET" --prefix`, that is
+//! an accident.
 //!
 //! Scripts also clear a store in this way on purpose, and some of them have a terminal, as with
 //! `docker exec -t`. A question would block them, so a terminal only gets time to cancel.
@@ -15,7 +15,9 @@ pub(crate) fn is_all_keys(key: &[u8], range_end: &[u8]) -> bool {
 /// Whether a branch of a transaction deletes all keys.
 pub(crate) fn deletes_all_keys(branch: &[RequestOp]) -> bool {
     branch.iter().any(|op| match &op.request {
-        Some(Request::RequestDeleteRange(deletion)) => is_all_keys(&deletion.key, &deletion.range_end),
+        Some(Request::RequestDeleteRange(deletion)) => {
+            is_all_keys(&deletion.key, &deletion.range_end)
+        }
         _ => false,
     })
 }

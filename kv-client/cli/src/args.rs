@@ -1,8 +1,9 @@
 //! The command-line arguments of all commands.
 //!
-//! The types that are defined here can grow. Those that the crate exports, such as [`PutArgs`] and [`LeaseCommand`], are released and
-//! cannot. So a new flag goes beside the released ones, as in [`Action::Put`], and so does a new subcommand, as in [`BenchAction`]. To change
-//! a released subcommand, give its group an enum here, such as [`EndpointAction`].
+//! The types that are defined here can grow. Those that the crate exports, such as [`PutArgs`] and
+//! [`LeaseCommand`], are released and cannot. So a new flag goes beside the released ones, as in
+//! [`Action::Put`], and so does a new subcommand, as in [`BenchAction`]. To change a released
+//! subcommand, give its group an enum here, such as [`EndpointAction`].
 
 use clap::{Parser, Subcommand};
 use kv_client::When;
@@ -47,7 +48,9 @@ pub struct Cli {
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Action {
     /// Print a key, or a range of keys
-    #[command(after_help = "Exit code 3 if a single KEY does not exist. An empty range is not an error.")]
+    #[command(
+        after_help = "Exit code 3 if a single KEY does not exist. An empty range is not an error."
+    )]
     #[command(mut_arg("rev", |rev| rev.visible_alias("at")))]
     Get {
         #[command(flatten)]
@@ -102,10 +105,12 @@ pub(crate) enum Action {
     Status {
         #[command(flatten)]
         args: EndpointArgs,
-        /// Save diagnostics from all members as JSON, for a bug report; contains no keys, values or secrets
+        /// Save diagnostics from all members as JSON, for a bug report; contains no keys, values or
+        /// secrets
         #[arg(long, value_name = "FILE")]
         report: Option<std::path::PathBuf>,
-        /// For monitoring: exit with 0 if the cluster is healthy, 1 for a warning, and 2 for an error or no response
+        /// For monitoring: exit with 0 if the cluster is healthy, 1 for a warning, and 2 for an
+        /// error or no response
         #[arg(long, conflicts_with = "report")]
         check: bool,
     },

@@ -1,4 +1,5 @@
-//! `cluster autopilot`: the members as the leader sees them, and the changes that it makes automatically.
+//! `cluster autopilot`: the members as the leader sees them, and the changes that it makes
+//! automatically.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

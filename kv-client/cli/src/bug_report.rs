@@ -24,7 +24,8 @@ use super::{
     overview::OLD_MS,
 };
 
-/// What is saved of a cluster's state. Others, such as the busiest prefixes, can have the names of keys.
+/// What is saved of a cluster's state. Others, such as the busiest prefixes, can have the names of
+/// keys.
 const FIELDS: [&str; 12] = [
     "cluster_id",
     "reported_by",
@@ -102,7 +103,9 @@ impl Session {
                 let client = self.global.connect_for_diagnosis(config)?;
                 let cluster = document(&client, "v1/cluster").await?;
                 // An earlier release has none.
-                let evidence = document(&client, "v1/cluster/evidence").await.unwrap_or_default();
+                let evidence = document(&client, "v1/cluster/evidence")
+                    .await
+                    .unwrap_or_default();
                 let kept = FIELDS.map(|field| (field, cluster[field].clone()));
                 Ok((Value::from_iter(kept), evidence["evidence"].clone()))
             };
@@ -115,7 +118,8 @@ impl Session {
     }
 }
 
-/// Replaces an existing file only once the new contents are complete. Links and devices are written in place.
+/// Replaces an existing file only once the new contents are complete. Links and devices are written
+/// in place.
 fn save(file: &Path, text: &str) -> io::Result<()> {
     let Some(existing) = file.symlink_metadata().ok().filter(fs::Metadata::is_file) else {
         return fs::write(file, text);
@@ -131,20 +135,24 @@ fn save(file: &Path, text: &str) -> io::Result<()> {
     };
     let written = kv_process::private::ignore_refusal(new.set_permissions(existing.permissions()))
         .and_then(|()| new.write_all(text.as_bytes()));
-    let is_equivalent =
-        |new: fs::Metadata| (new.uid(), new.gid(), 1) == (existing.uid(), existing.gid(), existing.nlink());
-    if written.is_ok() && new.metadata().is_ok_and(is_equivalent) && fs::rename(&part, file).is_ok() {
+    let is_equivalent = |new: fs::Metadata| {
+        (new.uid(), new.gid(), 1) == (existing.uid(), existing.gid(), existing.nlink())
+    };
+    if written.is_ok() && new.metadata().is_ok_and(is_equivalent) && fs::rename(&part, file).is_ok()
+    {
         return Ok(());
     }
     drop(new);
     // The error of the write is the one to report.
     let _ = fs::remove_file(&part);
     written?;
-    // A rename would lose the file's owner or its other links, or the file is a mount point. The copy has shown that there is space.
+    // A rename would lose the file's owner or its other links, or the file is a mount point. The
+    // copy has shown that there is space.
     fs::write(file, text)
 }
 
-/// Whether a path such as `/dev/stdout` leads to the standard output, where a message would become part of the report.
+/// Whether a path such as `/dev/stdout` leads to the standard output, where a message would become
+/// part of the report.
 fn is_standard_output(file: &Path) -> bool {
     let id = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
     id(file).is_some_and(|file| Some(file) == id(Path::new("/dev/stdout")))
@@ -161,12 +169,14 @@ impl View {
     }
 }
 
-/// The IDs of the members whose present evidence is there. A node also passes on the last of one that has stopped answering.
+/// The IDs of the members whose present evidence is there. A node also passes on the last of one
+/// that has stopped answering.
 fn heard(views: &[View]) -> BTreeSet<&str> {
     let mut heard = BTreeSet::new();
     for (cluster, evidence) in views.iter().filter_map(|view| view.seen.as_ref().ok()) {
         let members = cluster["members"].as_array().into_iter().flatten();
-        let current = members.filter(|member| member["age_ms"].as_u64().is_some_and(|ms| ms <= OLD_MS));
+        let current =
+            members.filter(|member| member["age_ms"].as_u64().is_some_and(|ms| ms <= OLD_MS));
         let ids = current.filter_map(|member| member["id"].as_str());
         heard.extend(ids.filter(|id| evidence.get(id).is_some()));
     }

@@ -33,7 +33,8 @@ with the prefix beforehand; they are deleted afterwards.";
 /// Arguments of `check perf`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct PerfArgs {
-    /// Writes per second: s is 150 from 50 clients, m 1000 from 200, l 8000 from 500, xl 15000 from 1000
+    /// Writes per second: s is 150 from 50 clients, m 1000 from 200, l 8000 from 500, xl 15000 from
+    /// 1000
     #[arg(long, default_value = "s")]
     pub load: LoadSize,
     /// Prefix of the keys
@@ -217,8 +218,11 @@ mod tests {
             deviation: Duration::from_millis(3),
             errors: 0,
         };
-        let passes =
-            |performance: &Performance| verdicts(&demand, performance).iter().all(|(passed, _)| *passed);
+        let passes = |performance: &Performance| {
+            verdicts(&demand, performance)
+                .iter()
+                .all(|(passed, _)| *passed)
+        };
         assert!(passes(&good));
         assert!(!passes(&Performance {
             writes_per_s: 134.0,

@@ -3,7 +3,9 @@
 use std::io::{IsTerminal, Write};
 
 use kv_process::errln;
-use kv_proto::etcdserverpb::{CompactionRequest, RangeResponse, ResponseHeader, request_op::Request};
+use kv_proto::etcdserverpb::{
+    CompactionRequest, RangeResponse, ResponseHeader, request_op::Request,
+};
 use kv_proto::internals::ErrorCode;
 
 use super::{
@@ -59,7 +61,12 @@ impl Session {
         Pasteable::new(&self.global, self.caller)
     }
 
-    pub(super) async fn offer_undo(&self, header: Option<&ResponseHeader>, key: &[u8], range_end: &[u8]) {
+    pub(super) async fn offer_undo(
+        &self,
+        header: Option<&ResponseHeader>,
+        key: &[u8],
+        range_end: &[u8],
+    ) {
         offer_undo(&self.client, &self.pasteable(), header, (key, range_end)).await;
     }
 
@@ -79,7 +86,11 @@ impl Session {
         Ok(Exit::Ok)
     }
 
-    pub(super) async fn read(&self, range: &RangeArgs, extra: GetExtra) -> Result<RangeResponse, Failure> {
+    pub(super) async fn read(
+        &self,
+        range: &RangeArgs,
+        extra: GetExtra,
+    ) -> Result<RangeResponse, Failure> {
         let request = extra.revisions.filter(range.request());
         let request = request.map_err(|why| Failure::usage(why, "swap them, or omit one"))?;
         let answer = if extra.stream {
@@ -129,9 +140,12 @@ impl Session {
         } else if args.print_value_only || extra.raw {
             print(output::readable_values(&answer, notation))?;
         } else {
-            let forms = Forms::new(|| json::range(&answer), || output::range(&answer, view, notation))
-                .fields(|| fields::range(&answer))
-                .protobuf(&answer);
+            let forms = Forms::new(
+                || json::range(&answer),
+                || output::range(&answer, view, notation),
+            )
+            .fields(|| fields::range(&answer))
+            .protobuf(&answer);
             self.show(if range.count_only {
                 forms
             } else {
@@ -149,9 +163,15 @@ impl Session {
         Ok(Exit::Ok)
     }
 
-    pub(super) async fn del(&self, args: &DelArgs, is_range_meant: bool, is_confirmed: bool) -> Outcome {
+    pub(super) async fn del(
+        &self,
+        args: &DelArgs,
+        is_range_meant: bool,
+        is_confirmed: bool,
+    ) -> Outcome {
         let request = args.request();
-        let warns_of_all = is_all_keys(&request.key, &request.range_end) && self.caller != Caller::Etcdctl;
+        let warns_of_all =
+            is_all_keys(&request.key, &request.range_end) && self.caller != Caller::Etcdctl;
         let warns_of_range = args.has_range_end() && !is_range_meant;
         if warns_of_all {
             let keys = count_keys(&self.client, &request).await;
@@ -191,7 +211,8 @@ impl Session {
         let prompt = is_asked.then_some(&mut stderr as &mut dyn Write);
         let failed = |why: String| Failure::usage(format!("transaction: {why}"), "see: txn --help");
         let mut lines = lines::of_stdin().map_err(|error| failed(error.to_string()))?;
-        let script = script::read(&mut *lines, prompt).map_err(|error| failed(error.to_string()))?;
+        let script =
+            script::read(&mut *lines, prompt).map_err(|error| failed(error.to_string()))?;
 
         if script.is_input_empty {
             if self.caller == Caller::Etcdctl {

@@ -1,7 +1,9 @@
-//! The released ways to parse and run commands. They convert into [`Cli`], and nothing else in the crate uses them.
+//! The released ways to parse and run commands. They convert into [`Cli`], and nothing else in the
+//! crate uses them.
 //!
-//! A new command needs nothing here. A new flag of a released command, or a global one, does not compile until it is given the value that
-//! it has when it is omitted. With any other value, the command line is [`CommandLine::Other`], so that no flag is ever dropped.
+//! A new command needs nothing here. A new flag of a released command, or a global one, does not
+//! compile until it is given the value that it has when it is omitted. With any other value, the
+//! command line is [`CommandLine::Other`], so that no flag is ever dropped.
 
 #[cfg(test)]
 mod tests;
@@ -27,7 +29,8 @@ use crate::snapshot::SnapshotAction;
 use crate::transport::TransportArgs;
 use crate::when::RevOrTime;
 
-/// Converts between [`Command`] and [`Action`]. Each side of a row is both a pattern and an expression, so the directions cannot disagree.
+/// Converts between [`Command`] and [`Action`]. Each side of a row is both a pattern and an
+/// expression, so the directions cannot disagree.
 macro_rules! equivalents {
     ($([$($command:tt)+] = [$($action:tt)+])+) => {
         fn action_of(command: Command) -> Action {
@@ -106,7 +109,9 @@ fn with_public_fields(cli: Cli) -> Option<CommandLine> {
         return None;
     }
     let command = match cli.action {
-        Some(Action::Bench(BenchAction::Kube(args))) => return Some(CommandLine::BenchKube(global, args)),
+        Some(Action::Bench(BenchAction::Kube(args))) => {
+            return Some(CommandLine::BenchKube(global, args));
+        }
         Some(action) => Some(command_of(action)?),
         None => None,
     };
@@ -154,8 +159,8 @@ impl CommandLine {
     }
 }
 
-/// The parser of [`Args`] under a program's name, with the full help for every command. As with etcdctl,
-/// empty environment variables are ignored.
+/// The parser of [`Args`] under a program's name, with the full help for every command. As with
+/// etcdctl, empty environment variables are ignored.
 ///
 /// The command has no flags that `Args` would drop, or `del --dry-run` would delete.
 #[must_use]
@@ -165,7 +170,8 @@ pub fn command(program: &str) -> clap::Command {
 
 /// Parses `arguments`, the first of which is the program. `program` is its name in help texts.
 ///
-/// As with etcdutl, the flags of `snapshot restore` can come before these words; Kubernetes' guide puts `--data-dir` there.
+/// As with etcdutl, the flags of `snapshot restore` can come before these words; Kubernetes' guide
+/// puts `--data-dir` there.
 ///
 /// # Errors
 /// If the command line is invalid, or asks for help.

@@ -1,7 +1,7 @@
 //! `edit`: changes a value in the user's editor.
 //!
-//! The value is written only if nobody else has changed the key meanwhile. The edited file is deleted only
-//! once the store has acknowledged it. So neither side of a conflict is lost.
+//! The value is written only if nobody else has changed the key meanwhile. The edited file is
+//! deleted only once the store has acknowledged it. So neither side of a conflict is lost.
 
 mod draft;
 mod editor;
@@ -114,9 +114,12 @@ impl Session {
                 draft.remove();
                 self.show_put(&answer, false)
             }
-            Ok(Attempt::Conflict(current)) => Err(self.edit_conflict(&draft, &original.key, current)),
+            Ok(Attempt::Conflict(current)) => {
+                Err(self.edit_conflict(&draft, &original.key, current))
+            }
             Err(error) => {
-                // This is also safe after an unknown outcome: if the write was executed, the condition is false.
+                // This is also safe after an unknown outcome: if the write was executed, the
+                // condition is false.
                 self.offer_draft(&draft, original);
                 Err(error.into())
             }
@@ -131,7 +134,10 @@ impl Session {
                 "to read the other version: {}",
                 self.pasteable().key_command(&read, key)
             );
-            ("changed", "merge the other version into your file, then store it")
+            (
+                "changed",
+                "merge the other version into your file, then store it",
+            )
         } else {
             (
                 "deleted",

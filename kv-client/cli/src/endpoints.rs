@@ -51,7 +51,12 @@ impl Session {
         .await;
         let all: Vec<output::StatusOf<'_>> = answers
             .iter()
-            .map(|answer| (answer.endpoint.as_str(), answer.shown().map(|(status, _)| status)))
+            .map(|answer| {
+                (
+                    answer.endpoint.as_str(),
+                    answer.shown().map(|(status, _)| status),
+                )
+            })
             .collect();
         let json = || {
             let form = |(endpoint, answer): &output::StatusOf<'_>| json::status(endpoint, answer);
@@ -64,7 +69,9 @@ impl Session {
                 .fields(|| answered(&answers, Fields::status)),
         )?;
         verdict(&answers, "the ERRORS column shows the reason")?;
-        let mut statuses = answers.iter().filter_map(|answer| answer.result.as_ref().ok());
+        let mut statuses = answers
+            .iter()
+            .filter_map(|answer| answer.result.as_ref().ok());
         if statuses.any(|(status, _)| status.leader == 0) {
             let hint = "a majority of the nodes must be running and reach each other";
             return Err(Failure::new(Exit::NoQuorum, "a node has no leader", hint));
@@ -190,12 +197,14 @@ fn answered<T>(answers: &[Answer<T>], add: impl Fn(Fields, &str, &T) -> Fields) 
     let answered = answers
         .iter()
         .filter_map(|answer| Some((&answer.endpoint, answer.result.as_ref().ok()?)));
-    Fields::default().each(answered, |fields, (endpoint, found)| add(fields, endpoint, found))
+    Fields::default().each(answered, |fields, (endpoint, found)| {
+        add(fields, endpoint, found)
+    })
 }
 
-/// Checks whether an endpoint can serve linearizable reads, and how long that takes. A permission error
-/// counts as healthy, because the member has to consult the quorum to return it. As in etcdctl, a member of a cluster with an
-/// alarm is unhealthy: it answers reads, but rejects writes.
+/// Checks whether an endpoint can serve linearizable reads, and how long that takes. A permission
+/// error counts as healthy, because the member has to consult the quorum to return it. As in
+/// etcdctl, a member of a cluster with an alarm is unhealthy: it answers reads, but rejects writes.
 async fn healthy(global: &Global, endpoint: String) -> Result<String, Error> {
     let config = Config {
         endpoints: vec![endpoint],
@@ -206,7 +215,8 @@ async fn healthy(global: &Global, endpoint: String) -> Result<String, Error> {
         ..Default::default()
     };
     let denied = Code::PermissionDenied;
-    let is_denied = |error: &Error| matches!(error, Error::Rejected { code, .. } if *code == denied);
+    let is_denied =
+        |error: &Error| matches!(error, Error::Rejected { code, .. } if *code == denied);
     let client = global.connect(config)?;
     let started = Instant::now();
     if let Err(error) = client.range(request).await
@@ -220,7 +230,10 @@ async fn healthy(global: &Global, endpoint: String) -> Result<String, Error> {
         listed => listed.map(|listed| listed.alarms).unwrap_or_default(),
     };
     if !alarms.is_empty() {
-        let names: Vec<&str> = alarms.iter().map(|alarm| alarm.alarm().as_str_name()).collect();
+        let names: Vec<&str> = alarms
+            .iter()
+            .map(|alarm| alarm.alarm().as_str_name())
+            .collect();
         return Err(Error::Rejected {
             code: Code::FailedPrecondition,
             message: format!("Active Alarm(s): {}", names.join(" ")),
@@ -247,8 +260,14 @@ where
 
 /// Returns a failure if an endpoint did not respond, or rejected the request.
 fn verdict<T>(answers: &[Answer<T>], hint: &'static str) -> Outcome {
-    let failed = answers.iter().filter(|answer| answer.result.is_err()).count();
-    let Some(error) = answers.iter().find_map(|answer| answer.result.as_ref().err()) else {
+    let failed = answers
+        .iter()
+        .filter(|answer| answer.result.is_err())
+        .count();
+    let Some(error) = answers
+        .iter()
+        .find_map(|answer| answer.result.as_ref().err())
+    else {
         return Ok(Exit::Ok);
     };
     if let Error::Rejected { .. } = error {
@@ -261,7 +280,9 @@ fn verdict<T>(answers: &[Answer<T>], hint: &'static str) -> Outcome {
 
 /// Why an endpoint did not respond, without the endpoint's name, which is printed next to it.
 pub(super) fn reason(endpoint: &str, error: &Error) -> String {
-    let name = endpoint.split_once("://").map_or(endpoint, |(_, name)| name);
+    let name = endpoint
+        .split_once("://")
+        .map_or(endpoint, |(_, name)| name);
     let text = error.to_string();
     text.strip_prefix(&format!("{}: ", name.trim_end_matches('/')))
         .map(str::to_owned)

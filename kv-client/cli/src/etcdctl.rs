@@ -1,5 +1,5 @@
-//! The client, when it is called as `etcdctl`. Probes and scripts that were written for etcd then get etcdctl's exit codes
-//! and guards, and lines where we would print a table.
+//! The client, when it is called as `etcdctl`. Probes and scripts that were written for etcd then
+//! get etcdctl's exit codes and guards, and lines where we would print a table.
 
 use std::process::ExitCode;
 
@@ -23,9 +23,13 @@ impl Cli {
             | Action::Snapshot(SnapshotAction::Basic(SnapshotCommand::Status { .. })),
         ) = self.action
         {
-            self.global.released.write_out.get_or_insert(WriteOut::Simple);
+            self.global
+                .released
+                .write_out
+                .get_or_insert(WriteOut::Simple);
         }
-        // For etcdctl, these are answers. `etcdctl get KEY` is a common probe, although the key does not exist.
+        // For etcdctl, these are answers. `etcdctl get KEY` is a common probe, although the key
+        // does not exist.
         let no_failure = match self.action {
             Some(
                 Action::Get {

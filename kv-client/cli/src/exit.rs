@@ -20,7 +20,8 @@ pub enum Exit {
     Usage,
     /// 3: the key of `get`, or the lease, does not exist.
     NotFound,
-    /// 4: a compare of `txn` was false, so the failure requests were run; or a conditional `put` or an `edit` found the key changed, and wrote nothing.
+    /// 4: a compare of `txn` was false, so the failure requests were run; or a conditional `put` or
+    /// an `edit` found the key changed, and wrote nothing.
     CompareFailed,
     /// 5: no endpoint reachable, or no leader. Nothing was executed.
     NoQuorum,
@@ -125,11 +126,16 @@ impl From<Error> for Failure {
                 let hint = connection_hint(&message).unwrap_or(
                     "a majority of the nodes must be running (the status command shows which are)",
                 );
-                Failure::new(Exit::NoQuorum, what, format!("nothing was executed; {hint}"))
+                Failure::new(
+                    Exit::NoQuorum,
+                    what,
+                    format!("nothing was executed; {hint}"),
+                )
             }
             Error::Timeout { message } => {
                 // Otherwise the endpoints that refuse are not those that time out.
-                let hint = connection_hint(&message).filter(|_| !message.contains("no response within"));
+                let hint =
+                    connection_hint(&message).filter(|_| !message.contains("no response within"));
                 let hint = hint.unwrap_or(
                     "the status command shows what is wrong, and --command-timeout allows more time",
                 );
@@ -156,7 +162,11 @@ impl From<Error> for Failure {
                 "keys and locks attached to it are gone; start again with a new lease",
             ),
             // The library may add variants.
-            _ => Failure::new(Exit::Other, what, "see the documentation of the client library"),
+            _ => Failure::new(
+                Exit::Other,
+                what,
+                "see the documentation of the client library",
+            ),
         }
     }
 }
@@ -199,7 +209,10 @@ mod tests {
             ),
             (Error::NoQuorum { message: message() }, Exit::NoQuorum),
             (Error::Timeout { message: message() }, Exit::Timeout),
-            (Error::OutcomeUnknown { message: message() }, Exit::OutcomeUnknown),
+            (
+                Error::OutcomeUnknown { message: message() },
+                Exit::OutcomeUnknown,
+            ),
         ] {
             let failure = Failure::from(error);
             assert_eq!(failure.exit, exit);

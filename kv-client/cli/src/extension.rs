@@ -6,7 +6,10 @@ pub use crate::compat::{client, report};
 use crate::output;
 
 /// A table. Control characters in its cells are escaped.
-pub fn table<const N: usize>(headings: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
+pub fn table<const N: usize>(
+    headings: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> String {
     let mut table = output::table(headings);
     table.add_rows(rows.into_iter().map(|row| row.map(plain)));
     format!("{table}\n")

@@ -8,8 +8,8 @@ use kv_process::plain::Plain;
 use kv_proto::authpb::Permission;
 use kv_proto::etcdserverpb::response_op::Response as Op;
 use kv_proto::etcdserverpb::{
-    AlarmResponse, AlarmType, DeleteRangeResponse, HashKvResponse, Member, PutResponse, RangeResponse,
-    ResponseHeader, StatusResponse, TxnResponse, WatchResponse,
+    AlarmResponse, AlarmType, DeleteRangeResponse, HashKvResponse, Member, PutResponse,
+    RangeResponse, ResponseHeader, StatusResponse, TxnResponse, WatchResponse,
 };
 use kv_proto::mvccpb::KeyValue;
 
@@ -117,7 +117,8 @@ impl Fields {
     }
 
     fn put(self, answer: &PutResponse) -> Fields {
-        self.header(answer.header.as_ref()).previous(&answer.prev_kv)
+        self.header(answer.header.as_ref())
+            .previous(&answer.prev_kv)
     }
 
     fn del(self, answer: &DeleteRangeResponse) -> Fields {
@@ -127,7 +128,11 @@ impl Fields {
     }
 
     /// One endpoint's status.
-    pub(super) fn status(self, endpoint: &str, (answer, downgrade): &(StatusResponse, Downgrade)) -> Fields {
+    pub(super) fn status(
+        self,
+        endpoint: &str,
+        (answer, downgrade): &(StatusResponse, Downgrade),
+    ) -> Fields {
         self.header(answer.header.as_ref())
             .quoted("Version", answer.version.as_bytes())
             .quoted("StorageVersion", answer.storage_version.as_bytes())
@@ -141,13 +146,22 @@ impl Fields {
             .plain("RaftAppliedIndex", answer.raft_applied_index)
             .plain("Errors", format_args!("[{}]", answer.errors.join(" ")))
             .quoted("Endpoint", endpoint.as_bytes())
-            .quoted("DowngradeTargetVersion", downgrade.target_version.as_bytes())
+            .quoted(
+                "DowngradeTargetVersion",
+                downgrade.target_version.as_bytes(),
+            )
             .plain("DowngradeEnabled", downgrade.enabled)
             .end()
     }
 
     /// One endpoint's health, with the time that the read took or the error.
-    pub(super) fn health(self, endpoint: &str, is_healthy: bool, took: &str, error: &str) -> Fields {
+    pub(super) fn health(
+        self,
+        endpoint: &str,
+        is_healthy: bool,
+        took: &str,
+        error: &str,
+    ) -> Fields {
         self.quoted("Endpoint", endpoint.as_bytes())
             .plain("Health", is_healthy)
             .plain("Took", took)
@@ -164,7 +178,10 @@ impl Fields {
     }
 
     fn txn(self, answer: &TxnResponse) -> Fields {
-        let operations = answer.responses.iter().filter_map(|op| op.response.as_ref());
+        let operations = answer
+            .responses
+            .iter()
+            .filter_map(|op| op.response.as_ref());
         self.header(answer.header.as_ref())
             .plain("Succeeded", answer.succeeded)
             .each(operations, |fields, op| match op {

@@ -1,4 +1,5 @@
-//! `ls`, which summarizes large folders in a terminal, so that the keys of one program do not bury all others.
+//! `ls`, which summarizes large folders in a terminal, so that the keys of one program do not bury
+//! all others.
 //!
 //! Scripts get every key: nothing is summarized in a pipe, or if a format is chosen.
 
@@ -44,7 +45,9 @@ impl Session {
         print(text.collect::<String>())?;
 
         if lines.len() < keys.len() {
-            errln!("Large folders are summarized. Pass one to ls, or add -w simple to list every key.");
+            errln!(
+                "Large folders are summarized. Pass one to ls, or add -w simple to list every key."
+            );
         }
         Ok(Exit::Ok)
     }
@@ -62,7 +65,9 @@ fn summarize<'a>(keys: &[&'a [u8]]) -> Vec<Line<'a>> {
     let mut lines = Vec::new();
     for group in keys.chunk_by(|a, b| folder_of(a, shared) == folder_of(b, shared)) {
         match folder_of(group[0], shared) {
-            Some(folder) if group.len() > FOLDER_KEYS => lines.push(Line::Folder(folder, group.len())),
+            Some(folder) if group.len() > FOLDER_KEYS => {
+                lines.push(Line::Folder(folder, group.len()))
+            }
             _ => lines.extend(group.iter().copied().map(Line::Key)),
         }
     }

@@ -12,8 +12,8 @@ use super::{
 
 type Form<'a, T> = Box<dyn FnOnce() -> T + 'a>;
 
-/// A response in all its formats, of which one will be built. If it does not have the selected format, it is
-/// printed as lines.
+/// A response in all its formats, of which one will be built. If it does not have the selected
+/// format, it is printed as lines.
 pub(super) struct Forms<'a> {
     lines: Form<'a, String>,
     json: Form<'a, Json>,
@@ -24,7 +24,10 @@ pub(super) struct Forms<'a> {
 
 impl<'a> Forms<'a> {
     /// The formats that every response has.
-    pub(super) fn new(json: impl FnOnce() -> Json + 'a, lines: impl FnOnce() -> String + 'a) -> Forms<'a> {
+    pub(super) fn new(
+        json: impl FnOnce() -> Json + 'a,
+        lines: impl FnOnce() -> String + 'a,
+    ) -> Forms<'a> {
         Forms {
             lines: Box::new(lines),
             json: Box::new(json),

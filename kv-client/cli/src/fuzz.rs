@@ -9,8 +9,8 @@ use super::{
 };
 use clap::Parser;
 
-/// Parses the input as a line of the prompt, as a line to complete, as command-line arguments, and as the
-/// text of a transaction.
+/// Parses the input as a line of the prompt, as a line to complete, as command-line arguments, and
+/// as the text of a transaction.
 ///
 /// # Panics
 /// If an error has no message.

@@ -23,7 +23,9 @@ pub struct Global {
     #[command(flatten)]
     pub(crate) released: GlobalArgs,
     /// Print keys, values and IDs in hexadecimal
-    #[arg(long_help = r"Print keys and values as \x6b\x31, and IDs in hexadecimal, where etcdctl does")]
+    #[arg(
+        long_help = r"Print keys and values as \x6b\x31, and IDs in hexadecimal, where etcdctl does"
+    )]
     #[arg(long, global = true, hide_short_help = true, env = "ETCDCTL_HEX")]
     #[arg(help_heading = "Connection and output")]
     pub(crate) hex: bool,
@@ -61,7 +63,8 @@ impl Global {
         self.connect_with(config, self.transport.options())
     }
 
-    /// Like [`Global::connect`], for a client that only reads the state of the cluster. It can log in without a leader.
+    /// Like [`Global::connect`], for a client that only reads the state of the cluster. It can log
+    /// in without a leader.
     pub(crate) fn connect_for_diagnosis(&self, config: Config) -> Result<Client, Error> {
         let mut options = self.transport.options();
         options.is_for_diagnosis = true;
@@ -83,7 +86,11 @@ impl Global {
     }
 
     pub(crate) fn notation(&self) -> Notation {
-        if self.hex { Notation::Hex } else { Notation::Usual }
+        if self.hex {
+            Notation::Hex
+        } else {
+            Notation::Usual
+        }
     }
 
     /// Finds the endpoints, and prompts for a missing password.
@@ -95,7 +102,11 @@ impl Global {
     /// Reads the password file or prompts for the password, if there is a user without one.
     pub(crate) fn ask_password(&mut self) -> Result<(), Failure> {
         match &self.user {
-            Some(user) if self.password.is_none() && !user.contains(':') && !self.transport.has_token() => {
+            Some(user)
+                if self.password.is_none()
+                    && !user.contains(':')
+                    && !self.transport.has_token() =>
+            {
                 self.released.password = Some(match &self.transport.password_file {
                     Some(file) => password::read_file(file)?,
                     None => password::ask(&format!("Password of {user}: "))?,
@@ -117,7 +128,12 @@ pub struct GlobalArgs {
         long_help = "Servers, each HOST:PORT, http://HOST:PORT or https://HOST:PORT; the others are \
         tried if the first one fails"
     )]
-    #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT,...")]
+    #[arg(
+        long,
+        global = true,
+        value_delimiter = ',',
+        value_name = "HOST:PORT,..."
+    )]
     #[arg(env = "ETCDCTL_ENDPOINTS", default_value = "127.0.0.1:2379")]
     pub endpoints: Vec<String>,
     /// Timeout for connecting
@@ -132,11 +148,21 @@ pub struct GlobalArgs {
     pub command_timeout: Duration,
     /// User to log in as
     #[arg(long_help = "User to authenticate as; prompts for the password if it is missing")]
-    #[arg(id = "as_user", long = "user", global = true, value_name = "NAME[:PASSWORD]")]
+    #[arg(
+        id = "as_user",
+        long = "user",
+        global = true,
+        value_name = "NAME[:PASSWORD]"
+    )]
     #[arg(env = "ETCDCTL_USER", hide_env_values = true)]
     pub user: Option<String>,
     /// Password of --user
-    #[arg(id = "as_password", long = "password", global = true, value_name = "PASSWORD")]
+    #[arg(
+        id = "as_password",
+        long = "password",
+        global = true,
+        value_name = "PASSWORD"
+    )]
     #[arg(env = "ETCDCTL_PASSWORD", hide_env_values = true)]
     #[arg(allow_hyphen_values = true)]
     pub password: Option<String>,

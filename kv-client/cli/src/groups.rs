@@ -1,11 +1,13 @@
 //! Lists the commands in the help by subject.
 //!
-//! clap has one heading for all subcommands. So each group is rendered as a command of its own, and the results become part of the help's
-//! template. The real commands stay visible, as completions and man pages need them to be.
+//! clap has one heading for all subcommands. So each group is rendered as a command of its own, and
+//! the results become part of the help's template. The real commands stay visible, as completions
+//! and man pages need them to be.
 
 use clap::Command;
 
-/// The headings, with the commands of `quorate` and of the client. A program shows those that it has.
+/// The headings, with the commands of `quorate` and of the client. A program shows those that it
+/// has.
 const GROUPS: [(&str, &str); 9] = [
     ("Servers", "demo node balancer web announce services"),
     ("Keys", "get put edit ls del txn watch"),
@@ -24,7 +26,8 @@ const GROUPS: [(&str, &str); 9] = [
     ("This program", "repl completion version help"),
 ];
 
-/// Groups the commands of `program` by subject in `-h` and `--help`. Commands that are added afterwards are not listed.
+/// Groups the commands of `program` by subject in `-h` and `--help`. Commands that are added
+/// afterwards are not listed.
 #[must_use]
 pub fn with_grouped_help(program: Command) -> Command {
     // clap adds its `help` subcommand only when it parses.
@@ -52,7 +55,8 @@ pub fn with_grouped_help(program: Command) -> Command {
     ))
 }
 
-/// A heading and its commands. Names are padded to `width`, so that all sections have the same columns.
+/// A heading and its commands. Names are padded to `width`, so that all sections have the same
+/// columns.
 fn section(heading: &'static str, commands: &[&Command], width: usize) -> String {
     if commands.is_empty() {
         return String::new();
@@ -92,6 +96,9 @@ mod tests {
             help.contains("\n\nOther commands:\n  novel  New\n\nOptions:\n"),
             "{help}"
         );
-        assert!(!help.contains("Servers") && !help.contains("secret"), "{help}");
+        assert!(
+            !help.contains("Servers") && !help.contains("secret"),
+            "{help}"
+        );
     }
 }

@@ -1,6 +1,7 @@
 //! The end of every help text: exit codes, output formats and examples.
 //!
-//! The texts contain the name of the running program, because the `quorate` binary has the same commands.
+//! The texts contain the name of the running program, because the `quorate` binary has the same
+//! commands.
 
 pub(crate) mod completion;
 pub(crate) mod concise;
@@ -57,7 +58,8 @@ pub fn after_help() -> &'static str {
     EXIT_CODES_SHORT
 }
 
-/// The text at the end of a program's `--help`: exit codes, output formats, and examples that use its name.
+/// The text at the end of a program's `--help`: exit codes, output formats, and examples that use
+/// its name.
 #[must_use]
 pub fn after_long_help(program: &str) -> String {
     of_program(&format!("{EXIT_CODES}\n\n{OUTPUT}\n\n{EXAMPLES}"), program)
@@ -83,7 +85,8 @@ impl Cli {
     }
 }
 
-/// Gives a parser a program's name, and the full help for every command. As with etcdctl, empty environment variables are ignored.
+/// Gives a parser a program's name, and the full help for every command. As with etcdctl, empty
+/// environment variables are ignored.
 pub(super) fn named(parser: Command, program: &str) -> Command {
     without_empty_variables(parser)
         .name(program.to_owned())
@@ -93,8 +96,9 @@ pub(super) fn named(parser: Command, program: &str) -> Command {
         .mut_subcommands(|command| with_help(command, program))
 }
 
-/// Makes `command` treat empty environment variables as missing. Compose files pass on variables that may not
-/// be set. The help does not show variables that contain a key or a URL with a password.
+/// Makes `command` treat empty environment variables as missing. Compose files pass on variables
+/// that may not be set. The help does not show variables that contain a key or a URL with a
+/// password.
 #[must_use]
 pub fn without_empty_variables(command: Command) -> Command {
     let forget = |argument: Arg| match argument.get_env().map(std::env::var_os) {
@@ -108,7 +112,9 @@ pub fn without_empty_variables(command: Command) -> Command {
         }
         _ => argument,
     };
-    command.mut_args(forget).mut_subcommands(without_empty_variables)
+    command
+        .mut_args(forget)
+        .mut_subcommands(without_empty_variables)
 }
 
 /// Adds exit codes and output formats to the help of a command and its subcommands.

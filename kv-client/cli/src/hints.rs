@@ -103,7 +103,9 @@ fn server_error_hint(error: ErrorCode) -> Option<&'static str> {
         ErrorCode::UnknownParameter => {
             "nothing was changed; this needs a later release of Quorate on the nodes"
         }
-        ErrorCode::ChangedSincePreview => "nothing was changed; run the command again for a new preview",
+        ErrorCode::ChangedSincePreview => {
+            "nothing was changed; run the command again for a new preview"
+        }
         ErrorCode::TooManyChanges => {
             "nothing was changed; run the command again, which then offers --in-parts"
         }
@@ -120,21 +122,31 @@ fn server_error_hint(error: ErrorCode) -> Option<&'static str> {
         ErrorCode::HistoryCompacted => {
             "undo needs the revision before the one to undo; `revert --from` reads earlier values from an archive or a backup"
         }
-        ErrorCode::FutureTime => "check the time zone: without one, a time is local to this machine",
-        ErrorCode::Compacted => "the history up to that revision has been discarded; use a newer revision",
-        ErrorCode::FutureRevision => "the store has not reached that revision yet; use an older one",
+        ErrorCode::FutureTime => {
+            "check the time zone: without one, a time is local to this machine"
+        }
+        ErrorCode::Compacted => {
+            "the history up to that revision has been discarded; use a newer revision"
+        }
+        ErrorCode::FutureRevision => {
+            "the store has not reached that revision yet; use an older one"
+        }
         ErrorCode::LeaseNotFound => "use the hexadecimal ID of a lease that has not expired",
         ErrorCode::UserEmpty => "the cluster requires authentication: use --user",
         ErrorCode::AuthenticationFailed => "check --user and its password",
         ErrorCode::PermissionDenied => {
             "use a user with a role that permits it; commands about the whole cluster need the root role"
         }
-        ErrorCode::RootUserNotExist => "create it with `user add root`, and `user grant-role root root`",
+        ErrorCode::RootUserNotExist => {
+            "create it with `user add root`, and `user grant-role root root`"
+        }
         ErrorCode::RootRoleNotExist => "grant it with `user grant-role root root`",
         ErrorCode::SnapshotRead => {
             "the rest is freed automatically after that; to free it sooner, run defrag again once the backup or snapshot is complete"
         }
-        ErrorCode::NoWebApp => "this is a balancer's web port; use its client port, 2379 by default",
+        ErrorCode::NoWebApp => {
+            "this is a balancer's web port; use its client port, 2379 by default"
+        }
         ErrorCode::TimeUnknown => "use a later time, or a revision: `history` lists them",
         ErrorCode::NotPromoted => {
             "it replicates another cluster, or another cluster has taken over: see `status`; --consistency s reads its local data. If it is following, `standby promote` or `migrate --cutover` promotes it"
@@ -161,7 +173,10 @@ fn client_error_hint(message: &str) -> Option<&'static str> {
             "if that is a time since 1970",
             "a number without @ or a unit is a revision",
         ),
-        ("--max-request-bytes is", "nothing was sent; raise that limit"),
+        (
+            "--max-request-bytes is",
+            "nothing was sent; raise that limit",
+        ),
         (
             "not a store's client port",
             "use the client port of a node or balancer, 2379 by default",

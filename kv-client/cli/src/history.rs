@@ -67,7 +67,9 @@ impl Session {
             _ => shown(&history, args.diff, time::local),
         })?;
         if let Some(next) = history.next {
-            errln!("note: there are older revisions; show them with --until {next}, or all with --limit 0");
+            errln!(
+                "note: there are older revisions; show them with --until {next}, or all with --limit 0"
+            );
         }
         if !history.revisions.is_empty() || args.prefix || args.since.or(args.until).is_some() {
             for note in notes(args, &history) {
@@ -193,7 +195,11 @@ fn named(change: &Change) -> String {
         .object
         .as_ref()
         .map_or(String::new(), |object| format!(": {object}"));
-    plain(format!("{}d {}{object}", change.action, text::key(&change.key.0)))
+    plain(format!(
+        "{}d {}{object}",
+        change.action,
+        text::key(&change.key.0)
+    ))
 }
 
 fn counted(revision: &Revision) -> String {

@@ -36,8 +36,8 @@ impl Interrupts {
         }
     }
 
-    /// Waits for SIGTERM, which is sent only to this process. A SIGINT from the terminal also reaches the
-    /// command that it runs.
+    /// Waits for SIGTERM, which is sent only to this process. A SIGINT from the terminal also
+    /// reaches the command that it runs.
     pub(crate) async fn terminated(&mut self) {
         self.terminate.recv().await;
     }

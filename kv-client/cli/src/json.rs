@@ -1,11 +1,12 @@
-//! The JSON format of responses, with the same fields as etcdctl, so that scripts can read either. Keys,
-//! values and other bytes are base64, IDs are decimal numbers, and most zero fields are omitted.
+//! The JSON format of responses, with the same fields as etcdctl, so that scripts can read either.
+//! Keys, values and other bytes are base64, IDs are decimal numbers, and most zero fields are
+//! omitted.
 
 use kv_process::plain;
 use kv_proto::etcdserverpb::response_op::Response as Op;
 use kv_proto::etcdserverpb::{
-    DeleteRangeResponse, Member, PutResponse, RangeResponse, ResponseHeader, StatusResponse, TxnResponse,
-    WatchResponse,
+    DeleteRangeResponse, Member, PutResponse, RangeResponse, ResponseHeader, StatusResponse,
+    TxnResponse, WatchResponse,
 };
 use kv_proto::mvccpb::event::EventType;
 use kv_proto::mvccpb::{Event, KeyValue};
@@ -121,7 +122,10 @@ impl From<&str> for Json {
 
 impl From<&[String]> for Json {
     fn from(values: &[String]) -> Json {
-        values.iter().map(|value| Json::from(value.as_str())).collect()
+        values
+            .iter()
+            .map(|value| Json::from(value.as_str()))
+            .collect()
     }
 }
 
@@ -144,7 +148,12 @@ pub(super) fn bytes(bytes: &[u8]) -> Json {
 
 /// An object without its zero fields.
 pub(super) fn lean(fields: impl IntoIterator<Item = (&'static str, Json)>) -> Json {
-    Json::Object(fields.into_iter().filter(|(_, value)| !value.is_zero()).collect())
+    Json::Object(
+        fields
+            .into_iter()
+            .filter(|(_, value)| !value.is_zero())
+            .collect(),
+    )
 }
 
 /// An object with all fields.
@@ -155,7 +164,8 @@ pub(super) fn whole(fields: impl IntoIterator<Item = (&'static str, Json)>) -> J
 /// One line of JSON.
 pub(super) fn line(json: &Json) -> String {
     // Fails only if a map has keys that are not strings. There are no such maps here.
-    let line = serde_json::to_string(json).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"));
+    let line =
+        serde_json::to_string(json).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"));
     plain::json(&line) + "\n"
 }
 
@@ -219,13 +229,18 @@ pub(super) fn del(answer: &DeleteRangeResponse) -> Json {
 }
 
 pub(super) fn txn(answer: &TxnResponse) -> Json {
-    let responses = answer.responses.iter().filter_map(|op| op.response.as_ref());
+    let responses = answer
+        .responses
+        .iter()
+        .filter_map(|op| op.response.as_ref());
     lean([
         ("header", header(answer.header.as_ref())),
         ("succeeded", answer.succeeded.into()),
         (
             "responses",
-            responses.map(|op| whole([("Response", response(op))])).collect(),
+            responses
+                .map(|op| whole([("Response", response(op))]))
+                .collect(),
         ),
     ])
 }
@@ -240,7 +255,10 @@ fn response(op: &Op) -> Json {
 }
 
 /// The response of one endpoint, or why there is none. (etcdctl omits such endpoints.)
-pub(super) fn status(endpoint: &str, answer: &Result<&StatusResponse, super::output::NoResponse>) -> Json {
+pub(super) fn status(
+    endpoint: &str,
+    answer: &Result<&StatusResponse, super::output::NoResponse>,
+) -> Json {
     whole([
         ("Endpoint", endpoint.into()),
         match answer {

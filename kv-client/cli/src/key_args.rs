@@ -1,4 +1,5 @@
-//! Arguments of the commands that read and write keys. Requests in a transaction have the same ones.
+//! Arguments of the commands that read and write keys. Requests in a transaction have the same
+//! ones.
 
 use std::path::PathBuf;
 
@@ -56,19 +57,39 @@ impl GetExtra {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::Args)]
 pub(crate) struct RevisionArgs {
     /// Only keys that were last changed at this revision or later
-    #[arg(long, value_name = "REV", default_value_t = 0, hide_default_value = true)]
+    #[arg(
+        long,
+        value_name = "REV",
+        default_value_t = 0,
+        hide_default_value = true
+    )]
     #[arg(value_parser = parse_not_negative, allow_negative_numbers = true)]
     pub(crate) min_mod_rev: i64,
     /// Only keys that were last changed at this revision or earlier
-    #[arg(long, value_name = "REV", default_value_t = 0, hide_default_value = true)]
+    #[arg(
+        long,
+        value_name = "REV",
+        default_value_t = 0,
+        hide_default_value = true
+    )]
     #[arg(value_parser = parse_not_negative, allow_negative_numbers = true)]
     pub(crate) max_mod_rev: i64,
     /// Only keys that were created at this revision or later
-    #[arg(long, value_name = "REV", default_value_t = 0, hide_default_value = true)]
+    #[arg(
+        long,
+        value_name = "REV",
+        default_value_t = 0,
+        hide_default_value = true
+    )]
     #[arg(value_parser = parse_not_negative, allow_negative_numbers = true)]
     pub(crate) min_create_rev: i64,
     /// Only keys that were created at this revision or earlier
-    #[arg(long, value_name = "REV", default_value_t = 0, hide_default_value = true)]
+    #[arg(
+        long,
+        value_name = "REV",
+        default_value_t = 0,
+        hide_default_value = true
+    )]
     #[arg(value_parser = parse_not_negative, allow_negative_numbers = true)]
     pub(crate) max_create_rev: i64,
 }

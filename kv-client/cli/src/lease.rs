@@ -39,7 +39,10 @@ pub enum LeaseCommand {
         id: i64,
     },
     /// Show the remaining time of a lease
-    #[command(name = "timetolive", after_help = "Exit code 3 if the lease does not exist.")]
+    #[command(
+        name = "timetolive",
+        after_help = "Exit code 3 if the lease does not exist."
+    )]
     TimeToLive {
         /// ID of the lease (hexadecimal)
         #[arg(value_parser = parse_lease)]
@@ -101,14 +104,16 @@ impl Session {
         self.with_lease_hint(id, outcome).await
     }
 
-    /// If the lease was not found, but its digits as a decimal number are the ID of one, says so. It is never used in its place.
+    /// If the lease was not found, but its digits as a decimal number are the ID of one, says so.
+    /// It is never used in its place.
     pub(super) async fn with_lease_hint<T>(
         &self,
         id: i64,
         mut outcome: Result<T, Failure>,
     ) -> Result<T, Failure> {
         if let Err(failure) = &mut outcome
-            && (failure.exit == Exit::NotFound || failure.error_code() == Some(ErrorCode::LeaseNotFound))
+            && (failure.exit == Exit::NotFound
+                || failure.error_code() == Some(ErrorCode::LeaseNotFound))
             && let Some(meant) = numbers::id_if_decimal(id.cast_unsigned()).map(u64::cast_signed)
             && let Ok(found) = self.client.lease_time_to_live(meant, false).await
             && found.ttl >= 0
@@ -143,12 +148,22 @@ impl Session {
             table.add_row([id16(answer.id), answer.ttl.to_string()]);
             format!("{table}\n")
         };
-        let lines = || format!("lease {} granted with TTL({}s)\n", id16(answer.id), answer.ttl);
+        let lines = || {
+            format!(
+                "lease {} granted with TTL({}s)\n",
+                id16(answer.id),
+                answer.ttl
+            )
+        };
         let header = answer.header.as_ref();
         self.show(
             Forms::new(json, lines)
                 .table(row)
-                .fields(|| Fields::of(header).lease("ID", answer.id).plain("TTL", answer.ttl))
+                .fields(|| {
+                    Fields::of(header)
+                        .lease("ID", answer.id)
+                        .plain("TTL", answer.ttl)
+                })
                 .protobuf_of_header(header),
         )
     }
@@ -162,13 +177,21 @@ impl Session {
                 ("id", answer.id.into()),
                 ("ttl", answer.ttl.into()),
                 ("granted-ttl", answer.granted_ttl.into()),
-                ("keys", if answer.keys.is_empty() { Json::Null } else { found }),
+                (
+                    "keys",
+                    if answer.keys.is_empty() {
+                        Json::Null
+                    } else {
+                        found
+                    },
+                ),
             ];
             with_header(answer.header.as_ref(), fields)
         };
         let row = || {
             let mut table = table(["ID", "GRANTED TTL S", "REMAINING S", "KEYS"]);
-            let [granted, remaining] = [answer.granted_ttl, answer.ttl].map(|seconds| seconds.to_string());
+            let [granted, remaining] =
+                [answer.granted_ttl, answer.ttl].map(|seconds| seconds.to_string());
             table.add_row([id16(id), granted, remaining, keys_of(&answer, "\n")]);
             format!("{table}\n")
         };
@@ -188,7 +211,9 @@ impl Session {
             } else {
                 String::new()
             };
-            let LeaseTimeToLiveResponse { granted_ttl, ttl, .. } = answer;
+            let LeaseTimeToLiveResponse {
+                granted_ttl, ttl, ..
+            } = answer;
             format!(
                 "lease {} granted with TTL({granted_ttl}s), remaining({ttl}s){keys}\n",
                 id16(id)
@@ -200,7 +225,11 @@ impl Session {
                 .fields(fields)
                 .protobuf_of_header(answer.header.as_ref()),
         )?;
-        if is_gone { Err(not_found(id)) } else { Ok(Exit::Ok) }
+        if is_gone {
+            Err(not_found(id))
+        } else {
+            Ok(Exit::Ok)
+        }
     }
 
     async fn lease_list(&self) -> Outcome {
@@ -220,7 +249,10 @@ impl Session {
             format!("{table}\n")
         };
         let lines = || {
-            let lines = answer.leases.iter().map(|lease| format!("{}\n", id16(lease.id)));
+            let lines = answer
+                .leases
+                .iter()
+                .map(|lease| format!("{}\n", id16(lease.id)));
             format!(
                 "found {} leases\n{}",
                 answer.leases.len(),
@@ -249,8 +281,8 @@ impl Session {
         }
     }
 
-    /// Unlike the holder of a lock, this has no claim to give up when the TTL has passed without a response. The lease may well
-    /// exist, because its TTL starts again with each new leader.
+    /// Unlike the holder of a lock, this has no claim to give up when the TTL has passed without a
+    /// response. The lease may well exist, because its TTL starts again with each new leader.
     async fn keep_until_gone(&self, id: i64) -> Outcome {
         loop {
             let first = through_outages(id, || self.client.lease_keep_alive_once(id)).await?;

@@ -1,8 +1,8 @@
 //! The command line, with etcdctl's commands and additional ones.
 //!
-//! [`CommandLine`], [`Args`], their parsers and [`run()`] are public so that other programs can provide the same commands.
-//! Flags and environment variables have etcdctl's names. The default output is for people; scripts can rely on exit
-//! codes ([`Exit`]).
+//! [`CommandLine`], [`Args`], their parsers and [`run()`] are public so that other programs can
+//! provide the same commands. Flags and environment variables have etcdctl's names. The default
+//! output is for people; scripts can rely on exit codes ([`Exit`]).
 
 // `println!` and `eprintln!` panic if their output is closed: use `outln!` and `errln!`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
@@ -86,7 +86,9 @@ pub(crate) use global::Global;
 pub use global::{GlobalArgs, WriteOut};
 pub use help::{after_help, after_long_help, without_empty_variables};
 pub(crate) use interrupts::Interrupts;
-pub use key_args::{Consistency, DelArgs, GetArgs, LsArgs, Order, PutArgs, RangeArgs, SortBy, TxnArgs};
+pub use key_args::{
+    Consistency, DelArgs, GetArgs, LsArgs, Order, PutArgs, RangeArgs, SortBy, TxnArgs,
+};
 pub use lease::LeaseCommand;
 pub use lock::{ElectArgs, LockArgs};
 pub use members::{AlarmCommand, MemberCommand};

@@ -1,6 +1,8 @@
-//! Reads scripts line by line, as editors save them: with LF or CRLF, with a byte order mark, or in UTF-16.
+//! Reads scripts line by line, as editors save them: with LF or CRLF, with a byte order mark, or in
+//! UTF-16.
 //!
-//! Nothing is read ahead of the line that is asked for, because its writer may wait for the response.
+//! Nothing is read ahead of the line that is asked for, because its writer may wait for the
+//! response.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read};
@@ -10,7 +12,8 @@ use std::sync::{Mutex, PoisonError};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-/// The most that a line, a transaction or a value on standard input can have: 40 times the default limit of a request.
+/// The most that a line, a transaction or a value on standard input can have: 40 times the default
+/// limit of a request.
 pub(super) const INPUT_BYTES_MAX: usize = 64 << 20;
 
 /// How long an input that stays open must be silent to count as finished.
@@ -82,8 +85,8 @@ impl Lines for SharedStdin {
     }
 }
 
-/// A file or pipe on standard input that a single command reads. It has a buffer of its own, because that of
-/// [`io::Stdin`] does not tell whether it is empty.
+/// A file or pipe on standard input that a single command reads. It has a buffer of its own,
+/// because that of [`io::Stdin`] does not tell whether it is empty.
 struct OwnStdin(BufReader<File>, Encoding);
 
 impl Lines for OwnStdin {
@@ -181,7 +184,10 @@ fn read_utf16_line(input: &mut impl BufRead, mark: [u8; 2]) -> io::Result<Option
         }
     }
     if input.limit() == 0 {
-        let why = format!("a line is longer than the limit of {} MiB", INPUT_BYTES_MAX >> 20);
+        let why = format!(
+            "a line is longer than the limit of {} MiB",
+            INPUT_BYTES_MAX >> 20
+        );
         return Err(io::Error::new(ErrorKind::FileTooLarge, why));
     }
     let text = kv_input::decode(&bytes)?;
@@ -244,6 +250,9 @@ mod tests {
     #[test]
     fn an_endless_line_of_utf16_is_refused() {
         let error = lines(LITTLE_ENDIAN.chain(io::repeat(b'a')), 1 << 16).unwrap_err();
-        assert_eq!(error.to_string(), "a line is longer than the limit of 64 MiB");
+        assert_eq!(
+            error.to_string(),
+            "a line is longer than the limit of 64 MiB"
+        );
     }
 }

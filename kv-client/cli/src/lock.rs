@@ -73,7 +73,8 @@ impl Session {
                     ("ETCD_LOCK_KEY", OsString::from_vec(lock.key().to_vec())),
                     ("ETCD_LOCK_REV", lock.revision().to_string().into()),
                 ];
-                // A program in another process group could not read from the terminal, for example a password.
+                // A program in another process group could not read from the terminal, for example
+                // a password.
                 let as_group = File::open("/dev/tty").is_err();
                 tokio::select! {
                     code = program.run_until_asked(variables, &mut interrupts, as_group) => code.map(Exit::Program),

@@ -1,5 +1,5 @@
-//! The `kv-client` command without the servers, for `cargo build -p kv-cli`. It is implemented in [`kv_cli`]. Every other
-//! `kv-client` runs `quorate`.
+//! The `kv-client` command without the servers, for `cargo build -p kv-cli`. It is implemented in
+//! [`kv_cli`]. Every other `kv-client` runs `quorate`.
 
 use std::process::ExitCode;
 
@@ -8,10 +8,11 @@ use kv_process::errln;
 
 fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().collect();
-    let line = Cli::read("kv-client", env!("CARGO_PKG_VERSION"), &arguments).unwrap_or_else(|error| {
-        Cli::mark_rejected_restore(&arguments);
-        error.exit()
-    });
+    let line =
+        Cli::read("kv-client", env!("CARGO_PKG_VERSION"), &arguments).unwrap_or_else(|error| {
+            Cli::mark_rejected_restore(&arguments);
+            error.exit()
+        });
     kv_process::log(kv_process::log_filter_of_env(line.log_level()));
     kv_process::run(None, line.run()).unwrap_or_else(|error| {
         errln!("error: cannot start the runtime: {error}");

@@ -1,7 +1,7 @@
 //! Finds the member that an argument means: by ID, or by name.
 //!
-//! Names such as `db1` are also valid IDs. A member with that ID takes precedence, so that scripts keep their
-//! meaning and every member can be selected.
+//! Names such as `db1` are also valid IDs. A member with that ID takes precedence, so that scripts
+//! keep their meaning and every member can be selected.
 
 use kv_client::Error;
 use kv_process::{errln, numbers};
@@ -40,7 +40,9 @@ impl Session {
         };
         if self.caller == Caller::Etcdctl {
             let what = format!("{name:?} is not a member ID in hexadecimal");
-            return id.ok_or_else(|| Failure::usage(what, "nothing was sent; `member list` shows the IDs"));
+            return id.ok_or_else(|| {
+                Failure::usage(what, "nothing was sent; `member list` shows the IDs")
+            });
         }
 
         if let Some(id) = id
@@ -49,7 +51,8 @@ impl Session {
             return Ok(id);
         }
 
-        // A stale list could have the predecessor of a member that was replaced under the same name.
+        // A stale list could have the predecessor of a member that was replaced under the same
+        // name.
         id_of_name(&self.client.member_list(true).await?.members, &name)
     }
 
@@ -72,7 +75,9 @@ impl Session {
 
 /// The IDs of the members with this name. Spaces around it, as in a cell of a table, are ignored.
 fn named(members: &[Member], name: &str) -> Vec<u64> {
-    let found = members.iter().filter(|member| member.name.trim() == name.trim());
+    let found = members
+        .iter()
+        .filter(|member| member.name.trim() == name.trim());
     found.map(|member| member.id).collect()
 }
 
@@ -89,7 +94,11 @@ fn id_of_name(members: &[Member], name: &str) -> Result<u64, Failure> {
         several => {
             let ids: Vec<String> = several.iter().copied().map(hex).collect();
             Err(Failure::usage(
-                format!("{} members have the name {name:?}: {}", ids.len(), ids.join(", ")),
+                format!(
+                    "{} members have the name {name:?}: {}",
+                    ids.len(),
+                    ids.join(", ")
+                ),
                 "nothing was changed; use an ID, which `member list` shows with its addresses",
             ))
         }

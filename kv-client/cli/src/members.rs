@@ -28,8 +28,8 @@ Defragments members one after another: those at --endpoints, or all with --clust
 balancer. Each can take up to --command-timeout. Quorate's members continue to serve requests meanwhile; etcd's do \
 not.";
 
-/// How many times an endpoint is asked for its member ID, to detect a load balancer. A balancer distributes
-/// requests in turn, but requests of other clients come in between.
+/// How many times an endpoint is asked for its member ID, to detect a load balancer. A balancer
+/// distributes requests in turn, but requests of other clients come in between.
 const IDENTITY_CHECKS: usize = 8;
 
 /// The characters that end a name in `ETCD_INITIAL_CLUSTER`.
@@ -134,7 +134,9 @@ fn name_of(matches: &ArgMatches) -> Option<String> {
 
 impl FromArgMatches for MemberAction {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let list = matches.subcommand_matches("list").map(ListArgs::from_arg_matches);
+        let list = matches
+            .subcommand_matches("list")
+            .map(ListArgs::from_arg_matches);
         Ok(MemberAction {
             command: MemberCommand::from_arg_matches(matches)?,
             name: name_of(matches),
@@ -169,7 +171,9 @@ impl Session {
     pub(super) async fn member(&self, action: &MemberAction) -> Outcome {
         let mut resolved = action.clone();
         let target = match &mut resolved.command {
-            MemberCommand::List | MemberCommand::Add { .. } => return self.member_call(action).await,
+            MemberCommand::List | MemberCommand::Add { .. } => {
+                return self.member_call(action).await;
+            }
             MemberCommand::Remove { id }
             | MemberCommand::Update { id, .. }
             | MemberCommand::Promote { id } => id,
@@ -186,8 +190,13 @@ impl Session {
         self.with_member_hint(id, outcome).await
     }
 
-    /// If there is no such member, but its digits as a decimal number are the ID of one, says so. It is never used in its place.
-    async fn with_member_hint<T>(&self, id: u64, mut outcome: Result<T, Failure>) -> Result<T, Failure> {
+    /// If there is no such member, but its digits as a decimal number are the ID of one, says so.
+    /// It is never used in its place.
+    async fn with_member_hint<T>(
+        &self,
+        id: u64,
+        mut outcome: Result<T, Failure>,
+    ) -> Result<T, Failure> {
         if let Err(failure) = &mut outcome
             && failure.exit == Exit::Other
             && let Some(meant) = numbers::id_if_decimal(id)
@@ -195,8 +204,9 @@ impl Session {
             && members.iter().all(|member| member.id != id)
             && members.iter().any(|member| member.id == meant)
         {
-            failure.hint =
-                format!("IDs are hexadecimal here: the member that is {meant} in JSON is {meant:x}");
+            failure.hint = format!(
+                "IDs are hexadecimal here: the member that is {meant} in JSON is {meant:x}"
+            );
         }
         outcome
     }
@@ -226,7 +236,8 @@ impl Session {
             MemberCommand::Remove { id } => {
                 let answer = self.client.member_remove(*id).await?;
                 self.show(
-                    changed(answer.header.as_ref(), &answer.members, *id, "removed from").protobuf(&answer),
+                    changed(answer.header.as_ref(), &answer.members, *id, "removed from")
+                        .protobuf(&answer),
                 )
             }
             MemberCommand::Update { id, peer_urls } => {
@@ -236,13 +247,15 @@ impl Session {
                 };
                 let answer = self.client.member_update(request).await?;
                 self.show(
-                    changed(answer.header.as_ref(), &answer.members, *id, "updated in").protobuf(&answer),
+                    changed(answer.header.as_ref(), &answer.members, *id, "updated in")
+                        .protobuf(&answer),
                 )
             }
             MemberCommand::Promote { id } => {
                 let answer = self.client.member_promote(*id).await?;
                 self.show(
-                    changed(answer.header.as_ref(), &answer.members, *id, "promoted in").protobuf(&answer),
+                    changed(answer.header.as_ref(), &answer.members, *id, "promoted in")
+                        .protobuf(&answer),
                 )
             }
         }
@@ -261,8 +274,10 @@ impl Session {
     }
 
     async fn member_add(&self, name: &str, peer_urls: &[String], is_learner: bool) -> Outcome {
-        // JSON and protobuf output do not contain the new member's settings, so any name is safe there.
-        if name.contains(NOT_IN_LISTS) && !matches!(self.write_out, Some(WriteOut::Json | WriteOut::Protobuf))
+        // JSON and protobuf output do not contain the new member's settings, so any name is safe
+        // there.
+        if name.contains(NOT_IN_LISTS)
+            && !matches!(self.write_out, Some(WriteOut::Json | WriteOut::Protobuf))
         {
             return Err(Failure::usage(
                 format!("the name {name:?} cannot be written in ETCD_INITIAL_CLUSTER"),
@@ -339,21 +354,23 @@ impl Session {
             }
             break;
         }
-        // Each member of Quorate can pass the request on to the leader. etcd does not know this call.
+        // Each member of Quorate can pass the request on to the leader. etcd does not know this
+        // call.
         if let Some(known) = known
             && let Ok(cluster) = self.client.cluster().await
         {
             if cluster.leader.is_none() {
-                let message = "no quorum: there is no leader to transfer leadership from".to_owned();
+                let message =
+                    "no quorum: there is no leader to transfer leadership from".to_owned();
                 return Err(Error::NoQuorum { message }.into());
             }
             self.client.make_leader(id).await?;
             return Ok(known);
         }
         Err(match failure {
-            Some(error @ (Error::NoQuorum { .. } | Error::Timeout { .. } | Error::Rejected { .. })) => {
-                error.into()
-            }
+            Some(
+                error @ (Error::NoQuorum { .. } | Error::Timeout { .. } | Error::Rejected { .. }),
+            ) => error.into(),
             _ => Failure::new(
                 Exit::Other,
                 "none of the endpoints is the leader",
@@ -438,14 +455,17 @@ impl Session {
                 };
                 for alarm in found.alarms {
                     let request = ask(AlarmAction::Deactivate, alarm.member_id, alarm.alarm);
-                    answer.alarms.extend(self.client.alarm(request).await?.alarms);
+                    answer
+                        .alarms
+                        .extend(self.client.alarm(request).await?.alarms);
                 }
                 answer
             }
         };
         let names = || {
             let name = |alarm: &kv_proto::etcdserverpb::AlarmMember| {
-                let name = AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
+                let name =
+                    AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
                 (alarm.member_id, name.to_owned())
             };
             answer.alarms.iter().map(name)
@@ -512,13 +532,17 @@ fn start_flags(name: &str, added: &Member, members: &[Member]) -> String {
     [
         variable("ETCD_NAME", name),
         variable("ETCD_INITIAL_CLUSTER", &cluster.join(",")),
-        variable("ETCD_INITIAL_ADVERTISE_PEER_URLS", &added.peer_ur_ls.join(",")),
+        variable(
+            "ETCD_INITIAL_ADVERTISE_PEER_URLS",
+            &added.peer_ur_ls.join(","),
+        ),
         variable("ETCD_INITIAL_CLUSTER_STATE", "existing"),
     ]
     .concat()
 }
 
-/// A line that sets a variable: in double quotes as in etcdctl, unless a shell would change the value there.
+/// A line that sets a variable: in double quotes as in etcdctl, unless a shell would change the
+/// value there.
 fn variable(name: &str, value: &str) -> String {
     if value.contains(|c| shell::is_hidden(c) || "\"$`\\!".contains(c)) {
         format!("{name}={}\n", shell::word(value))

@@ -1,8 +1,10 @@
-//! `migrate`: moves the data of a running etcd into a new cluster, and then its clients, without stopping them.
+//! `migrate`: moves the data of a running etcd into a new cluster, and then its clients, without
+//! stopping them.
 //!
-//! The new cluster is a standby meanwhile. It gets a backup of etcd first, and then every later write from a watch, each
-//! at its own revision. `--cutover` makes etcd reject writes, copies the last ones, and only then lets the new cluster
-//! accept any. So there is never a moment at which both do.
+//! The new cluster is a standby meanwhile. It gets a backup of etcd first, and then every later
+//! write from a watch, each at its own revision. `--cutover` makes etcd reject writes, copies the
+//! last ones, and only then lets the new cluster accept any. So there is never a moment at which
+//! both do.
 
 mod source;
 
@@ -103,7 +105,8 @@ pub(super) async fn run(global: &Global, args: &MigrateArgs) -> Outcome {
         return Ok(Exit::Ok);
     }
     if args.abandon {
-        // Instead of a cutover that may still be running: only the last one can promote the new cluster.
+        // Instead of a cutover that may still be running: only the last one can promote the new
+        // cluster.
         let id = migration.begin_cutover().await?;
         migration.abandon(id).await?;
         print("Clients can write to etcd again.\n")?;
@@ -159,8 +162,13 @@ impl Migration {
             backup_revision,
             ..
         } = &migration.standby;
-        let refused =
-            |what: &str, hint: &str| Err(Failure::new(Exit::Other, format!("the new cluster {what}"), hint));
+        let refused = |what: &str, hint: &str| {
+            Err(Failure::new(
+                Exit::Other,
+                format!("the new cluster {what}"),
+                hint,
+            ))
+        };
         match of {
             None if *revision > 1 => refused(
                 "already contains data",
@@ -171,9 +179,10 @@ impl Migration {
                 "if etcd rejects writes, and no other cluster was promoted in its place, run `etcdctl alarm disarm`",
             ),
             None => migration.copy_backup().await.map(|()| migration),
-            Some(of) if *of != format!("{:x}", migration.source.cluster_id()) => {
-                refused("is a standby of another cluster", "check --from and --endpoints")
-            }
+            Some(of) if *of != format!("{:x}", migration.source.cluster_id()) => refused(
+                "is a standby of another cluster",
+                "check --from and --endpoints",
+            ),
             Some(_) => {
                 if revision < backup_revision {
                     errln!("Continuing after an interrupted copy of a snapshot");
@@ -191,7 +200,9 @@ impl Migration {
     async fn copy_backup(&mut self) -> Result<(), Failure> {
         let backup = Backup::take(&self.source).await?;
         let Summary {
-            revision, compacted, ..
+            revision,
+            compacted,
+            ..
         } = backup.summary;
         self.change(StandbyChange::Begin(kv_core::Source {
             cluster_id: self.source.cluster_id(),
@@ -219,14 +230,16 @@ impl Migration {
         .await
     }
 
-    /// Copies every write of the source as it happens, up to this revision, or until another command has promoted the new
-    /// cluster.
+    /// Copies every write of the source as it happens, up to this revision, or until another
+    /// command has promoted the new cluster.
     async fn follow(&mut self, until: Option<i64>) -> Result<(), Failure> {
         if until.is_some_and(|until| self.standby.revision >= until) {
             return Ok(());
         }
         if until.is_none() {
-            errln!("Following etcd. To switch over, run this command with --cutover in another terminal.");
+            errln!(
+                "Following etcd. To switch over, run this command with --cutover in another terminal."
+            );
         }
         let watch = self.source.watch(self.standby.revision + 1).await?;
         // What has arrived during one request is copied with the next.
@@ -257,7 +270,8 @@ impl Migration {
         }
     }
 
-    /// Shows how far the copy is, and copies changed users. Returns whether the new cluster has been promoted.
+    /// Shows how far the copy is, and copies changed users. Returns whether the new cluster has
+    /// been promoted.
     async fn compare(&mut self) -> Result<bool, Failure> {
         if self.is_promoted().await? {
             return Ok(true);
@@ -271,7 +285,8 @@ impl Migration {
         Ok(false)
     }
 
-    /// Compacts what the source has compacted. Otherwise, the copy would grow until it reaches its quota.
+    /// Compacts what the source has compacted. Otherwise, the copy would grow until it reaches its
+    /// quota.
     async fn copy_compaction(&mut self) -> Result<(), Failure> {
         let Some(revision) = self.source.compacted_after(self.compacted).await? else {
             return Ok(());
@@ -296,7 +311,10 @@ impl Migration {
         Ok(self.standby.source.is_none())
     }
 
-    async fn copy_responses(&mut self, responses: Vec<Result<WatchItem, Error>>) -> Result<(), Failure> {
+    async fn copy_responses(
+        &mut self,
+        responses: Vec<Result<WatchItem, Error>>,
+    ) -> Result<(), Failure> {
         let mut parts = Parts::default();
         let mut last = None;
         for response in responses {
@@ -306,8 +324,8 @@ impl Migration {
                         let Some((at, record)) = record(event, last) else {
                             continue;
                         };
-                        // Every revision has an event. If history is compacted at the revision from which a watch starts,
-                        // etcd can leave out a deletion without an error.
+                        // Every revision has an event. If history is compacted at the revision from
+                        // which a watch starts, etcd can leave out a deletion without an error.
                         let copied = last.map_or(0, |last| last.main).max(self.standby.revision);
                         if at.main > copied + 1 {
                             return Err(not_followed(Error::Compacted { revision: at.main }));
@@ -318,8 +336,12 @@ impl Migration {
                         }
                     }
                 }
-                WatchItem::Interrupted { reason } => errln!("Connection to etcd lost: {}", Plain(reason)),
-                WatchItem::Resumed { endpoint, .. } => errln!("Following etcd again at {}", Plain(endpoint)),
+                WatchItem::Interrupted { reason } => {
+                    errln!("Connection to etcd lost: {}", Plain(reason))
+                }
+                WatchItem::Resumed { endpoint, .. } => {
+                    errln!("Following etcd again at {}", Plain(endpoint))
+                }
                 _ => {}
             }
         }
@@ -368,7 +390,8 @@ impl Migration {
         Ok(())
     }
 
-    /// Whether users, roles and settings are the same in both clusters. Before 3.5, etcd does not tell.
+    /// Whether users, roles and settings are the same in both clusters. Before 3.5, etcd does not
+    /// tell.
     async fn has_same_users(&self) -> Result<Option<bool>, Failure> {
         let copied = (self.standby.auth_enabled, self.standby.auth_revision);
         Ok(self.source.auth().await?.map(|auth| auth == copied))
@@ -376,7 +399,9 @@ impl Migration {
 
     /// Moves the clients: at every moment, at most one of the clusters accepts writes.
     async fn cutover(&mut self) -> Outcome {
-        errln!("Moving. If this is interrupted, etcd rejects writes until you run the same command again.");
+        errln!(
+            "Moving. If this is interrupted, etcd rejects writes until you run the same command again."
+        );
         let id = self.begin_cutover().await?;
         let began = Instant::now();
         let copied = tokio::time::timeout(LAST_WRITES_WITHIN, self.copy_last_writes()).await;
@@ -430,7 +455,8 @@ impl Migration {
             let Err(error) = self.send(&StandbyChange::Promote { id, revision }).await else {
                 return Ok(());
             };
-            // Whether the cluster was promoted decides, and not the response, which may have been lost.
+            // Whether the cluster was promoted decides, and not the response, which may have been
+            // lost.
             match self.client.standby().await {
                 Ok(standby) if standby.source.is_none() => return Ok(()),
                 Ok(_) if !can_be_repeated(&error) => return Err(of_new_cluster(error)),
@@ -447,7 +473,8 @@ impl Migration {
 
     /// Makes sure that the standby is not promoted any more, and only then lets etcd accept writes.
     async fn abandon(&mut self, id: u64) -> Result<(), Failure> {
-        let abandoned = tokio::time::timeout(ABANDONED_WITHIN, self.change(StandbyChange::Abandon { id }));
+        let abandoned =
+            tokio::time::timeout(ABANDONED_WITHIN, self.change(StandbyChange::Abandon { id }));
         if let Ok(Ok(())) = abandoned.await {
             return self.source.accept_writes().await;
         }
@@ -480,7 +507,8 @@ impl Migration {
         self.change(StandbyChange::Copy(copied)).await
     }
 
-    /// Sends a change until the standby confirms it. All but the promotion have no effect the second time.
+    /// Sends a change until the standby confirms it. All but the promotion have no effect the
+    /// second time.
     async fn change(&mut self, change: StandbyChange) -> Result<(), Failure> {
         loop {
             match self.send(&change).await {
@@ -622,7 +650,10 @@ impl Progress {
     }
 
     fn show(&mut self, copied: i64, source: i64) {
-        let text = format!("revision {copied}, {} behind etcd", (source - copied).max(0));
+        let text = format!(
+            "revision {copied}, {} behind etcd",
+            (source - copied).max(0)
+        );
         if self.bar.is_hidden() && self.shown.elapsed() > REPORT_INTERVAL {
             self.shown = Instant::now();
             errln!("{text}");

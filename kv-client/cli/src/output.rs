@@ -6,14 +6,16 @@ use comfy_table::{ContentArrangement, Table, presets};
 use kv_process::plain::{Plain, plain};
 use kv_proto::etcdserverpb::response_op::Response as Op;
 use kv_proto::etcdserverpb::{
-    DeleteRangeResponse, Member, PutResponse, RangeResponse, ResponseOp, StatusResponse, TxnResponse,
+    DeleteRangeResponse, Member, PutResponse, RangeResponse, ResponseOp, StatusResponse,
+    TxnResponse,
 };
 use kv_proto::mvccpb::KeyValue;
 
 use super::exit::{Exit, Failure};
 use super::text::{self, Notation};
 
-/// An empty table with these headings. It is as wide as its content, so that cells are not cut off in pipes.
+/// An empty table with these headings. It is as wide as its content, so that cells are not cut off
+/// in pipes.
 pub(crate) fn table<const N: usize>(headings: [&str; N]) -> Table {
     let mut table = Table::new();
     table
@@ -73,7 +75,14 @@ pub(super) fn readable_values(answer: &RangeResponse, notation: Notation) -> Str
 }
 
 pub(super) fn kv_table(kvs: &[KeyValue]) -> String {
-    let mut table = table(["KEY", "VALUE", "VERSION", "CREATED AT", "MODIFIED AT", "LEASE"]);
+    let mut table = table([
+        "KEY",
+        "VALUE",
+        "VERSION",
+        "CREATED AT",
+        "MODIFIED AT",
+        "LEASE",
+    ]);
     for kv in kvs {
         let lease = if kv.lease == 0 {
             String::new()
@@ -109,7 +118,8 @@ pub(super) fn del(answer: &DeleteRangeResponse, notation: Notation) -> String {
     out
 }
 
-/// The branch that was run, then the response of each of its requests after an empty line, as in etcdctl.
+/// The branch that was run, then the response of each of its requests after an empty line, as in
+/// etcdctl.
 pub(super) fn txn(answer: &TxnResponse, views: &[RangeView], notation: Notation) -> String {
     let mut out = if answer.succeeded {
         "SUCCESS\n"
@@ -148,7 +158,8 @@ pub(super) type StatusOf<'a> = (&'a str, Result<&'a StatusResponse, NoResponse>)
 
 pub(super) fn status_table(all: &[StatusOf<'_>]) -> String {
     let mut table = table([
-        "ENDPOINT", "ID", "VERSION", "DB SIZE", "LEADER", "LEARNER", "TERM", "INDEX", "APPLIED", "ERRORS",
+        "ENDPOINT", "ID", "VERSION", "DB SIZE", "LEADER", "LEARNER", "TERM", "INDEX", "APPLIED",
+        "ERRORS",
     ]);
     for (endpoint, answer) in all {
         table.add_row(status_cells(endpoint, answer));
@@ -214,7 +225,14 @@ fn member_cells(members: &[Member]) -> impl Iterator<Item = [String; 6]> {
 }
 
 pub(super) fn member_table(members: &[Member]) -> String {
-    let mut table = table(["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "LEARNER"]);
+    let mut table = table([
+        "ID",
+        "STATUS",
+        "NAME",
+        "PEER ADDRS",
+        "CLIENT ADDRS",
+        "LEARNER",
+    ]);
     member_cells(members).for_each(|cells| {
         table.add_row(cells);
     });
@@ -229,19 +247,22 @@ pub(super) fn member_lines(members: &[Member]) -> String {
 
 /// Writes to standard output. It is not an error if the reader closes it early, as in `| head`.
 pub(crate) fn print(out: impl AsRef<[u8]>) -> Result<(), Failure> {
-    // Keys and values can change the direction of the text around them. Programs get the exact bytes.
+    // Keys and values can change the direction of the text around them. Programs get the exact
+    // bytes.
     let text = str::from_utf8(out.as_ref())
         .ok()
         .filter(|text| !text.is_ascii() && std::io::stdout().is_terminal());
     let escaped = text.map(kv_process::plain::json);
-    kv_process::output::print(escaped.as_ref().map_or(out.as_ref(), String::as_bytes)).map_err(|error| {
-        let what = format!("cannot write to standard output: {error}");
-        Failure::new(
-            Exit::Other,
-            what,
-            "the request itself was executed; only its output is missing",
-        )
-    })
+    kv_process::output::print(escaped.as_ref().map_or(out.as_ref(), String::as_bytes)).map_err(
+        |error| {
+            let what = format!("cannot write to standard output: {error}");
+            Failure::new(
+                Exit::Other,
+                what,
+                "the request itself was executed; only its output is missing",
+            )
+        },
+    )
 }
 
 #[cfg(test)]

@@ -23,8 +23,7 @@ use super::{
 };
 
 /// What to do if a user gets no response: the login may be the reason.
-const LOCKED_OUT: &str =
-    "http://NODE:2379/readyz needs no login, and says what is wrong with a node; its log has the findings";
+const LOCKED_OUT: &str = "http://NODE:2379/readyz needs no login, and says what is wrong with a node; its log has the findings";
 /// Without a response for this long, the figures of a member are old.
 pub(super) const OLD_MS: u64 = 3_000;
 
@@ -68,7 +67,12 @@ impl Session {
     }
 
     /// For servers without a report, such as etcd. Returns the exit code for `--check`.
-    async fn show_endpoints(&self, args: EndpointArgs, is_check: bool, survey: Survey<'_>) -> Outcome {
+    async fn show_endpoints(
+        &self,
+        args: EndpointArgs,
+        is_check: bool,
+        survey: Survey<'_>,
+    ) -> Outcome {
         // Unlike its status, an endpoint's health includes the alarms.
         let shown = if is_check {
             self.health(args).await
@@ -91,7 +95,9 @@ impl Session {
             copies,
             mut findings,
         } = report;
-        let is_forked = findings.iter().any(|finding| finding.code == "history-forked");
+        let is_forked = findings
+            .iter()
+            .any(|finding| finding.code == "history-forked");
         let faults = survey
             .finish(severity(&cluster, findings.iter()) == Exit::Ok)
             .await;
@@ -146,9 +152,13 @@ impl Session {
     }
 }
 
-/// The findings about failed endpoints, except for those of members that do not respond. Such a member has a finding already.
+/// The findings about failed endpoints, except for those of members that do not respond. Such a
+/// member has a finding already.
 fn unexplained(cluster: &Cluster, unusable: Vec<(String, Finding)>) -> Vec<Finding> {
-    let silent = cluster.members.iter().filter(|member| member.health == "silent");
+    let silent = cluster
+        .members
+        .iter()
+        .filter(|member| member.health == "silent");
     let explained: Vec<String> = silent
         .flat_map(|member| &member.client_urls)
         .map(|url| address(url))
@@ -161,19 +171,25 @@ fn unexplained(cluster: &Cluster, unusable: Vec<(String, Finding)>) -> Vec<Findi
 
 /// The host and port of an endpoint, in a form that can be compared.
 fn address(endpoint: &str) -> String {
-    let address = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
+    let address = endpoint
+        .split_once("://")
+        .map_or(endpoint, |(_, rest)| rest);
     address
         .trim_end_matches('/')
         .replacen("localhost:", "127.0.0.1:", 1)
 }
 
-/// The exit code of `--check` for a cluster with a leader. A member can be unhealthy for some seconds before there is a finding.
+/// The exit code of `--check` for a cluster with a leader. A member can be unhealthy for some
+/// seconds before there is a finding.
 fn severity<'a>(cluster: &Cluster, findings: impl Iterator<Item = &'a Finding>) -> Exit {
     let severities: Vec<&str> = findings.map(|finding| &*finding.problem.severity).collect();
     if severities.contains(&"error") || cluster.failure_tolerance.is_some_and(|spare| spare < 0) {
         return CRITICAL;
     }
-    let are_healthy = cluster.members.iter().all(|member| member.health == "healthy");
+    let are_healthy = cluster
+        .members
+        .iter()
+        .all(|member| member.health == "healthy");
     if severities.is_empty() && are_healthy && cluster.failure_tolerance.is_some() {
         Exit::Ok
     } else {
@@ -197,7 +213,8 @@ fn of_copies(copies: &Copies) -> String {
         ("Archive", copies.archive.as_ref().map(Archive::in_words)),
         ("Standby", copies.standby.as_ref().map(Standby::in_words)),
     ];
-    let line = |(title, text): (&str, Option<String>)| Some(format!("{title}: {}\n", plain::Plain(text?)));
+    let line =
+        |(title, text): (&str, Option<String>)| Some(format!("{title}: {}\n", plain::Plain(text?)));
     match lines.into_iter().filter_map(line).collect::<String>() {
         none if none.is_empty() => none,
         lines => format!("\n{lines}"),
@@ -218,8 +235,8 @@ fn whole(cluster: &Cluster, findings: &[Finding]) -> String {
     format!("{}\n{members}\n{findings}{note}", headline(cluster))
 }
 
-/// Explains why a working cluster with an even number of nodes tolerates no more failures than a smaller one. That is no fault, so
-/// it is not a finding.
+/// Explains why a working cluster with an even number of nodes tolerates no more failures than a
+/// smaller one. That is no fault, so it is not a finding.
 fn size_note(cluster: &Cluster) -> Option<String> {
     let do_all_work = cluster
         .members
@@ -229,8 +246,13 @@ fn size_note(cluster: &Cluster) -> Option<String> {
         return None;
     }
 
-    let mut learners = cluster.members.iter().filter(|member| member.role == "learner");
-    if let Some((learner, next)) = learners.find_map(|member| Some((name(member), member.next.as_ref()?))) {
+    let mut learners = cluster
+        .members
+        .iter()
+        .filter(|member| member.role == "learner");
+    if let Some((learner, next)) =
+        learners.find_map(|member| Some((name(member), member.next.as_ref()?)))
+    {
         return Some(format!(
             "{learner} has a copy of the data, but no vote. It {next}."
         ));
@@ -261,8 +283,13 @@ fn paragraph(finding: &Finding) -> String {
     };
     let mut lines = vec![format!("{severity}: {text}{code}")];
     lines.extend(finding.evidence.iter().map(|seen| format!("  - {seen}")));
-    lines.push(format!("  {fix} {}", command.as_deref().unwrap_or_default()));
-    let lines = lines.iter().map(|line| plain::plain(line.trim_end()) + "\n");
+    lines.push(format!(
+        "  {fix} {}",
+        command.as_deref().unwrap_or_default()
+    ));
+    let lines = lines
+        .iter()
+        .map(|line| plain::plain(line.trim_end()) + "\n");
     format!("\n{}", lines.collect::<String>())
 }
 

@@ -9,16 +9,19 @@ use super::help::{concise::with_concise_help, suggestions::with_safe_suggestions
 use super::{args::Cli, groups::with_grouped_help, program::OWN_NAME, snapshot::rejected};
 
 impl Cli {
-    /// Parses `arguments`, the first of which is the program. `program` is its name in help texts, and `--version` prints `version`.
+    /// Parses `arguments`, the first of which is the program. `program` is its name in help texts,
+    /// and `--version` prints `version`.
     ///
     /// # Errors
     /// If the command line is invalid, or asks for help.
     pub fn read(program: &str, version: &str, arguments: &[OsString]) -> Result<Cli, clap::Error> {
-        let parser = with_concise_help(with_grouped_help(Cli::parser(program))).version(version.to_owned());
+        let parser =
+            with_concise_help(with_grouped_help(Cli::parser(program))).version(version.to_owned());
         Cli::from_arg_matches(&matches(&parser, arguments)?)
     }
 
-    /// For `arguments` that [`Cli::read`] has rejected: if they are a restore, keeps nodes from starting on its empty directory.
+    /// For `arguments` that [`Cli::read`] has rejected: if they are a restore, keeps nodes from
+    /// starting on its empty directory.
     pub fn mark_rejected_restore(arguments: &[OsString]) {
         let parser = rejected::lenient(Cli::parser(OWN_NAME));
         if let Ok(matches) = in_either_order(&parser, arguments, &mut Vec::new()) {
@@ -28,14 +31,22 @@ impl Cli {
 }
 
 /// Parses a command line, and prints the warnings about it.
-pub(super) fn matches(parser: &clap::Command, arguments: &[OsString]) -> Result<ArgMatches, clap::Error> {
+pub(super) fn matches(
+    parser: &clap::Command,
+    arguments: &[OsString],
+) -> Result<ArgMatches, clap::Error> {
     let mut warnings = misspelled_variables();
     let matches = in_either_order(parser, arguments, &mut warnings);
-    warnings.iter().for_each(|warning| errln!("warning: {warning}"));
-    matches.map_err(|error| with_safe_suggestions(error, parser, arguments.get(1..).unwrap_or_default()))
+    warnings
+        .iter()
+        .for_each(|warning| errln!("warning: {warning}"));
+    matches.map_err(|error| {
+        with_safe_suggestions(error, parser, arguments.get(1..).unwrap_or_default())
+    })
 }
 
-/// As with etcdutl, the flags of `snapshot restore` can come before these words; Kubernetes' guide puts `--data-dir` there.
+/// As with etcdutl, the flags of `snapshot restore` can come before these words; Kubernetes' guide
+/// puts `--data-dir` there.
 fn in_either_order(
     parser: &clap::Command,
     arguments: &[OsString],
@@ -47,31 +58,42 @@ fn in_either_order(
         })
     };
     matches(arguments).or_else(|error| match restore_first(arguments) {
-        Some(reordered) if error.kind() == ErrorKind::UnknownArgument => matches(&reordered).or(Err(error)),
+        Some(reordered) if error.kind() == ErrorKind::UnknownArgument => {
+            matches(&reordered).or(Err(error))
+        }
         _ => Err(error),
     })
 }
 
-/// Whether a flag has a variable, a list or a path. Others may have keys and values, in which every character counts.
+/// Whether a flag has a variable, a list or a path. Others may have keys and values, in which every
+/// character counts.
 fn is_setting(arg: &Arg) -> bool {
     arg.get_env().is_some()
         || arg.get_value_delimiter().is_some()
         || arg.get_value_parser().type_id() == TypeId::of::<PathBuf>()
 }
 
-/// Warnings about variables that are nearly one that is missing. Others, such as `ETCDCTL_API`, are there for etcdctl.
+/// Warnings about variables that are nearly one that is missing. Others, such as `ETCDCTL_API`, are
+/// there for etcdctl.
 fn misspelled_variables() -> Vec<String> {
     let set = settings::variable_names("ETCDCTL_");
     if set.is_empty() {
         return Vec::new();
     }
     let command = Cli::command();
-    let known = command.get_arguments().filter_map(|arg| arg.get_env()?.to_str());
+    let known = command
+        .get_arguments()
+        .filter_map(|arg| arg.get_env()?.to_str());
     let known: Vec<_> = known.map(str::to_owned).collect();
     let warning = |name: &String| {
         let meant = settings::similar_variable(name, &known)?;
         let is_missing = !set.iter().any(|name| name == meant);
-        is_missing.then(|| format!("{} has no effect (did you mean {meant}?)", name.escape_debug()))
+        is_missing.then(|| {
+            format!(
+                "{} has no effect (did you mean {meant}?)",
+                name.escape_debug()
+            )
+        })
     };
     set.iter().filter_map(warning).collect()
 }
@@ -79,7 +101,9 @@ fn misspelled_variables() -> Vec<String> {
 /// The command line with `snapshot restore` at its beginning, if it has these words later.
 fn restore_first(arguments: &[OsString]) -> Option<Vec<OsString>> {
     let (program, rest) = arguments.split_at_checked(1)?;
-    let at = rest.windows(2).position(|pair| pair == ["snapshot", "restore"])?;
+    let at = rest
+        .windows(2)
+        .position(|pair| pair == ["snapshot", "restore"])?;
     Some([program, &rest[at..at + 2], &rest[..at], &rest[at + 2..]].concat())
 }
 
@@ -96,8 +120,15 @@ mod tests {
     #[test]
     fn flags_of_a_restore_can_come_first() {
         let usual = parsed("q snapshot restore file --data-dir d --name n").unwrap();
-        assert_eq!(parsed("q --data-dir d snapshot restore file --name n"), Ok(usual));
-        assert!(parsed("q -w json put snapshot restore").unwrap().contains("Put"));
+        assert_eq!(
+            parsed("q --data-dir d snapshot restore file --name n"),
+            Ok(usual)
+        );
+        assert!(
+            parsed("q -w json put snapshot restore")
+                .unwrap()
+                .contains("Put")
+        );
         for wrong in ["q --data-dir d defrag", "q --unknown snapshot restore file"] {
             assert_eq!(parsed(wrong), Err(ErrorKind::UnknownArgument), "{wrong}");
         }

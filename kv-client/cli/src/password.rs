@@ -1,4 +1,5 @@
-//! Reads passwords, from a terminal without showing them, from a file, or from a line of standard input.
+//! Reads passwords, from a terminal without showing them, from a file, or from a line of standard
+//! input.
 
 use std::io::{self, BufRead, IsTerminal};
 use std::path::Path;
@@ -10,8 +11,8 @@ use super::lines::{Lines, SharedStdin};
 
 /// The longest line that is read as a password, in bytes.
 const PASSWORD_BYTES_MAX: usize = 4096;
-/// The longest password from a terminal, in bytes. Linux drops the rest of a line after 4095 bytes, so a line of that length
-/// may have been cut.
+/// The longest password from a terminal, in bytes. Linux drops the rest of a line after 4095 bytes,
+/// so a line of that length may have been cut.
 const TERMINAL_BYTES_MAX: usize = 4094;
 
 /// Prompts for a password at the terminal.
@@ -67,7 +68,10 @@ pub(super) fn read_file(file: &Path) -> Result<String, Failure> {
 pub(super) fn read_line() -> Result<String, Failure> {
     if SharedStdin::has_commands() {
         // Only the first line of a script shows its encoding.
-        let line = SharedStdin.next_line().map_err(unreadable)?.unwrap_or_default();
+        let line = SharedStdin
+            .next_line()
+            .map_err(unreadable)?
+            .unwrap_or_default();
         return first_line(&mut line.as_bytes(), PASSWORD_BYTES_MAX).map_err(unreadable);
     }
     let mut input = io::stdin().lock();

@@ -1,7 +1,8 @@
 //! Builds the commands that hints offer for pasting.
 //!
-//! They repeat the connection settings, even those from the environment, because they may be pasted into
-//! another shell. There, a revision must not be applied to another cluster. They never contain a secret.
+//! They repeat the connection settings, even those from the environment, because they may be pasted
+//! into another shell. There, a revision must not be applied to another cluster. They never contain
+//! a secret.
 
 use std::env;
 use std::ffi::OsStr;
@@ -58,19 +59,27 @@ impl Pasteable {
             }
             _ => step.to_owned(),
         };
-        line.split(" && ").map(complete).collect::<Vec<_>>().join(" && ")
+        line.split(" && ")
+            .map(complete)
+            .collect::<Vec<_>>()
+            .join(" && ")
     }
 }
 
 fn endpoints_flag(global: &Global) -> Option<String> {
-    let is_default = global.endpoints == [DEFAULT_ENDPOINT] && env::var_os("ETCDCTL_ENDPOINTS").is_none();
+    let is_default =
+        global.endpoints == [DEFAULT_ENDPOINT] && env::var_os("ETCDCTL_ENDPOINTS").is_none();
     (!is_default).then(|| format!("--endpoints={}", shell::word(global.endpoints.join(","))))
 }
 
 fn tls_flags(global: &Global) -> Vec<String> {
     let tls = &global.tls;
     let mut flags = Vec::new();
-    for (name, file) in [("cacert", &tls.cacert), ("cert", &tls.cert), ("key", &tls.key)] {
+    for (name, file) in [
+        ("cacert", &tls.cacert),
+        ("cert", &tls.cert),
+        ("key", &tls.key),
+    ] {
         if let Some(file) = file {
             flags.push(format!("--{name}={}", path_word(file)));
         }

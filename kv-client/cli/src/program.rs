@@ -21,10 +21,13 @@ pub(super) const ETCDCTL: &str = "etcdctl";
 /// The program with the commands of a node.
 pub(super) const NODE_PROGRAM: &str = "quorate";
 
-/// The command that starts a node, as a user would type it here: this program or, if it is only a client, the
-/// one next to it.
+/// The command that starts a node, as a user would type it here: this program or, if it is only a
+/// client, the one next to it.
 pub(super) fn node_command() -> String {
-    let mut program = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
+    let mut program = std::env::args_os()
+        .next()
+        .map(PathBuf::from)
+        .unwrap_or_default();
     if program.file_name().is_some_and(|name| name == OWN_NAME) {
         program.set_file_name(NODE_PROGRAM);
     }
@@ -60,17 +63,22 @@ impl Program {
         }
     }
 
-    /// Runs the program with additional environment variables, and returns its exit code. If a signal ended it, the
-    /// exit code is that of a shell (128 plus the signal). The program is killed if the future is dropped.
-    pub(super) async fn run<const N: usize>(&self, variables: [Variable; N]) -> Result<u8, Failure> {
+    /// Runs the program with additional environment variables, and returns its exit code. If a
+    /// signal ended it, the exit code is that of a shell (128 plus the signal). The program is
+    /// killed if the future is dropped.
+    pub(super) async fn run<const N: usize>(
+        &self,
+        variables: [Variable; N],
+    ) -> Result<u8, Failure> {
         let status = self.command(&variables).status().await;
         self.code(status, &variables)
     }
 
     /// Like `run`, but forwards a stop signal to the program, and waits until it has exited.
     ///
-    /// With `as_group`, the program's descendants are signalled and killed with it, because they do the work of a script.
-    /// They get a separate process group, which signals from a terminal do not reach.
+    /// With `as_group`, the program's descendants are signalled and killed with it, because they do
+    /// the work of a script. They get a separate process group, which signals from a terminal do
+    /// not reach.
     pub(super) async fn run_until_asked<const N: usize>(
         &self,
         variables: [Variable; N],
@@ -118,10 +126,13 @@ impl Program {
     fn code(&self, status: io::Result<ExitStatus>, variables: &[Variable]) -> Result<u8, Failure> {
         let status = status.map_err(|error| self.not_started(&error, variables))?;
         let code = status.code().or(status.signal().map(|signal| 128 + signal));
-        Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX))
+        Ok(code
+            .and_then(|code| u8::try_from(code).ok())
+            .unwrap_or(u8::MAX))
     }
 
-    /// Explains why the program has not started. The limits differ between systems, so they are not checked beforehand.
+    /// Explains why the program has not started. The limits differ between systems, so they are not
+    /// checked beforehand.
     fn not_started(&self, error: &io::Error, variables: &[Variable]) -> Failure {
         let what = |why: &str| format!("{} cannot be run: {why}", self.words[0].to_string_lossy());
         let words = self.words.iter().map(|word| ("an argument", word));
@@ -133,11 +144,13 @@ impl Program {
                 "{name} has {} bytes, which is too long for the operating system (Linux allows 128 KiB)",
                 value.len()
             );
-            let hint = "let the command read large keys and values from standard input, or with `get`";
+            let hint =
+                "let the command read large keys and values from standard input, or with `get`";
             return Failure::new(Exit::Other, what(&why), hint);
         }
         if let Some((name, _)) = passed.find(|(_, value)| value.as_encoded_bytes().contains(&0)) {
-            let why = format!("{name} contains a NUL byte, which the operating system cannot pass on");
+            let why =
+                format!("{name} contains a NUL byte, which the operating system cannot pass on");
             return Failure::usage(what(&why), "use a name or argument without it");
         }
         Failure::usage(

@@ -52,12 +52,17 @@ impl Session {
                 "warning: {source} is empty, so {} now has an empty value",
                 quoted(&args.key)
             );
-            self.offer_undo(answer.header.as_ref(), &args.key, b"").await;
+            self.offer_undo(answer.header.as_ref(), &args.key, b"")
+                .await;
         }
         shown
     }
 
-    async fn send_put(&self, request: PutRequest, extra: &PutExtra) -> Result<PutResponse, Failure> {
+    async fn send_put(
+        &self,
+        request: PutRequest,
+        extra: &PutExtra,
+    ) -> Result<PutResponse, Failure> {
         let client = &self.client;
         let Some(expected) = extra.expected_revision() else {
             return Ok(match extra.ttl_s {
@@ -93,7 +98,11 @@ impl Session {
 }
 
 /// Writes a key if its last change has the revision `expected`, which can be [`ABSENT`].
-pub(crate) async fn put_if(client: &Client, put: PutRequest, expected: i64) -> Result<Attempt, Error> {
+pub(crate) async fn put_if(
+    client: &Client,
+    put: PutRequest,
+    expected: i64,
+) -> Result<Attempt, Error> {
     let mut answer = client.txn(transaction(put, expected)).await?;
     let (prev_kv, current) = match answer.responses.pop().and_then(|op| op.response) {
         Some(Response::ResponsePut(put)) => (put.prev_kv, None),
@@ -143,7 +152,10 @@ async fn put_with_ttl_if(
     let lease = client.lease_grant(ttl_s, 0).await?.id;
     let attempt = put_if(client, PutRequest { lease, ..put }, expected).await;
 
-    if matches!(attempt, Ok(Attempt::Conflict(_)) | Err(Error::Rejected { .. })) {
+    if matches!(
+        attempt,
+        Ok(Attempt::Conflict(_)) | Err(Error::Rejected { .. })
+    ) {
         // If this fails too, the lease still expires.
         let _ = client.lease_revoke(lease).await;
     }
@@ -154,9 +166,10 @@ fn conflict(key: &[u8], expected: i64, current: Option<&KeyValue>) -> Failure {
     let read_again = "read the key again; `get -w table` shows its value and revision";
     let (state, advice) = match current.map(|kv| kv.mod_revision) {
         None => ("does not exist".to_owned(), "--if-absent creates it"),
-        Some(revision) if expected == ABSENT => {
-            (format!("already exists, at revision {revision}"), read_again)
-        }
+        Some(revision) if expected == ABSENT => (
+            format!("already exists, at revision {revision}"),
+            read_again,
+        ),
         Some(revision) => (
             format!("was last changed at revision {revision}, not {expected}"),
             read_again,

@@ -1,4 +1,5 @@
-//! Warns if a second argument turns a key into a range. In `del alan turing`, the quotes around one key are probably missing.
+//! Warns if a second argument turns a key into a range. In `del alan turing`, the quotes around one
+//! key are probably missing.
 //!
 //! The deletion is not refused, because etcdctl accepts it and scripts rely on it.
 
@@ -14,8 +15,13 @@ use crate::text::quoted;
 /// Long enough to read the warning and press Ctrl-C.
 const PAUSE: Duration = Duration::from_secs(4);
 
-/// Says how many keys the range has. In a terminal, it then leaves time to cancel, unless `is_confirmed`.
-pub(crate) async fn warn_of_range(client: &Client, deletion: &DeleteRangeRequest, is_confirmed: bool) {
+/// Says how many keys the range has. In a terminal, it then leaves time to cancel, unless
+/// `is_confirmed`.
+pub(crate) async fn warn_of_range(
+    client: &Client,
+    deletion: &DeleteRangeRequest,
+    is_confirmed: bool,
+) {
     let keys = count_keys(client, deletion).await;
     warn(deletion, keys);
     if keys != Some(0) && !is_confirmed {
@@ -23,7 +29,8 @@ pub(crate) async fn warn_of_range(client: &Client, deletion: &DeleteRangeRequest
     }
 }
 
-/// A failure must not prevent the deletion: the user may have permission to write these keys, but not to read them.
+/// A failure must not prevent the deletion: the user may have permission to write these keys, but
+/// not to read them.
 pub(crate) async fn count_keys(client: &Client, deletion: &DeleteRangeRequest) -> Option<usize> {
     let request = RangeRequest {
         key: deletion.key.clone(),
@@ -34,7 +41,8 @@ pub(crate) async fn count_keys(client: &Client, deletion: &DeleteRangeRequest) -
     usize::try_from(client.range(request).await.ok()?.count).ok()
 }
 
-/// Warns about the deletions of a transaction. Their keys are not counted, so that the transaction stays a single request, as in etcdctl.
+/// Warns about the deletions of a transaction. Their keys are not counted, so that the transaction
+/// stays a single request, as in etcdctl.
 pub(crate) async fn warn_of_ranges(deletions: &[DeleteRangeRequest]) {
     for deletion in deletions {
         warn(deletion, None);
@@ -44,7 +52,8 @@ pub(crate) async fn warn_of_ranges(deletions: &[DeleteRangeRequest]) {
     }
 }
 
-/// Points out the range of a command that deletes nothing. Scripts get no such note, because their ranges are rarely typing errors.
+/// Points out the range of a command that deletes nothing. Scripts get no such note, because their
+/// ranges are rarely typing errors.
 pub(crate) fn note_range(key: &[u8], range_end: Option<&Bytes>) {
     if let Some(end) = range_end.filter(|end| !end.is_empty() && std::io::stderr().is_terminal()) {
         errln!(
@@ -67,7 +76,10 @@ fn warn(deletion: &DeleteRangeRequest, keys: Option<usize>) {
 /// Leaves time to cancel, if somebody is watching.
 pub(crate) async fn pause() {
     if std::io::stderr().is_terminal() {
-        errln!("continuing in {} s; press Ctrl-C to cancel", PAUSE.as_secs());
+        errln!(
+            "continuing in {} s; press Ctrl-C to cancel",
+            PAUSE.as_secs()
+        );
         tokio::time::sleep(PAUSE).await;
     }
 }

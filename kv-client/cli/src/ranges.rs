@@ -7,8 +7,14 @@ use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use super::key_args::{Consistency, DelArgs, Order, PutArgs, RangeArgs, RevisionArgs, SortBy};
 use kv_client::{internals::ZERO, prefix_end};
 
-/// `key` and `range_end` of a request. An empty key with `--prefix` or `--from-key` means every key, as in etcdctl.
-pub(super) fn bounds(key: &Bytes, range_end: Option<&Bytes>, prefix: bool, from_key: bool) -> (Bytes, Bytes) {
+/// `key` and `range_end` of a request. An empty key with `--prefix` or `--from-key` means every
+/// key, as in etcdctl.
+pub(super) fn bounds(
+    key: &Bytes,
+    range_end: Option<&Bytes>,
+    prefix: bool,
+    from_key: bool,
+) -> (Bytes, Bytes) {
     let first = || {
         if key.is_empty() {
             Bytes::from_static(ZERO)
@@ -26,14 +32,20 @@ pub(super) fn bounds(key: &Bytes, range_end: Option<&Bytes>, prefix: bool, from_
 }
 
 impl RangeArgs {
-    /// Whether a single key is requested. If it does not exist, that is "not found" and not an empty list.
+    /// Whether a single key is requested. If it does not exist, that is "not found" and not an
+    /// empty list.
     pub(crate) fn is_single_key(&self) -> bool {
         !self.prefix && !self.from_key && self.range_end.as_ref().is_none_or(Bytes::is_empty)
     }
 
     /// The request to send.
     pub(crate) fn request(&self) -> RangeRequest {
-        let (key, range_end) = bounds(&self.key, self.range_end.as_ref(), self.prefix, self.from_key);
+        let (key, range_end) = bounds(
+            &self.key,
+            self.range_end.as_ref(),
+            self.prefix,
+            self.from_key,
+        );
         let order = match self.order {
             None => SortOrder::None,
             Some(Order::Ascend) => SortOrder::Ascend,
@@ -92,7 +104,12 @@ impl DelArgs {
 
     /// The request to send.
     pub(crate) fn request(&self) -> DeleteRangeRequest {
-        let (key, range_end) = bounds(&self.key, self.range_end.as_ref(), self.prefix, self.from_key);
+        let (key, range_end) = bounds(
+            &self.key,
+            self.range_end.as_ref(),
+            self.prefix,
+            self.from_key,
+        );
         DeleteRangeRequest {
             key,
             range_end,
@@ -130,7 +147,13 @@ mod tests {
         assert_eq!(text(bounds(&key, Some(&end), false, false)), r#"b"k" b"m""#);
         assert_eq!(text(bounds(&key, None, true, false)), r#"b"k" b"l""#);
         assert_eq!(text(bounds(&key, None, false, true)), r#"b"k" b"\0""#);
-        assert_eq!(text(bounds(&Bytes::new(), None, true, false)), r#"b"\0" b"\0""#);
-        assert_eq!(text(bounds(&Bytes::new(), None, false, true)), r#"b"\0" b"\0""#);
+        assert_eq!(
+            text(bounds(&Bytes::new(), None, true, false)),
+            r#"b"\0" b"\0""#
+        );
+        assert_eq!(
+            text(bounds(&Bytes::new(), None, false, true)),
+            r#"b"\0" b"\0""#
+        );
     }
 }

@@ -13,7 +13,11 @@ use super::program::{NODE_PROGRAM, Program};
 #[command(disable_help_flag = true)]
 pub struct RecoverArgs {
     /// Arguments of the node's recover command; --help lists them
-    #[arg(value_name = "ARG", trailing_var_arg = true, allow_hyphen_values = true)]
+    #[arg(
+        value_name = "ARG",
+        trailing_var_arg = true,
+        allow_hyphen_values = true
+    )]
     args: Vec<OsString>,
 }
 

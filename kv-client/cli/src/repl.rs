@@ -64,7 +64,9 @@ async fn prompt(commands: &Commands, global: &Global, execute: Execute) -> Outco
                 if history::keeps(&line) {
                     let _ = editor.add_history_entry(&line);
                 }
-                if matches!(commands.run(&line, global, execute).await, LineResult::Left) || is_closed() {
+                if matches!(commands.run(&line, global, execute).await, LineResult::Left)
+                    || is_closed()
+                {
                     break;
                 }
             }
@@ -83,7 +85,8 @@ async fn prompt(commands: &Commands, global: &Global, execute: Execute) -> Outco
 
 /// Runs the lines of a file or pipe. The exit code is that of the last command that failed.
 async fn script(commands: &Commands, global: &Global, execute: Execute) -> Outcome {
-    let stopped = |what: String| Failure::usage(what, "earlier commands have run; later commands have not");
+    let stopped =
+        |what: String| Failure::usage(what, "earlier commands have run; later commands have not");
     let mut lines = SharedStdin::for_commands();
     let mut exit = Exit::Ok;
     while let Some(line) = tokio::task::block_in_place(|| lines.next_line())
@@ -92,10 +95,12 @@ async fn script(commands: &Commands, global: &Global, execute: Execute) -> Outco
         match commands.run(&line, global, execute).await {
             LineResult::Left => break,
             LineResult::Ran(Exit::Ok) => {}
-            // The requests of an invalid transaction would otherwise run as commands, whatever its compares
-            // say.
+            // The requests of an invalid transaction would otherwise run as commands, whatever its
+            // compares say.
             LineResult::Ran(Exit::Usage) if is_transaction(commands, &line) => {
-                return Err(stopped("the script ends at this invalid transaction".to_owned()));
+                return Err(stopped(
+                    "the script ends at this invalid transaction".to_owned(),
+                ));
             }
             LineResult::Ran(failed) => exit = failed,
         }
@@ -193,13 +198,18 @@ impl Commands {
                 if !note.is_empty() {
                     errln!("{}", note.trim_start());
                 }
-                LineResult::Ran(if error.use_stderr() { Exit::Usage } else { Exit::Ok })
+                LineResult::Ran(if error.use_stderr() {
+                    Exit::Usage
+                } else {
+                    Exit::Ok
+                })
             }
         }
     }
 }
 
-/// Whether a command would store a value such as `name="x"`, which is one text for a shell and another for `txn`.
+/// Whether a command would store a value such as `name="x"`, which is one text for a shell and
+/// another for `txn`.
 fn has_doubtful_value(line: &Cli, words: &[shell::Word]) -> bool {
     let value = match &line.action {
         Some(Action::Put { args, .. }) => &args.value,
@@ -210,7 +220,8 @@ fn has_doubtful_value(line: &Cli, words: &[shell::Word]) -> bool {
     doubtful.any(|word| value.as_deref() == Some(word.text.as_bytes()))
 }
 
-/// Runs one command. An interrupt ends it, unless the command has to clean up and handles interrupts itself.
+/// Runs one command. An interrupt ends it, unless the command has to clean up and handles
+/// interrupts itself.
 async fn one(mut line: Cli, global: &Global, execute: Execute) -> Exit {
     let own = &mut line.global.released;
     if own.password.is_none() && own.user == global.user {
@@ -271,7 +282,11 @@ impl Words {
             .map(|command| command.get_name().to_owned());
         let flags = command
             .get_arguments()
-            .chain(self.0.get_arguments().filter(|argument| argument.is_global_set()))
+            .chain(
+                self.0
+                    .get_arguments()
+                    .filter(|argument| argument.is_global_set()),
+            )
             .flat_map(|argument| argument.get_long_and_visible_aliases().unwrap_or_default())
             .map(|long| format!("--{long}"));
         let mut found: Vec<String> = if last.starts_with('-') {
@@ -288,7 +303,12 @@ impl Words {
 impl Completer for Words {
     type Candidate = Pair;
 
-    fn complete(&self, line: &str, end: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<Pair>)> {
+    fn complete(
+        &self,
+        line: &str,
+        end: usize,
+        _: &Context<'_>,
+    ) -> rustyline::Result<(usize, Vec<Pair>)> {
         let line = &line[..end];
         let start = line.rfind(char::is_whitespace).map_or(0, |place| place + 1);
         let pair = |name: String| Pair {
@@ -332,6 +352,9 @@ mod tests {
     #[test]
     fn keeps_its_flags() {
         let words = ["--endpoints", "a:1", "repl", "-w", "json"].map(Into::into);
-        assert_eq!(own_flags(words.into_iter()), ["--endpoints", "a:1", "-w", "json"]);
+        assert_eq!(
+            own_flags(words.into_iter()),
+            ["--endpoints", "a:1", "-w", "json"]
+        );
     }
 }

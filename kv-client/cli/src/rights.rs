@@ -1,11 +1,14 @@
-//! Names the permission that a user lacks. The server's error cannot, because clients compare its text with etcd's.
+//! Names the permission that a user lacks. The server's error cannot, because clients compare its
+//! text with etcd's.
 
 use bytes::Bytes;
 use kv_client::{Client, Config, internals::ZERO, prefix_end};
 use kv_process::words::list;
 use kv_proto::{
     authpb::{Permission, permission::Type},
-    etcdserverpb::{AuthRoleGetRequest, AuthUserGetRequest, PutRequest, TxnRequest, request_op::Request},
+    etcdserverpb::{
+        AuthRoleGetRequest, AuthUserGetRequest, PutRequest, TxnRequest, request_op::Request,
+    },
 };
 
 use super::{pasteable::key_arguments, text};
@@ -57,11 +60,20 @@ impl Needs {
     }
 
     fn add_request(&mut self, request: &Request) {
-        let writing = |prev_kv| if prev_kv { Type::Readwrite } else { Type::Write };
+        let writing = |prev_kv| {
+            if prev_kv {
+                Type::Readwrite
+            } else {
+                Type::Write
+            }
+        };
         match request {
             Request::RequestRange(range) => self.add(Type::Read, &range.key, &range.range_end),
             Request::RequestPut(PutRequest {
-                key, lease, prev_kv, ..
+                key,
+                lease,
+                prev_kv,
+                ..
             }) => {
                 self.has_lease |= *lease != 0;
                 self.add(writing(*prev_kv), key, &Bytes::new());
@@ -77,7 +89,10 @@ impl Needs {
                 compare
                     .iter()
                     .for_each(|one| self.add(Type::Read, &one.key, &one.range_end));
-                let requests = success.iter().chain(failure).filter_map(|op| op.request.as_ref());
+                let requests = success
+                    .iter()
+                    .chain(failure)
+                    .filter_map(|op| op.request.as_ref());
                 requests.for_each(|request| self.add_request(request));
             }
         }
@@ -96,9 +111,15 @@ impl Needs {
     }
 
     fn in_words(&self) -> String {
-        let mut named: Vec<String> = self.rights.iter().take(NAMED_MAX).map(Right::in_words).collect();
+        let mut named: Vec<String> = self
+            .rights
+            .iter()
+            .take(NAMED_MAX)
+            .map(Right::in_words)
+            .collect();
         named.extend(
-            (self.rights.len() > NAMED_MAX).then(|| format!("{} more", self.rights.len() - NAMED_MAX)),
+            (self.rights.len() > NAMED_MAX)
+                .then(|| format!("{} more", self.rights.len() - NAMED_MAX)),
         );
         named.extend(
             self.has_lease
@@ -119,13 +140,25 @@ impl Needs {
     }
 }
 
-/// The permissions of the user, who may read them. The name of a user with a certificate is not known here.
+/// The permissions of the user, who may read them. The name of a user with a certificate is not
+/// known here.
 async fn held(config: Config) -> Option<Vec<Permission>> {
     let name = config.credentials.as_ref()?.name.clone();
     let client = Client::new(config).ok()?;
     let mut held = Vec::new();
-    for role in client.user_get(AuthUserGetRequest { name }).await.ok()?.roles {
-        held.extend(client.role_get(AuthRoleGetRequest { role }).await.ok()?.perm);
+    for role in client
+        .user_get(AuthUserGetRequest { name })
+        .await
+        .ok()?
+        .roles
+    {
+        held.extend(
+            client
+                .role_get(AuthRoleGetRequest { role })
+                .await
+                .ok()?
+                .perm,
+        );
     }
     Some(held)
 }
@@ -218,7 +251,10 @@ mod tests {
             ]
             .map(|(key, end)| needs(key, end).rights[0].is_in(&permission(access)))
         };
-        assert_eq!(covered(Type::Readwrite), [true, true, false, false, false, false]);
+        assert_eq!(
+            covered(Type::Readwrite),
+            [true, true, false, false, false, false]
+        );
         assert_eq!(covered(Type::Write), [false; 6]);
     }
 }

@@ -66,13 +66,17 @@ fn report_line(line: Cli) -> LocalBoxFuture<'static, Exit> {
 }
 
 /// Runs a command and prints its error, if any.
-pub(crate) fn report(Cli { mut global, action }: Cli, caller: Caller) -> LocalBoxFuture<'static, Exit> {
+pub(crate) fn report(
+    Cli { mut global, action }: Cli,
+    caller: Caller,
+) -> LocalBoxFuture<'static, Exit> {
     Box::pin(async move {
         let outcome = match global.complete().await {
             Ok(()) => dispatch(&global, action.as_ref(), caller).await,
             Err(failure) => {
-                if let Some(Action::Snapshot(SnapshotAction::Basic(SnapshotCommand::Restore(restore)))) =
-                    &action
+                if let Some(Action::Snapshot(SnapshotAction::Basic(SnapshotCommand::Restore(
+                    restore,
+                )))) = &action
                 {
                     restore.mark_target();
                 }
@@ -92,21 +96,28 @@ pub(crate) fn report(Cli { mut global, action }: Cli, caller: Caller) -> LocalBo
     })
 }
 
-/// What a command needs that has been denied. `None` if the command has said so itself, or it depends on the data.
+/// What a command needs that has been denied. `None` if the command has said so itself, or it
+/// depends on the data.
 async fn missing_right(global: &Global, action: &Action) -> Option<String> {
     let needs = match action {
         Action::Get { get, .. } => Needs::of(&Request::RequestRange(get.args.range.request())),
         Action::Ls(args) => Needs::of(&Request::RequestRange(args.get().range.request())),
-        Action::Edit(args) => Needs::of_keys(Type::Readwrite, (args.key.clone(), Default::default())),
+        Action::Edit(args) => {
+            Needs::of_keys(Type::Readwrite, (args.key.clone(), Default::default()))
+        }
         Action::Put { args, extra } if extra.expected_revision().is_some() => {
             // The condition reads the key, as --prev-kv does.
             let mut request = args.request(Default::default());
             request.prev_kv = true;
             Needs::of(&Request::RequestPut(request))
         }
-        Action::Put { args, .. } => Needs::of(&Request::RequestPut(args.request(Default::default()))),
+        Action::Put { args, .. } => {
+            Needs::of(&Request::RequestPut(args.request(Default::default())))
+        }
         Action::Del {
-            args, dry_run: false, ..
+            args,
+            dry_run: false,
+            ..
         } => Needs::of(&Request::RequestDeleteRange(args.request())),
         Action::Watch(RevOrTime { args, .. }) => {
             let keys = bounds(
@@ -124,7 +135,9 @@ async fn missing_right(global: &Global, action: &Action) -> Option<String> {
             return Some("renewing or revoking a lease needs write permission for all its keys, and listing needs read permission".to_owned());
         }
         Action::Del {
-            args, dry_run: true, ..
+            args,
+            dry_run: true,
+            ..
         } => {
             let delete = args.request();
             Needs::of_keys(Type::Readwrite, (delete.key, delete.range_end))
@@ -136,7 +149,9 @@ async fn missing_right(global: &Global, action: &Action) -> Option<String> {
             return Some("this needs read permission for all affected keys, and write permission for those that change".to_owned());
         }
         Action::Txn(_) | Action::Bench(_) | Action::Check(_) => return None,
-        _ => return Some("this needs the root role; as root: user grant-role NAME root".to_owned()),
+        _ => {
+            return Some("this needs the root role; as root: user grant-role NAME root".to_owned());
+        }
     };
     Some(Box::pin(needs.hint(global.config())).await)
 }
@@ -148,14 +163,18 @@ impl Global {
     /// # Errors
     /// The exit code. The reason has been printed.
     pub async fn client(&mut self) -> Result<Client, Exit> {
-        self.complete().await.map_err(|failure| explain(self, failure))?;
+        self.complete()
+            .await
+            .map_err(|failure| explain(self, failure))?;
         self.client_at_endpoints()
     }
 
     /// Like `client`, but ignores the flags that change the endpoints.
     pub(crate) fn client_at_endpoints(&mut self) -> Result<Client, Exit> {
-        self.ask_password().map_err(|failure| explain(self, failure))?;
-        self.connect(self.config()).map_err(|error| self.report(error))
+        self.ask_password()
+            .map_err(|failure| explain(self, failure))?;
+        self.connect(self.config())
+            .map_err(|error| self.report(error))
     }
 
     /// Prints an error with a hint, and returns its exit code.
@@ -198,9 +217,15 @@ async fn dispatch(global: &Global, command: Option<&Action>, caller: Caller) -> 
             Ok(Exit::Ok)
         }
         Some(Action::Recover(args)) => recover::run(args).await,
-        Some(Action::Bench(BenchAction::Kube(args))) => Box::pin(bench::run_kube(global, args)).await,
-        Some(Action::Bench(BenchAction::Update(args))) => Box::pin(bench::run_update(global, args)).await,
-        Some(Action::Bench(BenchAction::Lock(args))) => Box::pin(bench::run_lock(global, args)).await,
+        Some(Action::Bench(BenchAction::Kube(args))) => {
+            Box::pin(bench::run_kube(global, args)).await
+        }
+        Some(Action::Bench(BenchAction::Update(args))) => {
+            Box::pin(bench::run_update(global, args)).await
+        }
+        Some(Action::Bench(BenchAction::Lock(args))) => {
+            Box::pin(bench::run_lock(global, args)).await
+        }
         Some(Action::Bench(BenchAction::Basic(command))) => bench::run(global, command).await,
         Some(Action::Check(command)) => check::run(global, command).await,
         Some(Action::Snapshot(command)) => Box::pin(snapshot::run(global, command)).await,
@@ -231,7 +256,9 @@ async fn in_session(global: &Global, command: &Action, caller: Caller) -> Outcom
         Action::Edit(args) => Box::pin(session.edit(args)).await,
         Action::Ls(args) => session.ls(args).await,
         Action::Del {
-            args, dry_run: true, ..
+            args,
+            dry_run: true,
+            ..
         } => session.preview_del(args).await,
         Action::Del {
             args,
@@ -268,7 +295,9 @@ async fn in_session(global: &Global, command: &Action, caller: Caller) -> Outcom
         Action::Elect(args) => Box::pin(session.elect(args)).await,
         Action::Member(member) => session.member(member).await,
         Action::Cluster(command) => session.cluster(*command).await,
-        Action::MoveLeader { member } => session.move_leader(session.member_id(member).await?).await,
+        Action::MoveLeader { member } => {
+            session.move_leader(session.member_id(member).await?).await
+        }
         Action::Defrag(args) => session.defrag(*args).await,
         Action::Alarm(command) => session.alarm(*command).await,
         Action::User(command) => session.user(command).await,
@@ -294,12 +323,15 @@ async fn endpoint(session: &Session, command: EndpointAction) -> Outcome {
         EndpointAction::Status(args) => session.status(args, WriteOut::Simple).await,
         EndpointAction::Health(args) => session.health(args).await,
         EndpointAction::HashKv { rev, endpoints } => {
-            session.hash_kv(endpoints, session.revision_at(rev).await?).await
+            session
+                .hash_kv(endpoints, session.revision_at(rev).await?)
+                .await
         }
     }
 }
 
-/// Rejects output formats that etcdctl does not support, with the same message, but before anything is sent.
+/// Rejects output formats that etcdctl does not support, with the same message, but before anything
+/// is sent.
 fn check_form(write_out: Option<WriteOut>, command: &Action) -> Result<(), Failure> {
     let name = match write_out {
         Some(WriteOut::Fields) if lacks_fields(command) => "fields",
@@ -316,9 +348,9 @@ fn lacks_fields(command: &Action) -> bool {
     match command {
         Action::Member(member) => !matches!(member.command, MemberCommand::List),
         Action::User(UserCommand::Get { detail, .. }) => !detail,
-        Action::User(UserCommand::List) | Action::Auth(AuthCommand::Status) | Action::MoveLeader { .. } => {
-            true
-        }
+        Action::User(UserCommand::List)
+        | Action::Auth(AuthCommand::Status)
+        | Action::MoveLeader { .. } => true,
         _ => false,
     }
 }

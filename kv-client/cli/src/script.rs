@@ -1,7 +1,8 @@
-//! Reads the text of a transaction: compares, success requests and failure requests, each part ended by an empty line.
+//! Reads the text of a transaction: compares, success requests and failure requests, each part
+//! ended by an empty line.
 //!
-//! The grammar is that of etcdctl: a script that it reads without dropping or splitting text results in the same request.
-//! Errors contain the line number.
+//! The grammar is that of etcdctl: a script that it reads without dropping or splitting text
+//! results in the same request. Errors contain the line number.
 
 mod compare;
 mod request;
@@ -109,7 +110,10 @@ const PARTS: [(Part, &str); 3] = [
 ];
 
 /// Reads a transaction, and asks for each part on `prompt` if there is one.
-pub(super) fn read(lines: &mut dyn Lines, mut prompt: Option<&mut dyn Write>) -> Result<Script, ScriptError> {
+pub(super) fn read(
+    lines: &mut dyn Lines,
+    mut prompt: Option<&mut dyn Write>,
+) -> Result<Script, ScriptError> {
     let mut input = Input {
         lines,
         number: 0,
@@ -122,7 +126,8 @@ pub(super) fn read(lines: &mut dyn Lines, mut prompt: Option<&mut dyn Write>) ->
         let added = script.add(part, line.trim(), &mut requests);
         added.map_err(|error| error.at(number, &line))
     };
-    // Unless somebody waits for each line, all are read first, so that too many are refused at once.
+    // Unless somebody waits for each line, all are read first, so that too many are refused at
+    // once.
     let mut unparsed = Vec::new();
     for (part, question) in PARTS {
         if let Some(prompt) = &mut prompt {
@@ -189,7 +194,8 @@ impl Input<'_> {
         Ok(Some(line))
     }
 
-    /// Checks that only empty lines follow. One empty line too many shifts all parts, and etcdctl then drops the last one.
+    /// Checks that only empty lines follow. One empty line too many shifts all parts, and etcdctl
+    /// then drops the last one.
     fn expect_end(&mut self) -> Result<(), ScriptError> {
         while !self.lines.is_finished()
             && let Some(line) = self.next()?

@@ -1,5 +1,5 @@
-//! `snapshot save|status|restore|prune`: saves, checks, restores and deletes backups. Backups are databases of
-//! etcd, so `etcdutl` can read them, and etcd's own can be restored here.
+//! `snapshot save|status|restore|prune`: saves, checks, restores and deletes backups. Backups are
+//! databases of etcd, so `etcdutl` can read them, and etcd's own can be restored here.
 
 mod files;
 mod member;
@@ -35,12 +35,14 @@ pub(super) use save::{download, save_silently};
 pub enum SnapshotCommand {
     /// Save a complete backup from the first endpoint, and check it
     Save {
-        /// File to save to, or a URL such as s3://BUCKET/backup.db; an existing file is replaced once the backup is complete
+        /// File to save to, or a URL such as s3://BUCKET/backup.db; an existing file is replaced
+        /// once the backup is complete
         file: PathBuf,
     },
     /// Check a backup and print what it contains; fails if it is damaged or partial
     Status {
-        /// The backup, as a file or a URL; it may be compressed with gzip or zip, or encrypted for the key in $QUORATE_IDENTITY
+        /// The backup, as a file or a URL; it may be compressed with gzip or zip, or encrypted for
+        /// the key in $QUORATE_IDENTITY
         file: PathBuf,
     },
     /// Create a data directory from which a new cluster starts
@@ -72,8 +74,9 @@ pub(super) async fn run(global: &Global, action: &SnapshotAction) -> Outcome {
     }
 }
 
-/// The backup in a file or at a URL, decrypted and unpacked, but not checked yet. `None` for a URL without an object, such as that of an
-/// archive. Prints a warning if the backup is marked as incomplete.
+/// The backup in a file or at a URL, decrypted and unpacked, but not checked yet. `None` for a URL
+/// without an object, such as that of an archive. Prints a warning if the backup is marked as
+/// incomplete.
 pub(super) async fn plain_file(file: &Path, read: &ReadFlags) -> Result<Option<File>, Failure> {
     let source = match remote::open(file, read, &std::env::temp_dir()).await? {
         remote::Place::Local => source::Source::open(file)?,
@@ -82,7 +85,11 @@ pub(super) async fn plain_file(file: &Path, read: &ReadFlags) -> Result<Option<F
     };
     let plain = source.into_plain_file().map_err(suggest_tmpdir)?;
     // The caller checks the whole file, and explains any damage.
-    if let Ok(Backup::Etcd(database)) = plain.try_clone().map_err(Into::into).and_then(Backup::of_file) {
+    if let Ok(Backup::Etcd(database)) = plain
+        .try_clone()
+        .map_err(Into::into)
+        .and_then(Backup::of_file)
+    {
         warn_of(&Origin::of(&database).unwrap_or_default());
     }
     Ok(Some(plain))
@@ -100,7 +107,9 @@ pub(super) fn progress(step: &'static str) -> ProgressBar {
     if !io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
-    let style = ProgressStyle::with_template("{msg} {bytes} of about {total_bytes}  {binary_bytes_per_sec}");
+    let style = ProgressStyle::with_template(
+        "{msg} {bytes} of about {total_bytes}  {binary_bytes_per_sec}",
+    );
     let bar = ProgressBar::new(0)
         .with_message(step)
         .with_finish(ProgressFinish::AndClear);

@@ -1,4 +1,5 @@
-//! `standby promote`: lets a standby accept writes. Its leader does the work; this asks for it, and reports the result.
+//! `standby promote`: lets a standby accept writes. Its leader does the work; this asks for it, and
+//! reports the result.
 
 use std::time::{Duration, Instant};
 
@@ -32,7 +33,8 @@ higher revision, so that watchers read everything again. The old primary accepts
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time between two lines about the progress of a promotion.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
-/// Maximum number of polls for a change to appear in the cluster report, which is up to a second old.
+/// Maximum number of polls for a change to appear in the cluster report, which is up to a second
+/// old.
 const REPORT_POLLS_MAX: usize = 30;
 
 /// Manage a standby started with `node --standby-of`
@@ -115,7 +117,11 @@ impl Session {
         let report = self
             .standby_report(|report| report.forced_because.is_some())
             .await;
-        if let Some(why) = report.ok().flatten().and_then(|report| report.forced_because) {
+        if let Some(why) = report
+            .ok()
+            .flatten()
+            .and_then(|report| report.forced_because)
+        {
             errln!("It could not copy any more writes: {}", Plain(why));
         }
         Ok(Exit::Ok)
@@ -156,8 +162,12 @@ impl Session {
         Ok(now)
     }
 
-    /// Polls the leader's report on the standby until it satisfies `is_new`, or the limit of polls is reached.
-    async fn standby_report(&self, is_new: impl Fn(&Standby) -> bool) -> Result<Option<Standby>, Failure> {
+    /// Polls the leader's report on the standby until it satisfies `is_new`, or the limit of polls
+    /// is reached.
+    async fn standby_report(
+        &self,
+        is_new: impl Fn(&Standby) -> bool,
+    ) -> Result<Option<Standby>, Failure> {
         let mut report = None;
         for _ in 0..REPORT_POLLS_MAX {
             report = self.client.cluster_with_copies().await?.1.standby;

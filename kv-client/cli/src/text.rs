@@ -35,13 +35,14 @@ impl Notation {
     }
 }
 
-/// A key on one line: unchanged if it is UTF-8 without control characters, otherwise as base64 with a prefix.
-/// A terminal would interpret control characters.
+/// A key on one line: unchanged if it is UTF-8 without control characters, otherwise as base64 with
+/// a prefix. A terminal would interpret control characters.
 pub(crate) fn key(bytes: &[u8]) -> Cow<'_, str> {
     readable(bytes, |c| c.is_control())
 }
 
-/// A value. Unlike a key, it may contain tabs, and line ends of either kind. A carriage return alone would hide what is before it.
+/// A value. Unlike a key, it may contain tabs, and line ends of either kind. A carriage return
+/// alone would hide what is before it.
 pub(crate) fn value(bytes: &[u8]) -> Cow<'_, str> {
     let mut after_returns = bytes.split(|byte| *byte == b'\r').skip(1);
     let is_crlf = after_returns.all(|rest| rest.starts_with(b"\n"));
@@ -77,7 +78,8 @@ pub(crate) fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// Bytes in double quotes, as printed by Go's `%q`: printable characters are unchanged, the rest is escaped.
+/// Bytes in double quotes, as printed by Go's `%q`: printable characters are unchanged, the rest is
+/// escaped.
 pub(crate) fn quoted(bytes: &[u8]) -> String {
     let mut out = String::from("\"");
     for chunk in bytes.utf8_chunks() {
@@ -105,8 +107,8 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
     out
 }
 
-/// Whether a character is visible on its own. std reveals this only through its escaping, and does not escape
-/// a combining character that follows another character.
+/// Whether a character is visible on its own. std reveals this only through its escaping, and does
+/// not escape a combining character that follows another character.
 fn is_printable(c: char) -> bool {
     // `escape_debug` also escapes the apostrophe.
     c == '\'' || format!("a{c}").escape_debug().count() == 2
@@ -129,7 +131,8 @@ pub(crate) fn size(bytes: u64) -> String {
     format!("{value:.digits$} {}", units[unit as usize])
 }
 
-/// A size in the units of quotas and of the console, for output that etcd's tools do not have: `12 MiB`.
+/// A size in the units of quotas and of the console, for output that etcd's tools do not have:
+/// `12 MiB`.
 pub(crate) fn binary_size(bytes: u64) -> String {
     match bytes {
         ..1024 => format!("{bytes} B"),

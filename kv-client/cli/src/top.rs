@@ -76,7 +76,8 @@ impl Session {
         } else {
             client.usage().await.ok()
         };
-        // A node knows the load from its second report on. Behind a balancer, the next request may reach another one.
+        // A node knows the load from its second report on. Behind a balancer, the next request may
+        // reach another one.
         for _ in 0..LOAD_TRIES {
             if cluster.members.iter().any(|member| member.load.is_some()) {
                 break;
@@ -90,7 +91,10 @@ impl Session {
         };
         let picture = picture(&mut screen, ONCE, SystemTime::now());
         // The last lines say what the keys do.
-        let lines: Vec<&str> = picture.lines().take(usize::from(ONCE.1) - KEYS.len()).collect();
+        let lines: Vec<&str> = picture
+            .lines()
+            .take(usize::from(ONCE.1) - KEYS.len())
+            .collect();
         print(format!("{}\n", lines.join("\n").trim_end()))?;
         if let Some(usage) = usage.map(Ok) {
             let lists = rendered((ONCE.0, usage::HEIGHT), |frame| {
@@ -120,7 +124,8 @@ impl Session {
                     Ok(cluster) => (screen.cluster, screen.lost) = (plain_report(&cluster), None),
                     // Behind a balancer, some nodes may run an older release.
                     Err(Error::Rejected { code, .. }) if code == Code::Unimplemented && !screen.is_empty() => {}
-                    // Later, it may be temporary: a node may have too many requests. The last screen then stays.
+                    // Later, it may be temporary: a node may have too many requests. The last
+                    // screen then stays.
                     Err(error @ Error::Rejected { .. }) if screen.is_empty() => return Err(error.into()),
                     Err(error) => screen.lost = Some(plain(error)),
                 },
@@ -135,15 +140,16 @@ impl Session {
         }
     }
 
-    /// Polls the usage statistics. Stops if the user lacks the permission, because repeated denials would fill the audit log.
+    /// Polls the usage statistics. Stops if the user lacks the permission, because repeated denials
+    /// would fill the audit log.
     fn usages(&self) -> mpsc::Receiver<Result<Usage, Error>> {
         let (sender, usages) = mpsc::channel(1);
         let client = self.client.clone();
         tokio::spawn(async move {
             loop {
                 let usage = client.usage().await;
-                let is_denied =
-                    usage.as_ref().err().and_then(rejection_code) == Some(ErrorCode::PermissionDenied);
+                let is_denied = usage.as_ref().err().and_then(rejection_code)
+                    == Some(ErrorCode::PermissionDenied);
                 if sender.send(usage).await.is_err() || is_denied {
                     return;
                 }
@@ -200,14 +206,17 @@ impl Session {
     }
 }
 
-/// A report every second. They are requested by a task of their own, so that keys work while the cluster does not respond.
+/// A report every second. They are requested by a task of their own, so that keys work while the
+/// cluster does not respond.
 fn reports(client: Client) -> mpsc::Receiver<Result<Cluster, Error>> {
     let (sender, reports) = mpsc::channel(1);
     tokio::spawn(async move {
         let mut had_leader = true;
         loop {
             let report = client.cluster().await;
-            let has_leader = report.as_ref().is_ok_and(|cluster| cluster.leader.is_some());
+            let has_leader = report
+                .as_ref()
+                .is_ok_and(|cluster| cluster.leader.is_some());
             if has_leader && !had_leader {
                 // A login without a leader hides what only root may see.
                 client.give_up_token();

@@ -12,7 +12,8 @@ use super::{
     values::parse_duration,
 };
 
-/// By default, etcd closes connections that are pinged more often than every 5 s. Its own client raises shorter intervals too.
+/// By default, etcd closes connections that are pinged more often than every 5 s. Its own client
+/// raises shorter intervals too.
 const KEEP_ALIVE_INTERVAL_MIN: Duration = Duration::from_secs(6);
 
 /// Flags that few users need. `None` stands for the default.
@@ -34,7 +35,9 @@ pub(crate) struct TransportArgs {
     #[arg(env = "ETCDCTL_KEEPALIVE_TIME", value_parser = parse_duration_or_zero)]
     keepalive_time: Option<Duration>,
     /// Timeout of a ping
-    #[arg(long_help = "Close a connection if a ping is not answered within this time [default: 4s]")]
+    #[arg(
+        long_help = "Close a connection if a ping is not answered within this time [default: 4s]"
+    )]
     #[arg(long, global = true, hide_short_help = true, value_name = "TIME")]
     #[arg(env = "ETCDCTL_KEEPALIVE_TIMEOUT", value_parser = parse_duration_or_zero)]
     keepalive_timeout: Option<Duration>,
@@ -94,7 +97,8 @@ fn parse_duration_or_zero(text: &str) -> Result<Duration, String> {
 }
 
 fn parse_token(text: &str) -> Result<HeaderValue, &'static str> {
-    let mut token = HeaderValue::from_str(text).map_err(|_| "a token must not contain control characters")?;
+    let mut token =
+        HeaderValue::from_str(text).map_err(|_| "a token must not contain control characters")?;
     token.set_sensitive(true);
     Ok(token)
 }
@@ -126,13 +130,18 @@ impl TransportArgs {
     }
 
     fn domain(&self) -> Option<&str> {
-        self.discovery_srv.as_deref().filter(|domain| !domain.is_empty())
+        self.discovery_srv
+            .as_deref()
+            .filter(|domain| !domain.is_empty())
     }
 
     /// The endpoints to use in place of those that were `given`.
     pub(crate) async fn endpoints(&self, given: &[String]) -> Result<Vec<String>, Failure> {
         let Some(domain) = self.domain() else {
-            return Ok(given.iter().map(|endpoint| self.secured(endpoint)).collect());
+            return Ok(given
+                .iter()
+                .map(|endpoint| self.secured(endpoint))
+                .collect());
         };
         let suffix = self.discovery_srv_name.as_deref().unwrap_or_default();
         let listed = srv_urls("etcd-client", domain, suffix).await;
@@ -141,7 +150,8 @@ impl TransportArgs {
             .and_then(|urls| self.accepted(urls));
         urls.map_err(|why| {
             let what = format!("--discovery-srv {}: {why}", domain.escape_debug());
-            let hint = "nothing was sent; check the domain's SRV records, or use --endpoints instead";
+            let hint =
+                "nothing was sent; check the domain's SRV records, or use --endpoints instead";
             Failure::new(Exit::NoQuorum, what, hint)
         })
     }
@@ -215,7 +225,10 @@ mod tests {
     fn pings_are_never_more_frequent_than_etcd_tolerates() {
         for (time, seconds) in [("2s", Some(6)), ("1m", Some(60)), ("0", None)] {
             let options = parsed(&format!("--keepalive-time {time}")).options();
-            assert_eq!(options.keep_alive_interval, seconds.map(Duration::from_secs));
+            assert_eq!(
+                options.keep_alive_interval,
+                seconds.map(Duration::from_secs)
+            );
         }
     }
 
@@ -225,7 +238,9 @@ mod tests {
         for secret in ["-W-H0Mj5", "-wjson", "--H0Mj5"] {
             let token = parsed(&format!("--auth-jwt-token {secret}")).auth_jwt_token;
             assert_eq!(token.unwrap(), secret);
-            let words = format!("q user add a --new-user-password {secret} --user root --password {secret}");
+            let words = format!(
+                "q user add a --new-user-password {secret} --user root --password {secret}"
+            );
             let words: Vec<_> = words.split_whitespace().map(OsString::from).collect();
             let global = Cli::read("q", "1", &words).unwrap().global;
             assert_eq!(global.password.as_deref(), Some(secret));

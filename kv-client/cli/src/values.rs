@@ -24,7 +24,8 @@ pub(crate) fn range_end_parser() -> impl TypedValueParser<Value = Bytes> {
     })
 }
 
-/// Whether a word is a flag whose hyphens a word processor has replaced. As the end of a range, `—prefix` sorts after nearly all keys.
+/// Whether a word is a flag whose hyphens a word processor has replaced. As the end of a range,
+/// `—prefix` sorts after nearly all keys.
 pub(crate) fn is_typeset_flag(word: &[u8]) -> bool {
     const DASHES: [char; 5] = ['‐', '‑', '–', '—', '−'];
     const FLAGS: [&str; 8] = [
@@ -73,7 +74,8 @@ fn positive(duration: Duration) -> Result<Duration, String> {
     Ok(duration)
 }
 
-/// Reads a number that cannot be negative, such as a limit or a revision to read at. The console shows them as `1,433`.
+/// Reads a number that cannot be negative, such as a limit or a revision to read at. The console
+/// shows them as `1,433`.
 pub(crate) fn parse_not_negative(text: &str) -> Result<i64, String> {
     match numbers::ungrouped(text).parse::<i64>() {
         Ok(number) if number < 0 => Err("must not be negative".to_owned()),
@@ -109,8 +111,8 @@ pub(crate) fn parse_positive(text: &str) -> Result<i64, String> {
     }
 }
 
-/// Reads a lease ID in any form of [`numbers::id`]. Clients can choose negative IDs, which we print as 16 digits, and etcdctl and JSON with
-/// a sign.
+/// Reads a lease ID in any form of [`numbers::id`]. Clients can choose negative IDs, which we print
+/// as 16 digits, and etcdctl and JSON with a sign.
 pub(crate) fn parse_lease(text: &str) -> Result<i64, String> {
     let lease = match text.trim().strip_prefix('-') {
         Some(digits) => numbers::id(digits).and_then(|id| 0_i64.checked_sub_unsigned(id)),
@@ -134,7 +136,11 @@ mod tests {
             ("1.5s", 1_500),
             ("2", 2_000),
         ] {
-            assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
+            assert_eq!(
+                parse_duration(text),
+                Ok(Duration::from_millis(ms)),
+                "{text}"
+            );
         }
         for text in [
             "",
@@ -171,7 +177,10 @@ mod tests {
     fn leases() {
         assert_eq!(parse_lease("694d77aa9e38260f"), Ok(0x694d_77aa_9e38_260f));
         assert_eq!(parse_lease("0xff"), Ok(255));
-        assert_eq!(parse_lease("7587883297451550223"), Ok(7_587_883_297_451_550_223));
+        assert_eq!(
+            parse_lease("7587883297451550223"),
+            Ok(7_587_883_297_451_550_223)
+        );
         for text in ["fffffffffffffff0", "-000000000000010"] {
             assert_eq!(parse_lease(text), Ok(-16), "{text}");
         }

@@ -69,7 +69,8 @@ pub struct WatchArgs {
     /// Periodically report the revision up to which all changes have been received
     #[arg(long)]
     pub progress_notify: bool,
-    /// Read watches from standard input: each line is `watch` with its flags and keys, or `progress`
+    /// Read watches from standard input: each line is `watch` with its flags and keys, or
+    /// `progress`
     #[arg(short, long)]
     pub interactive: bool,
     /// Shell command line to run for each change
@@ -122,7 +123,10 @@ impl Session {
 
     /// Runs one watch, and requests its progress whenever `asked` changes.
     async fn watch_one(&self, args: &WatchArgs, mut asked: watch::Receiver<()>) -> Outcome {
-        note_range(args.key.as_deref().unwrap_or_default(), args.range_end.as_ref());
+        note_range(
+            args.key.as_deref().unwrap_or_default(),
+            args.range_end.as_ref(),
+        );
         let program = args.program();
         let mut watch = self.client.watch(args.request()).await?;
         loop {
@@ -187,8 +191,8 @@ impl Session {
         self.show(forms(&answer, line)).map(drop)
     }
 
-    /// The failure that ends a watch. If the history was compacted, the reason is also printed as a response,
-    /// for scripts.
+    /// The failure that ends a watch. If the history was compacted, the reason is also printed as a
+    /// response, for scripts.
     fn ended(&self, header: ResponseHeader, error: Error) -> Result<Failure, Failure> {
         if let Error::Compacted { revision } = error {
             let answer = WatchResponse {
@@ -216,7 +220,10 @@ async fn run_for_each(program: &Program, events: &[Event]) -> Result<(), Failure
         let Some(kv) = &event.kv else { continue };
         let variables = [
             ("ETCD_WATCH_REVISION", kv.mod_revision.to_string()),
-            ("ETCD_WATCH_EVENT_TYPE", text::quoted(name(event).as_bytes())),
+            (
+                "ETCD_WATCH_EVENT_TYPE",
+                text::quoted(name(event).as_bytes()),
+            ),
             ("ETCD_WATCH_KEY", text::quoted(&kv.key)),
             ("ETCD_WATCH_VALUE", text::quoted(&kv.value)),
         ];

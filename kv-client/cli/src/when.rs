@@ -21,8 +21,8 @@ pub(crate) fn or_time(help: impl Display) -> String {
 
 /// Arguments whose `--rev` also accepts a time.
 ///
-/// `get` and `watch` share their arguments with the lines of `txn` and `watch -i`, which accept only numbers. Other commands have a
-/// field of the type [`When`] instead.
+/// `get` and `watch` share their arguments with the lines of `txn` and `watch -i`, which accept
+/// only numbers. Other commands have a field of the type [`When`] instead.
 #[derive(Clone, Debug)]
 pub(crate) struct RevOrTime<A> {
     pub(crate) args: A,
@@ -80,7 +80,10 @@ pub(crate) fn note_moment(when: When) {
     let (moment, about) = match when {
         When::At(moment) => (moment, ""),
         // The node counts back from its own clock.
-        When::Ago(ago) => (SystemTime::now().checked_sub(ago).unwrap_or(UNIX_EPOCH), "about "),
+        When::Ago(ago) => (
+            SystemTime::now().checked_sub(ago).unwrap_or(UNIX_EPOCH),
+            "about ",
+        ),
         _ => return,
     };
     let since_1970 = moment.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -96,14 +99,17 @@ impl Session {
             time => {
                 let revision = self.client.revision_at(time).await?.revision;
                 if revision == kv_core::State::FIRST_REVISION {
-                    kv_process::errln!("note: that time is before the first write, when the store was empty");
+                    kv_process::errln!(
+                        "note: that time is before the first write, when the store was empty"
+                    );
                 }
                 Ok(revision)
             }
         }
     }
 
-    /// Refuses the output of `date +%s` in place of a revision, for which a watch would wait for ever.
+    /// Refuses the output of `date +%s` in place of a revision, for which a watch would wait for
+    /// ever.
     pub(crate) async fn check_is_no_time(&self, revision: i64) -> Result<(), Failure> {
         let Some(why) = kv_process::time::mistaken_for_revision(revision) else {
             return Ok(());

@@ -17,11 +17,15 @@ Accepted forms of a time:
 pub(crate) fn parse_or_zero(text: &str) -> Result<When, String> {
     match time::When::read(text, true) {
         Ok(time::When::Revision(revision)) => Ok(When::Revision(revision)),
-        Ok(time::When::At(unix_ms)) => Ok(When::At(SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms))),
+        Ok(time::When::At(unix_ms)) => Ok(When::At(
+            SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms),
+        )),
         Ok(time::When::Ago(ago)) => Ok(When::Ago(ago)),
         _ if text.parse::<i64>().is_ok() => Err("must not be negative".to_owned()),
         other => {
-            let why = other.err().unwrap_or_else(|| format!("expected {}", time::FORMS));
+            let why = other
+                .err()
+                .unwrap_or_else(|| format!("expected {}", time::FORMS));
             Err(format!("{why}\n\n{ACCEPTED}"))
         }
     }

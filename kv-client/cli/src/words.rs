@@ -6,11 +6,12 @@
 //! {"a":1}     any other word ends at a space of ASCII; quotes and backslashes in it are text
 //! ```
 //!
-//! Where etcdctl drops a quote or splits a word without saying so, that is an error here. It refuses the only additions:
-//! `--flag="value"`, `\'`, and a pair of surrogates as JSON writes it. The shell's `'it'"'"'s'` is one word.
+//! Where etcdctl drops a quote or splits a word without saying so, that is an error here. It
+//! refuses the only additions: `--flag="value"`, `\'`, and a pair of surrogates as JSON writes it.
+//! The shell's `'it'"'"'s'` is one word.
 //!
-//! The prompt has another grammar (`shell`): scripts for etcdctl must mean the same here, whereas its lines are pasted from a
-//! shell.
+//! The prompt has another grammar (`shell`): scripts for etcdctl must mean the same here, whereas
+//! its lines are pasted from a shell.
 
 pub(super) mod shell;
 
@@ -27,13 +28,17 @@ pub(crate) enum WordError {
     OpenQuote(char),
     #[error("the line ends with a backslash")]
     OpenEscape,
-    #[error("text directly after the closing quote {0}: put the whole key or value in one pair of quotes")]
+    #[error(
+        "text directly after the closing quote {0}: put the whole key or value in one pair of quotes"
+    )]
     AfterQuote(char),
     #[error(r"unknown escape \{0}: write \\ for a backslash, or use single quotes")]
     UnknownEscape(char),
     #[error(r#"\{0} is not a valid escape, such as \x7f, \177, \u00e9 or \U0001f980"#)]
     WrongEscape(String),
-    #[error("a word looks like JSON but is not valid, and would lose its quotes: put it in single quotes")]
+    #[error(
+        "a word looks like JSON but is not valid, and would lose its quotes: put it in single quotes"
+    )]
     BrokenJson,
     #[error("the line has more than the limit of {WORDS_MAX} words")]
     TooMany,
@@ -76,7 +81,8 @@ pub(super) fn split(line: &str, is_space: fn(char) -> bool) -> Result<Words, Wor
                 let unpaired = ['"', '\'']
                     .into_iter()
                     .find(|quote| word.matches(*quote).count() % 2 == 1);
-                found.splits_quotes |= unpaired == open && open.is_some_and(|quote| word.ends_with(quote));
+                found.splits_quotes |=
+                    unpaired == open && open.is_some_and(|quote| word.ends_with(quote));
                 open = open.or(unpaired);
                 (word.into(), after)
             }
@@ -98,8 +104,8 @@ fn flag_length(text: &str) -> usize {
     }
 }
 
-/// Reads the string that a text begins with, whose first character is its quote. Returns its bytes, and the rest of the text.
-/// Only double quotes have escapes.
+/// Reads the string that a text begins with, whose first character is its quote. Returns its bytes,
+/// and the rest of the text. Only double quotes have escapes.
 pub(super) fn quoted(text: &str) -> Result<(Vec<u8>, &str), WordError> {
     let mut chars = text.chars();
     let quote = chars.next().unwrap_or('"');
@@ -140,7 +146,9 @@ fn escape<'a>(text: &'a str, bytes: &mut Vec<u8>) -> Result<&'a str, WordError> 
         kind @ ('u' | 'U') => {
             let length = if kind == 'u' { 5 } else { 9 };
             let single = number(text.get(1..length), 16).and_then(char::from_u32);
-            let found = single.map(|c| (c, &text[length..])).or_else(|| surrogates(text));
+            let found = single
+                .map(|c| (c, &text[length..]))
+                .or_else(|| surrogates(text));
             let (c, rest) = found.ok_or_else(|| wrong(length))?;
             bytes.extend(c.encode_utf8(&mut [0; 4]).as_bytes());
             return Ok(rest);
@@ -163,10 +171,13 @@ fn surrogates(text: &str) -> Option<(char, &str)> {
 /// Unlike `from_str_radix`, this accepts no sign.
 fn number(digits: Option<&str>, radix: u32) -> Option<u32> {
     let mut digits = digits?.chars();
-    digits.try_fold(0, |number, digit| Some(number * radix + digit.to_digit(radix)?))
+    digits.try_fold(0, |number, digit| {
+        Some(number * radix + digit.to_digit(radix)?)
+    })
 }
 
-/// Names a character that looks like another one, or like nothing, as a likely cause of an error in this line.
+/// Names a character that looks like another one, or like nothing, as a likely cause of an error in
+/// this line.
 pub(super) fn note_on(line: &str) -> String {
     let note = line.trim().chars().find_map(|c| {
         let what = match c {
@@ -177,7 +188,10 @@ pub(super) fn note_on(line: &str) -> String {
             c if c.is_control() && !is_space(c) => "a control character",
             _ => return None,
         };
-        Some(format!(" (the line contains U+{:04X}, {what})", u32::from(c)))
+        Some(format!(
+            " (the line contains U+{:04X}, {what})",
+            u32::from(c)
+        ))
     });
     note.unwrap_or_default()
 }
@@ -215,7 +229,10 @@ mod tests {
             (r#"-- --a="b""#, &["--", r#"--a="b""#]),
             // Syntax that etcdctl does not accept.
             (r#""\'\ud83e\udd80" 'it'"'"'s'"#, &["'\u{1f980}", "it's"]),
-            (r#"--lease="ff" --exec='a b'"#, &["--lease=ff", "--exec=a b"]),
+            (
+                r#"--lease="ff" --exec='a b'"#,
+                &["--lease=ff", "--exec=a b"],
+            ),
         ] {
             let expected: Vec<_> = expected.iter().map(|word| word.as_bytes()).collect();
             assert_eq!(split(line, is_space).unwrap().words, expected, "{line}");

@@ -1,8 +1,9 @@
-//! The table of all errors: gRPC code, text, HTTP status, and whether the request may have been executed.
+//! The table of all errors: gRPC code, text, HTTP status, and whether the request may have been
+//! executed.
 //!
-//! Clients compare etcd's texts, so these are identical byte for byte (see `rpctypes/error.go` of etcd 3.5). Texts
-//! that etcd does not have begin with `quorate:`. An error with an unknown outcome never looks like one that is
-//! safe to retry.
+//! Clients compare etcd's texts, so these are identical byte for byte (see `rpctypes/error.go` of
+//! etcd 3.5). Texts that etcd does not have begin with `quorate:`. An error with an unknown outcome
+//! never looks like one that is safe to retry.
 
 use http::{HeaderMap, HeaderValue, StatusCode};
 use kv_core::{AuthError, StandbyError};
@@ -58,7 +59,8 @@ pub enum ApiError {
     /// This node has a leader, but has not caught up since it was started.
     #[error("this node is catching up")]
     CatchingUp,
-    /// This node cannot serve the request now, and etcd's Go client is to send it again, to its next endpoint.
+    /// This node cannot serve the request now, and etcd's Go client is to send it again, to its
+    /// next endpoint.
     #[error("no connection")]
     NoConnection,
     /// A user could not log in, because this node found no leader in time.
@@ -76,7 +78,8 @@ pub enum ApiError {
     /// Like `Refused`, in the Lock or Election service.
     #[error(transparent)]
     RefusedInService(kv_core::Error),
-    /// A key in the queue for a lock or an election has disappeared, usually because its lease has expired.
+    /// A key in the queue for a lock or an election has disappeared, usually because its lease has
+    /// expired.
     #[error("session expired")]
     SessionExpired,
     /// A request of an election's leader does not contain the leader's key.
@@ -237,7 +240,8 @@ impl ApiError {
                 "no_connection",
                 messages::NO_CONNECTION,
             ),
-            // The two login errors avoid etcd's texts: its client library logs in for every stream, and ends a watch permanently on them.
+            // The two login errors avoid etcd's texts: its client library logs in for every stream,
+            // and ends a watch permanently on them.
             ApiError::Login(_) => row(
                 Code::Unavailable,
                 Http::SERVICE_UNAVAILABLE,
@@ -268,7 +272,8 @@ impl ApiError {
                 "verify_only",
                 "quorate: this node cannot issue tokens: its --auth-token has no priv-key",
             ),
-            // In etcd, these services are clients of the KV service, and the client library drops the gRPC code.
+            // In etcd, these services are clients of the KV service, and the client library drops
+            // the gRPC code.
             ApiError::RefusedInService(error) => Row {
                 code: Code::Unknown,
                 ..refused(*error)
@@ -328,7 +333,9 @@ fn refused(error: kv_core::Error) -> Row {
         Error::LeaseProvided => invalid("lease_provided", "etcdserver: lease is provided"),
         Error::TooManyOps => invalid("too_many_operations", messages::TOO_MANY_OPERATIONS),
         Error::DuplicateKey => invalid("duplicate_key", messages::DUPLICATE_KEY),
-        Error::InvalidSortOption => invalid("invalid_sort_option", "etcdserver: invalid sort option"),
+        Error::InvalidSortOption => {
+            invalid("invalid_sort_option", "etcdserver: invalid sort option")
+        }
         Error::KeyNotFound => row(
             Code::InvalidArgument,
             Http::NOT_FOUND,
@@ -360,14 +367,22 @@ fn refused(error: kv_core::Error) -> Row {
             "too_many_alarms",
             "quorate: too many alarms",
         ),
-        Error::NestedTooDeep => invalid("nested_too_deep", "quorate: transactions are nested too deeply"),
+        Error::NestedTooDeep => invalid(
+            "nested_too_deep",
+            "quorate: transactions are nested too deeply",
+        ),
         Error::LeaseTtlTooLarge => row(
             Code::OutOfRange,
             Http::BAD_REQUEST,
             "lease_ttl_too_large",
             "etcdserver: too large lease TTL",
         ),
-        Error::Compacted => row(Code::OutOfRange, Http::GONE, "compacted", messages::COMPACTED),
+        Error::Compacted => row(
+            Code::OutOfRange,
+            Http::GONE,
+            "compacted",
+            messages::COMPACTED,
+        ),
         Error::FutureRevision => row(
             Code::OutOfRange,
             Http::BAD_REQUEST,
@@ -396,15 +411,20 @@ fn standby(error: StandbyError) -> Row {
             "not_promoted",
             messages::NOT_PROMOTED,
         ),
-        StandbyError::NotStandby => conflict("not_standby", "quorate: this cluster is not a standby"),
+        StandbyError::NotStandby => {
+            conflict("not_standby", "quorate: this cluster is not a standby")
+        }
         StandbyError::NotEmpty => conflict(
             "not_empty",
             "quorate: this cluster already contains data, so it cannot become a standby",
         ),
-        StandbyError::OtherRevision => {
-            conflict("other_revision", "quorate: the standby is at another revision")
+        StandbyError::OtherRevision => conflict(
+            "other_revision",
+            "quorate: the standby is at another revision",
+        ),
+        StandbyError::OtherCutover => {
+            conflict("other_cutover", "quorate: another cutover has begun")
         }
-        StandbyError::OtherCutover => conflict("other_cutover", "quorate: another cutover has begun"),
         StandbyError::Invalid => row(
             Code::InvalidArgument,
             Http::BAD_REQUEST,
@@ -420,21 +440,31 @@ fn auth(error: AuthError) -> Row {
     let conflict = |name, message| row(Code::FailedPrecondition, Http::CONFLICT, name, message);
     let unauthorized = |code, name, message| row(code, Http::UNAUTHORIZED, name, message);
     match error {
-        AuthError::RootUserMissing => conflict("root_user_not_exist", messages::ROOT_USER_NOT_EXIST),
-        AuthError::RootRoleMissing => conflict("root_role_not_exist", messages::ROOT_ROLE_NOT_EXIST),
-        AuthError::InvalidManagement => {
-            invalid("invalid_auth_management", "etcdserver: invalid auth management")
+        AuthError::RootUserMissing => {
+            conflict("root_user_not_exist", messages::ROOT_USER_NOT_EXIST)
         }
-        AuthError::UserEmpty => unauthorized(Code::InvalidArgument, "user_empty", messages::USER_EMPTY),
+        AuthError::RootRoleMissing => {
+            conflict("root_role_not_exist", messages::ROOT_ROLE_NOT_EXIST)
+        }
+        AuthError::InvalidManagement => invalid(
+            "invalid_auth_management",
+            "etcdserver: invalid auth management",
+        ),
+        AuthError::UserEmpty => {
+            unauthorized(Code::InvalidArgument, "user_empty", messages::USER_EMPTY)
+        }
         AuthError::UserExists => conflict("user_exists", "etcdserver: user name already exists"),
         AuthError::UserNotFound => conflict("user_not_found", "etcdserver: user name not found"),
         AuthError::RoleEmpty => invalid("role_empty", "etcdserver: role name is empty"),
         AuthError::RoleExists => conflict("role_exists", "etcdserver: role name already exists"),
         AuthError::RoleNotFound => conflict("role_not_found", "etcdserver: role name not found"),
-        AuthError::RoleNotGranted => {
-            conflict("role_not_granted", "etcdserver: role is not granted to the user")
+        AuthError::RoleNotGranted => conflict(
+            "role_not_granted",
+            "etcdserver: role is not granted to the user",
+        ),
+        AuthError::PermissionNotGiven => {
+            invalid("permission_not_given", "etcdserver: permission not given")
         }
-        AuthError::PermissionNotGiven => invalid("permission_not_given", "etcdserver: permission not given"),
         AuthError::PermissionNotGranted => conflict(
             "permission_not_granted",
             "etcdserver: permission is not granted to the role",
@@ -653,7 +683,9 @@ mod tests {
             assert_eq!(ApiError::from(fault).row().name, "disk_full");
         }
         assert_eq!(
-            ApiError::from(StoreFault::Damaged(String::new())).row().name,
+            ApiError::from(StoreFault::Damaged(String::new()))
+                .row()
+                .name,
             "store_failed"
         );
     }

@@ -1,5 +1,5 @@
-//! The fuzz targets for what peers and clients send. The one for protobuf messages is defined here. Ordinary tests run
-//! them, too.
+//! The fuzz targets for what peers and clients send. The one for protobuf messages is defined here.
+//! Ordinary tests run them, too.
 
 use kv_core::{Command, KeyRange, LeaseGrant, LeaseRevoke, State};
 use kv_proto::{authpb, etcdserverpb as pb, peer, v3electionpb as election, v3lockpb as lock};
@@ -18,8 +18,8 @@ pub use super::{
 };
 pub use crate::consensus::raft::fuzz::{frame, frame_seeds};
 
-/// The name of a message, and the function that tests its encoding. It returns `false` if the bytes cannot be
-/// decoded.
+/// The name of a message, and the function that tests its encoding. It returns `false` if the bytes
+/// cannot be decoded.
 type Request = (&'static str, fn(&[u8]) -> bool);
 
 macro_rules! requests {
@@ -91,11 +91,12 @@ const REQUESTS: &[Request] = requests! {
     "quorate.peer.v1.ReadIndexResponse" peer::ReadIndexResponse, drop;
 };
 
-/// Decodes the input as a message. The first byte is the index of the message in the table, the rest its encoding.
+/// Decodes the input as a message. The first byte is the index of the message in the table, the
+/// rest its encoding.
 ///
 /// # Panics
-/// If a message changes when it is encoded and decoded again, or if it leads to a command that the log or the state
-/// cannot process.
+/// If a message changes when it is encoded and decoded again, or if it leads to a command that the
+/// log or the state cannot process.
 pub fn request(input: &[u8]) {
     let Some((number, bytes)) = input.split_first() else {
         return;
@@ -289,7 +290,10 @@ mod tests {
         let kept = quorate_fuzzing::valid("frame");
         assert!(!kept.is_empty());
         for input in kept.into_iter().chain(super::frame_seeds()) {
-            assert!(crate::consensus::raft::fuzz::is_valid(&input), "{input:02x?}");
+            assert!(
+                crate::consensus::raft::fuzz::is_valid(&input),
+                "{input:02x?}"
+            );
         }
     }
 

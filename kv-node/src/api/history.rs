@@ -1,6 +1,7 @@
 //! Reads the change history of keys with its authors, and resolves times to revisions.
 //!
-//! The index knows the revisions of every key, so a page of history visits the keys and reads only the values that it shows.
+//! The index knows the revisions of every key, so a page of history visits the keys and reads only
+//! the values that it shows.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -31,9 +32,11 @@ pub(super) const LISTED_KEYS_MAX: usize = 20_000;
 /// How much of a key is shown, and of a value.
 const KEY_BYTES_MAX: usize = 2 << 10;
 const VALUE_BYTES_MAX: usize = 64 << 10;
-/// A page ends with the revision at which its values reach this size. Further values of that revision are left out.
+/// A page ends with the revision at which its values reach this size. Further values of that
+/// revision are left out.
 const PAGE_BYTES_MAX: usize = 4 << 20;
-/// How far a requested time may be ahead of this node's clock. A later time probably has the wrong time zone.
+/// How far a requested time may be ahead of this node's clock. A later time probably has the wrong
+/// time zone.
 const AHEAD_MS_MAX: u64 = 60_000;
 
 /// What to show.
@@ -68,7 +71,10 @@ pub(super) fn page(node: &Node, request: &Request) -> Result<History, StoreFault
     let limit = request.limit.min(LISTED_KEYS_MAX / request.keys.max(1));
     let mut bytes = 0;
     // Fetch one extra revision to find out whether there is another page.
-    for (revision, writes) in newest(store, request, page.revision, limit + 1).into_iter().rev() {
+    for (revision, writes) in newest(store, request, page.revision, limit + 1)
+        .into_iter()
+        .rev()
+    {
         if page.revisions.len() == limit || bytes >= PAGE_BYTES_MAX {
             page.next = Some(revision);
             break;
@@ -92,8 +98,8 @@ pub(super) fn page(node: &Node, request: &Request) -> Result<History, StoreFault
     Ok(page)
 }
 
-/// Returns a function that gives the displayed time of a revision. These times are monotonic even if a clock
-/// was set back.
+/// Returns a function that gives the displayed time of a revision. These times are monotonic even
+/// if a clock was set back.
 pub(super) fn settled_times(node: &Node) -> Result<impl Fn(&Authorship) -> u64, StoreFault> {
     let now_ms = node.unix_ms();
     let clock = node.inner.times.lock().steps(node.store(), now_ms)?;
@@ -127,7 +133,8 @@ fn newest(store: &Store, request: &Request, current: i64, limit: usize) -> BTree
     let mut next = Some(request.key.clone());
     while let Some(from) = next {
         let keys = KeyRange::new(&from, &request.range_end);
-        next = store.with_state(|state| state.visit_writes(keys, KEYS_PER_SLICE, through, &mut visit));
+        next =
+            store.with_state(|state| state.visit_writes(keys, KEYS_PER_SLICE, through, &mut visit));
     }
     found
 }
@@ -161,7 +168,11 @@ fn add_values(
         return Ok(());
     }
     let own = Some(write.at).filter(|_| write.version > 0);
-    let read = |at: Option<kv_core::Revision>| at.map(|at| store.put_at(at)).transpose().map(Option::flatten);
+    let read = |at: Option<kv_core::Revision>| {
+        at.map(|at| store.put_at(at))
+            .transpose()
+            .map(Option::flatten)
+    };
     let before = read(write.previous)?;
     let after = read(own)?;
     describe(
@@ -180,7 +191,10 @@ fn add_values(
     Ok(())
 }
 
-fn author(authorship: Option<Authorship>, with_addresses: bool) -> (history::Author, Option<history::Mark>) {
+fn author(
+    authorship: Option<Authorship>,
+    with_addresses: bool,
+) -> (history::Author, Option<history::Mark>) {
     let mut shown = history::Author::default();
     let mut rewrite = None;
     let kind = match authorship.map(|known| known.author) {
@@ -221,10 +235,17 @@ async fn around(session: &Session, when: When) -> Result<Around, Problem> {
         return Err(Problem::bad_request("future_time", message));
     }
     // A node that is behind would take its last revision for the current one.
-    session.wait_until_readable(Consistency::Linearizable).await?;
+    session
+        .wait_until_readable(Consistency::Linearizable)
+        .await?;
     let node = session.node();
     let around = session
-        .scan(|| node.inner.times.lock().around(node.store(), unix_ms, now_ms))
+        .scan(|| {
+            node.inner
+                .times
+                .lock()
+                .around(node.store(), unix_ms, now_ms)
+        })
         .await;
     around.map_err(ApiError::from)?.map_err(|AmbiguousTime { step, revisions }| {
         let message = format!(
@@ -254,12 +275,14 @@ pub(super) async fn revision_at(session: &Session, when: When) -> Result<i64, Pr
             ),
             None => "no later revision has a known time".to_owned(),
         };
-        let message = format!("{TIME_UNKNOWN} compacted, or was written before times were recorded: {known}");
+        let message =
+            format!("{TIME_UNKNOWN} compacted, or was written before times were recorded: {known}");
         Problem::new(StatusCode::GONE, "time_unknown", message)
     })
 }
 
-/// The first revision that is known to be later than a time, if there is one. A revision stands for itself.
+/// The first revision that is known to be later than a time, if there is one. A revision stands for
+/// itself.
 pub(super) async fn first_since(session: &Session, when: When) -> Result<Option<i64>, Problem> {
     match when {
         When::Revision(revision) => unmistaken(session, revision).await.map(Some),
@@ -267,8 +290,8 @@ pub(super) async fn first_since(session: &Session, when: When) -> Result<Option<
     }
 }
 
-/// Rejects a revision that looks like a Unix timestamp without its `@`. Used as a bound, it would silently
-/// include everything or nothing.
+/// Rejects a revision that looks like a Unix timestamp without its `@`. Used as a bound, it would
+/// silently include everything or nothing.
 async fn unmistaken(session: &Session, revision: i64) -> Result<i64, Problem> {
     let is_future = || revision > session.node().store().revision();
     let Some(why) = time::mistaken_for_revision(revision).filter(|_| is_future()) else {

@@ -1,4 +1,5 @@
-//! The client port of a node: etcd's gRPC services, their JSON gateway, a REST API, and endpoints for operators.
+//! The client port of a node: etcd's gRPC services, their JSON gateway, a REST API, and endpoints
+//! for operators.
 //!
 //! May import `overview` and the layers below it.
 //!
@@ -50,11 +51,16 @@ pub(crate) use web::browsers::{OriginError, is_probe};
 /// The service of a client port.
 pub type ClientPort = Front<etcd::KvEndpoint>;
 
-/// Everything that a node serves on its client port. Must be called inside a tokio runtime, once per node. `is_demo`
-/// allows the console to call the control port of `quorate demo`.
+/// Everything that a node serves on its client port. Must be called inside a tokio runtime, once
+/// per node. `is_demo` allows the console to call the control port of `quorate demo`.
 ///
 /// Unknown gRPC methods get UNIMPLEMENTED, unknown paths a 404 that lists the existing ones.
-pub(crate) fn client_port(node: Node, overview: Overview, profile: EtcdProfile, is_demo: bool) -> ClientPort {
+pub(crate) fn client_port(
+    node: Node,
+    overview: Overview,
+    profile: EtcdProfile,
+    is_demo: bool,
+) -> ClientPort {
     crate::telemetry::metrics::install();
     let api = request::calls::Api::new(node, profile);
     let http = admin::probes::router()

@@ -25,17 +25,19 @@ use crate::{
 /// Arguments of a storage node.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Args {
-    /// Name of this member [default: the one in the data directory, or else the host name; with --initial-cluster: default]
+    /// Name of this member [default: the one in the data directory, or else the host name; with
+    /// --initial-cluster: default]
     #[arg(long, env = "QUORATE_NAME")]
     pub name: Option<String>,
     /// Directory for the data of this member [default: NAME.quorate]
     #[arg(long, env = "QUORATE_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Directory for the log, such as on a dedicated disk; the node uses the subdirectory quorate [default: in --data-dir]
+    /// Directory for the log, such as on a dedicated disk; the node uses the subdirectory quorate
+    /// [default: in --data-dir]
     #[arg(long, env = "QUORATE_WAL_DIR", value_name = "DIR")]
     wal_dir: Option<OsString>,
-    /// Share --data-dir with other nodes, such as containers with a common volume: each node uses its own
-    /// subdirectory
+    /// Share --data-dir with other nodes, such as containers with a common volume: each node uses
+    /// its own subdirectory
     #[arg(
         long,
         env = "QUORATE_SHARED_DATA_DIR",
@@ -82,8 +84,8 @@ pub struct Args {
         value_delimiter = ','
     )]
     pub advertise_client_urls: Vec<String>,
-    /// Where to listen for other members; anyone who can connect there can read and change all data, unless members
-    /// must present certificates (--peer-trusted-ca-file)
+    /// Where to listen for other members; anyone who can connect there can read and change all
+    /// data, unless members must present certificates (--peer-trusted-ca-file)
     #[arg(
         long,
         env = "QUORATE_LISTEN_PEER_URLS",
@@ -92,7 +94,8 @@ pub struct Args {
         default_value = DEFAULT_LISTEN_PEER
     )]
     pub listen_peer_urls: Vec<String>,
-    /// Where other members reach this one [default: the listen URLs, with the host name for 0.0.0.0]
+    /// Where other members reach this one [default: the listen URLs, with the host name for
+    /// 0.0.0.0]
     #[arg(
         long,
         env = "QUORATE_INITIAL_ADVERTISE_PEER_URLS",
@@ -127,7 +130,8 @@ pub struct Args {
         value_delimiter = ','
     )]
     pub join: Vec<String>,
-    /// Bootstrap a cluster once this many nodes have discovered each other, unless there is one to join
+    /// Bootstrap a cluster once this many nodes have discovered each other, unless there is one to
+    /// join
     #[arg(long, env = "QUORATE_BOOTSTRAP_EXPECT", value_name = "N", requires = "join", value_parser = clap::value_parser!(u16).range(1..=7))]
     pub bootstrap_expect: Option<u16>,
     /// Domain whose SRV records list the initial members
@@ -151,10 +155,12 @@ pub struct Args {
     /// Maximum number of voting members; any others stay learners
     #[arg(long, env = "QUORATE_MAX_VOTERS", value_name = "N", default_value = "5", value_parser = clap::value_parser!(u16).range(1..=7))]
     pub max_voters: u16,
-    /// Minimum number of voters: no voter leaves or is removed without a replacement if fewer would remain
+    /// Minimum number of voters: no voter leaves or is removed without a replacement if fewer would
+    /// remain
     #[arg(long, env = "QUORATE_MIN_VOTERS", value_name = "N", default_value = "3", value_parser = clap::value_parser!(u16).range(1..=7))]
     pub min_voters: u16,
-    /// How long a member must be unreachable for the leader to replace and remove it; 0 for never [default: 10m with --join, otherwise 0]
+    /// How long a member must be unreachable for the leader to replace and remove it; 0 for never
+    /// [default: 10m with --join, otherwise 0]
     #[arg(long, env = "QUORATE_REAP_AFTER", value_name = "DURATION", value_parser = duration_or_never)]
     pub reap_after: Option<Duration>,
     /// Failure domain of this member, such as its rack; voters are spread over zones
@@ -166,13 +172,15 @@ pub struct Args {
         hide_default_value = true
     )]
     pub zone: String,
-    /// Leave the cluster permanently when stopped (SIGTERM), unless that would break the quorum or --min-voters
+    /// Leave the cluster permanently when stopped (SIGTERM), unless that would break the quorum or
+    /// --min-voters
     #[arg(long, env = "QUORATE_LEAVE_ON_TERMINATE")]
     pub leave_on_terminate: bool,
     /// Maximum number of learners that clients may add; those that join through --join do not count
     #[arg(long, alias = "experimental-max-learners", env = "QUORATE_MAX_LEARNERS", value_name = "N", default_value = "1", value_parser = clap::value_parser!(u16).range(0..=64))]
     pub max_learners: u16,
-    /// Maximum number of bytes in use in the store, before compression; 0 for 2 GiB, -1 for no limit
+    /// Maximum number of bytes in use in the store, before compression; 0 for 2 GiB, -1 for no
+    /// limit
     #[arg(
         long,
         env = "QUORATE_QUOTA_BACKEND_BYTES",
@@ -202,7 +210,8 @@ pub struct Args {
         default_value = "0"
     )]
     pub auto_compaction_retention: String,
-    /// Existing directory where the leader regularly saves a backup, preferably one that all members share
+    /// Existing directory where the leader regularly saves a backup, preferably one that all
+    /// members share
     #[arg(long, env = "QUORATE_BACKUP_DIR", value_name = "DIR")]
     pub backup_dir: Option<PathBuf>,
     /// Time between backups
@@ -235,8 +244,8 @@ pub struct Args {
         action = clap::ArgAction::Set
     )]
     pub initial_corrupt_check: bool,
-    /// Interval at which the leader compares the data of all members; one that differs gets the CORRUPT alarm; 0
-    /// for never
+    /// Interval at which the leader compares the data of all members; one that differs gets the
+    /// CORRUPT alarm; 0 for never
     #[arg(long, alias = "experimental-corrupt-check-time", env = "QUORATE_CORRUPT_CHECK_TIME", value_name = "DURATION", default_value = "1h", value_parser = duration_or_zero)]
     pub corrupt_check_time: Duration,
     /// Maximum size of a request; more than 32 MiB is never accepted
@@ -251,10 +260,12 @@ pub struct Args {
     /// Time between heartbeats
     #[arg(long, env = "QUORATE_HEARTBEAT_INTERVAL", value_name = "MS", default_value = "100", value_parser = clap::value_parser!(u64).range(5..=10_000))]
     pub heartbeat_interval: u64,
-    /// How long a leader may be unreachable before another is elected; one whose process has died is replaced much sooner
+    /// How long a leader may be unreachable before another is elected; one whose process has died
+    /// is replaced much sooner
     #[arg(long, env = "QUORATE_ELECTION_TIMEOUT", value_name = "MS", default_value = "1000", value_parser = clap::value_parser!(u64).range(20..=50_000))]
     pub election_timeout: u64,
-    /// The healthy voter with the highest priority, from 0 to 255, becomes the leader; one with 0 leads only until another can
+    /// The healthy voter with the highest priority, from 0 to 255, becomes the leader; one with 0
+    /// leads only until another can
     #[arg(long, env = "QUORATE_LEADER_PRIORITY", value_name = "N", default_value_t = DEFAULT_PRIORITY)]
     pub(crate) leader_priority: u8,
     /// Number of log entries after which the log is purged, unless its size requires that earlier
@@ -266,8 +277,8 @@ pub struct Args {
     /// Interval of progress notifications on idle watches that requested them, such as 10m or 5s
     #[arg(long, alias = "experimental-watch-progress-notify-interval", env = "QUORATE_WATCH_PROGRESS_NOTIFY_INTERVAL", value_name = "DURATION", default_value = "10m", value_parser = duration)]
     pub watch_progress_notify_interval: Duration,
-    /// Type of authentication tokens: simple, or jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m; the same
-    /// on all members
+    /// Type of authentication tokens: simple, or
+    /// jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m; the same on all members
     #[arg(
         long,
         env = "QUORATE_AUTH_TOKEN",
@@ -279,15 +290,21 @@ pub struct Args {
     /// Seconds until an unused simple token expires
     #[arg(long, env = "QUORATE_AUTH_TOKEN_TTL", value_name = "S", default_value = "300", value_parser = clap::value_parser!(u32).range(1..))]
     pub auth_token_ttl: u32,
-    /// Hash passwords with bcrypt at this cost, so that users keep them after a move to etcd; the same on all members
-    /// [default: use Argon2id, also for users from etcd once they log in]
+    /// Hash passwords with bcrypt at this cost, so that users keep them after a move to etcd; the
+    /// same on all members [default: use Argon2id, also for users from etcd once they log in]
     #[arg(long, env = "QUORATE_BCRYPT_COST", value_name = "COST", value_parser = clap::value_parser!(u32).range(4..=31))]
     pub bcrypt_cost: Option<u32>,
-    /// Origins whose web pages may send requests, each with scheme and host; * for all [default: none]
-    #[arg(long, env = "QUORATE_CORS", value_name = "ORIGIN,…", value_delimiter = ',')]
+    /// Origins whose web pages may send requests, each with scheme and host; * for all [default:
+    /// none]
+    #[arg(
+        long,
+        env = "QUORATE_CORS",
+        value_name = "ORIGIN,…",
+        value_delimiter = ','
+    )]
     pub cors: Vec<String>,
-    /// Host names accepted over HTTP without TLS; * for all [default: all, but browsers must use an IP address,
-    /// localhost or an advertised name]
+    /// Host names accepted over HTTP without TLS; * for all [default: all, but browsers must use an
+    /// IP address, localhost or an advertised name]
     #[arg(
         long,
         env = "QUORATE_HOST_WHITELIST",
@@ -298,8 +315,14 @@ pub struct Args {
     /// With `extensive`, /metrics also shows how long gRPC calls take
     #[arg(long, env = "QUORATE_METRICS", value_name = "KIND", default_value = "basic", value_parser = ["basic", "extensive"])]
     pub metrics: String,
-    /// Log level: debug, info, warn or error, or levels for individual modules, such as kv_node=debug,info
-    #[arg(long, env = "QUORATE_LOG_LEVEL", value_name = "LEVEL", default_value = "info")]
+    /// Log level: debug, info, warn or error, or levels for individual modules, such as
+    /// kv_node=debug,info
+    #[arg(
+        long,
+        env = "QUORATE_LOG_LEVEL",
+        value_name = "LEVEL",
+        default_value = "info"
+    )]
     pub log_level: String,
     /// The form of the log, and where it goes.
     #[command(flatten)]
@@ -328,13 +351,14 @@ pub enum ClusterState {
 }
 
 impl Args {
-    /// `--log-level` as a tracing filter. Accepts etcd's level names. With `info`, openraft only logs errors,
-    /// because it is verbose at that level.
+    /// `--log-level` as a tracing filter. Accepts etcd's level names. With `info`, openraft only
+    /// logs errors, because it is verbose at that level.
     pub fn log_filter(&self) -> String {
         let filter = log_level::normalize(&self.log_level, LevelFilter::INFO, &mut drop);
         if filter.split(',').any(|level| level == "info") && !filter.contains('=') {
-            // openraft's `management` logs an error for each membership change that it rejects, also if a new leader only has to
-            // try again. The node gets the same errors, and reports those that matter.
+            // openraft's `management` logs an error for each membership change that it rejects,
+            // also if a new leader only has to try again. The node gets the same errors, and
+            // reports those that matter.
             format!("{filter},openraft=error,openraft::raft::api::management=off")
         } else {
             filter

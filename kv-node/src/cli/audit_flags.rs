@@ -7,8 +7,8 @@ use crate::telemetry::audit::AuditOptions;
 // No doc comment: clap would make it the description of the command.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct AuditFlags {
-    /// File to which this node appends a line of JSON for each write, change of users or members, and rejected request; - for
-    /// standard output
+    /// File to which this node appends a line of JSON for each write, change of users or members,
+    /// and rejected request; - for standard output
     #[arg(long, env = "QUORATE_AUDIT_LOG", value_name = "FILE")]
     audit_log: Option<OsString>,
     /// Also write a line for each read and watch to the audit log

@@ -13,8 +13,9 @@ const FLAG: &str = "--compatible-with";
 // No doc comment: clap would make it the description of the command.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct CompatibilityFlags {
-    /// Stay compatible with this earlier release, such as 0.1.2, so that a rollback to it needs only a restart; the
-    /// same on all members [default: change formats once all members are upgraded]
+    /// Stay compatible with this earlier release, such as 0.1.2, so that a rollback to it needs
+    /// only a restart; the same on all members [default: change formats once all members are
+    /// upgraded]
     #[arg(long, env = "QUORATE_COMPATIBLE_WITH", value_name = "RELEASE")]
     compatible_with: Option<String>,
 }
@@ -35,9 +36,11 @@ impl CompatibilityFlags {
         let Some(release) = self.release() else {
             return Ok(Formats::NEWEST);
         };
-        let formats = Formats::of_release(release).map_err(|why| ConfigError::Invalid(FLAG, why))?;
+        let formats =
+            Formats::of_release(release).map_err(|why| ConfigError::Invalid(FLAG, why))?;
         if copies.upstream.is_some() && formats.protocol < Feature::Standby.since() {
-            let why = format!("release {release} cannot read the log of a cluster with --standby-of");
+            let why =
+                format!("release {release} cannot read the log of a cluster with --standby-of");
             return Err(ConfigError::Invalid(FLAG, why));
         }
         Ok(formats)

@@ -18,14 +18,15 @@ const RETENTION_MIN: Duration = Duration::from_secs(10);
 // No doc comment: clap would make it the description of the command.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct CopyFlags {
-    /// Where the leader uploads every change, and periodic full backups: s3://BUCKET/PATH, gs://…, az://… or file:///PATH; the
-    /// same on all members. `none` makes a cluster stop archiving
+    /// Where the leader uploads every change, and periodic full backups: s3://BUCKET/PATH, gs://…,
+    /// az://… or file:///PATH; the same on all members. `none` makes a cluster stop archiving
     #[arg(long, env = "QUORATE_ARCHIVE", value_name = "URL")]
     archive: Option<String>,
     /// How far back the archive can restore
     #[arg(long, env = "QUORATE_ARCHIVE_RETENTION", value_name = "DURATION", default_value = "7d", value_parser = retention)]
     archive_retention: Duration,
-    /// Encrypt the archive and scheduled backups to these age public keys. `none` makes a cluster stop encrypting them
+    /// Encrypt the archive and scheduled backups to these age public keys. `none` makes a cluster
+    /// stop encrypting them
     #[arg(
         long,
         env = "QUORATE_ENCRYPT_TO",
@@ -34,8 +35,14 @@ pub(crate) struct CopyFlags {
         value_delimiter = ','
     )]
     encrypt_to: Vec<String>,
-    /// Make a new cluster a standby, which follows these client URLs of another cluster, or this archive; the same on all members
-    #[arg(long, env = "QUORATE_STANDBY_OF", value_name = "URL,…", value_delimiter = ',')]
+    /// Make a new cluster a standby, which follows these client URLs of another cluster, or this
+    /// archive; the same on all members
+    #[arg(
+        long,
+        env = "QUORATE_STANDBY_OF",
+        value_name = "URL,…",
+        value_delimiter = ','
+    )]
     standby_of: Vec<String>,
     /// A user with the root role in the cluster that is followed
     #[arg(
@@ -113,7 +120,10 @@ impl CopyFlags {
             .archive
             .as_deref()
             .filter(|url| !url.trim().is_empty() && !stops_archiving);
-        let archive = url.map(Archive::open).transpose().map_err(of("--archive"))?;
+        let archive = url
+            .map(Archive::open)
+            .transpose()
+            .map_err(of("--archive"))?;
         Ok(CopyOptions {
             archive: archive.map(|archive| archive.encrypting(recipients.clone())),
             retention: self.archive_retention,
@@ -153,8 +163,14 @@ impl CopyFlags {
         match urls[..] {
             [] => Ok(None),
             [url] if kv_archive::is_archive_url(url) => {
-                let identities = self.standby_identity.as_deref().map(Identities::load).transpose();
-                let identities = identities.map_err(of("--standby-identity"))?.unwrap_or_default();
+                let identities = self
+                    .standby_identity
+                    .as_deref()
+                    .map(Identities::load)
+                    .transpose();
+                let identities = identities
+                    .map_err(of("--standby-identity"))?
+                    .unwrap_or_default();
                 let archive = Archive::open(url).map_err(of("--standby-of"))?;
                 Ok(Some(Upstream::Archive(archive.decrypting(identities))))
             }

@@ -10,7 +10,8 @@ use crate::{
     security::{auth::TokenOptionsError, tls::TlsFlagsError},
 };
 
-/// The shortest election timeout, in heartbeats. With a shorter one, a single late heartbeat would cause an election.
+/// The shortest election timeout, in heartbeats. With a shorter one, a single late heartbeat would
+/// cause an election.
 pub(super) const ELECTION_HEARTBEATS_MIN: u64 = 2;
 
 /// Why flags do not describe a node. Each message names the flag.
@@ -74,7 +75,8 @@ pub enum ConfigError {
     /// There are several default data directories, under other names than the current one.
     #[error("both {} and {} may contain the data of this node: choose one with --data-dir", .0.display(), .1.display())]
     WhichDataDir(PathBuf, PathBuf),
-    /// The data directory is new, followed by one with data whose name differs only by stray characters.
+    /// The data directory is new, followed by one with data whose name differs only by stray
+    /// characters.
     #[error(
         "the data directory {0:?} is new, but {1:?}, whose name differs only by spaces, line ends, punctuation or a comment, contains files: \
          correct --data-dir, or move that directory aside"

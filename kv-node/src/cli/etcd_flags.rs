@@ -1,8 +1,9 @@
-//! Flags that are accepted only for compatibility with etcd. They exist so that a script that starts etcd can start a node instead.
+//! Flags that are accepted only for compatibility with etcd. They exist so that a script that
+//! starts etcd can start a node instead.
 //!
-//! A flag is accepted, with a warning in the log, if clients and operators do not rely on its effect. Otherwise it
-//! is rejected, and the error says why, or what to do instead. A value that matches what a node does anyway is
-//! always accepted.
+//! A flag is accepted, with a warning in the log, if clients and operators do not rely on its
+//! effect. Otherwise it is rejected, and the error says why, or what to do instead. A value that
+//! matches what a node does anyway is always accepted.
 
 use clap::{Arg, ArgMatches, Command, error::Error};
 
@@ -53,15 +54,18 @@ const OFF: &[&str] = &["false"];
 const ON: &[&str] = &["true"];
 const ENGINE: Unsupported = Unsupported::NoEffect("the store has no such setting");
 const KEEPALIVE: Unsupported = Unsupported::NoEffect("idle connections are probed after 30 s");
-const DISCOVERY: Unsupported = Unsupported::Refused("use --join NAME and --bootstrap-expect N instead");
+const DISCOVERY: Unsupported =
+    Unsupported::Refused("use --join NAME and --bootstrap-expect N instead");
 const V2: Unsupported = Unsupported::Refused("there is no v2 API");
 const V2_API: Unsupported =
     Unsupported::NoEffect("there is no v2 API, so requests to /v2/ fail: let clients use v3");
 const V2_PROXY: Unsupported = Unsupported::NoEffect("there is no v2 proxy");
-const TRACING: Unsupported =
-    Unsupported::NoEffect("to export traces, set OTEL_EXPORTER_OTLP_ENDPOINT to the URL of the collector");
+const TRACING: Unsupported = Unsupported::NoEffect(
+    "to export traces, set OTEL_EXPORTER_OTLP_ENDPOINT to the URL of the collector",
+);
 const DURATIONS: Unsupported = Unsupported::NoEffect("/metrics shows durations");
-const HASHES: Unsupported = Unsupported::NoEffect("--corrupt-check-time compares the data of all members");
+const HASHES: Unsupported =
+    Unsupported::NoEffect("--corrupt-check-time compares the data of all members");
 const PEER_CONNECTIONS: Unsupported =
     Unsupported::NoEffect("members notice broken connections by their heartbeats");
 const CLIENT_FILES: Unsupported =
@@ -91,7 +95,9 @@ const FLAGS: &[Flag] = &[
     flag(
         "max-wals",
         &[],
-        Unsupported::NoEffect("the log is limited by --snapshot-count and by the size of the store"),
+        Unsupported::NoEffect(
+            "the log is limited by --snapshot-count and by the size of the store",
+        ),
     ),
     flag("backend-bbolt-freelist-type", &[], ENGINE),
     flag("backend-batch-interval", &[], ENGINE),
@@ -138,7 +144,11 @@ const FLAGS: &[Flag] = &[
     ),
     switch("experimental-enable-distributed-tracing", OFF, TRACING),
     flag("experimental-distributed-tracing-address", &[], TRACING),
-    flag("experimental-distributed-tracing-service-name", &[], TRACING),
+    flag(
+        "experimental-distributed-tracing-service-name",
+        &[],
+        TRACING,
+    ),
     flag("experimental-distributed-tracing-instance-id", &[], TRACING),
     flag("proxy", &["off"], V2),
     flag("proxy-failure-wait", &[], V2_PROXY),
@@ -149,9 +159,17 @@ const FLAGS: &[Flag] = &[
     flag("experimental-enable-v2v3", &[""], V2_API),
     switch("experimental-enable-lease-checkpoint", OFF, CHECKPOINTS),
     flag("experimental-compaction-batch-limit", &[], ENGINE),
-    switch("experimental-peer-skip-client-san-verification", ON, ANY_ADDRESS),
+    switch(
+        "experimental-peer-skip-client-san-verification",
+        ON,
+        ANY_ADDRESS,
+    ),
     flag("experimental-warning-apply-duration", &[], DURATIONS),
-    flag("experimental-warning-unary-request-duration", &[], DURATIONS),
+    flag(
+        "experimental-warning-unary-request-duration",
+        &[],
+        DURATIONS,
+    ),
     flag("warning-apply-duration", &[], DURATIONS),
     flag("warning-unary-request-duration", &[], DURATIONS),
     switch("experimental-compact-hash-check-enabled", OFF, HASHES),
@@ -170,7 +188,11 @@ const FLAGS: &[Flag] = &[
     flag("distributed-tracing-service-name", &[], TRACING),
     flag("distributed-tracing-instance-id", &[], TRACING),
     flag("distributed-tracing-sampling-rate", &[], TRACING),
-    flag("experimental-distributed-tracing-sampling-rate", &[], TRACING),
+    flag(
+        "experimental-distributed-tracing-sampling-rate",
+        &[],
+        TRACING,
+    ),
     flag(
         "feature-gates",
         &[""],
@@ -198,7 +220,11 @@ const FLAGS: &[Flag] = &[
         &[],
         Unsupported::NoEffect("calls are rejected until the node is ready"),
     ),
-    switch("experimental-enable-lease-checkpoint-persist", OFF, CHECKPOINTS),
+    switch(
+        "experimental-enable-lease-checkpoint-persist",
+        OFF,
+        CHECKPOINTS,
+    ),
     switch(
         "experimental-stop-grpc-service-on-defrag",
         OFF,
@@ -213,7 +239,9 @@ const FLAGS: &[Flag] = &[
     switch(
         "enable-grpc-gateway",
         ON,
-        Unsupported::NoEffect("clients can still use the JSON gateway, with the same authentication as gRPC"),
+        Unsupported::NoEffect(
+            "clients can still use the JSON gateway, with the same authentication as gRPC",
+        ),
     ),
     switch(
         "disable-log-sampling",
@@ -258,7 +286,9 @@ const FLAGS: &[Flag] = &[
 /// Whether no value of this flag has an effect.
 pub(super) fn is_ignored(name: &str) -> bool {
     let has_no_effect = |flag: &Flag| matches!(flag.otherwise, Unsupported::NoEffect(_));
-    FLAGS.iter().any(|flag| flag.name == name && has_no_effect(flag))
+    FLAGS
+        .iter()
+        .any(|flag| flag.name == name && has_no_effect(flag))
 }
 
 /// The etcd flags that were given, with their values.
@@ -279,7 +309,9 @@ impl EtcdFlags {
             };
             match flag.otherwise {
                 // Omit the value, which can be a password.
-                Unsupported::NoEffect(why) => warnings.push(format!("--{name} has no effect: {why}")),
+                Unsupported::NoEffect(why) => {
+                    warnings.push(format!("--{name} has no effect: {why}"))
+                }
                 Unsupported::Refused(why) => {
                     // Whoever knows the token or the URL of a discovery can join the cluster.
                     let is_secret = name.starts_with("discovery");

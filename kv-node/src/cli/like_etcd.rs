@@ -1,6 +1,6 @@
-//! Command lines of etcd: Go's forms of flags, `ETCD_…` variables and `--config-file`. They are rewritten to the form that
-//! clap expects before it parses them, so that whatever starts etcd can start a node, and all other code knows only
-//! one form.
+//! Command lines of etcd: Go's forms of flags, `ETCD_…` variables and `--config-file`. They are
+//! rewritten to the form that clap expects before it parses them, so that whatever starts etcd can
+//! start a node, and all other code knows only one form.
 
 mod bounds;
 mod file;
@@ -11,7 +11,8 @@ use std::{collections::BTreeSet, ffi::OsString, io, path::Path};
 use clap::{Arg, ArgAction, Command};
 use kv_process::settings;
 
-/// Flags that etcd does not have. A configuration file does not replace them, and `--join` can be repeated.
+/// Flags that etcd does not have. A configuration file does not replace them, and `--join` can be
+/// repeated.
 const OWN: &[&str] = &[
     "archive",
     "archive-retention",
@@ -87,8 +88,9 @@ pub fn rewrite(
     })
 }
 
-/// Rewrites the arguments of a node, without the name of the program. As in etcd, the last one of a repeated flag counts,
-/// an empty value is none, and a configuration file replaces all flags and variables that etcd has. `warn` is told what has no effect.
+/// Rewrites the arguments of a node, without the name of the program. As in etcd, the last one of a
+/// repeated flag counts, an empty value is none, and a configuration file replaces all flags and
+/// variables that etcd has. `warn` is told what has no effect.
 ///
 /// # Errors
 /// When the configuration file cannot be read.
@@ -153,7 +155,8 @@ fn read_file(
     read: impl Fn(&Path) -> io::Result<String>,
     warn: &mut dyn FnMut(String),
 ) -> Result<Vec<Word>, ConfigFileError> {
-    let file = settings::path("--config-file", written, settings::clean(written), warn).unwrap_or(written);
+    let file =
+        settings::path("--config-file", written, settings::clean(written), warn).unwrap_or(written);
     let text = read(Path::new(file)).map_err(file::Problem::from);
     let words = text.and_then(|text| file::flags(node, &text, warn));
     words.map_err(|problem| ConfigFileError {
@@ -252,7 +255,8 @@ fn variable_of(name: &str) -> String {
     format!("ETCD_{}", name.replace('-', "_").to_uppercase())
 }
 
-/// Finds the known flags, with one or two dashes. What is not known stays as it is, for clap to report.
+/// Finds the known flags, with one or two dashes. What is not known stays as it is, for clap to
+/// report.
 fn words(node: &Command, arguments: impl IntoIterator<Item = OsString>) -> Vec<Word> {
     let mut arguments = arguments.into_iter();
     let mut words = Vec::new();
@@ -266,7 +270,8 @@ fn words(node: &Command, arguments: impl IntoIterator<Item = OsString>) -> Vec<W
                 return Some((name.to_owned(), value, true));
             }
             let arg = find(node, name)?;
-            let takes_next = !arg.is_require_equals_set() && !matches!(arg.get_action(), ArgAction::SetTrue);
+            let takes_next =
+                !arg.is_require_equals_set() && !matches!(arg.get_action(), ArgAction::SetTrue);
             Some((arg.get_long()?.to_owned(), value, takes_next))
         });
         let word = match flag {
@@ -321,7 +326,10 @@ mod tests {
                 "--initial-cluster= --experimental-initial-corrupt-check=F",
                 "--initial-corrupt-check=false",
             ),
-            ("--leave-on-terminate --zone z", "--leave-on-terminate --zone=z"),
+            (
+                "--leave-on-terminate --zone z",
+                "--leave-on-terminate --zone=z",
+            ),
             ("-h --no-such-flag x --name", "-h --no-such-flag x --name"),
         ] {
             assert_eq!(rewritten(line, &[], ""), expected, "{line}");
@@ -352,7 +360,10 @@ mod tests {
         ] {
             assert_eq!(rewritten(line, &[], ""), expected);
         }
-        let variables = [("QUORATE_SNAPSHOT_COUNT", "0"), ("ETCD_SNAPSHOT_COUNT", "7")];
+        let variables = [
+            ("QUORATE_SNAPSHOT_COUNT", "0"),
+            ("ETCD_SNAPSHOT_COUNT", "7"),
+        ];
         assert_eq!(rewritten("", &variables, ""), "--snapshot-count=500000");
     }
 

@@ -1,10 +1,12 @@
 //! etcd's flags for the form of the log, and for where it goes. The program sets the log up.
 
-/// Log flags. Their values are not checked here, because a node starts even if it cannot use them, and warns.
+/// Log flags. Their values are not checked here, because a node starts even if it cannot use them,
+/// and warns.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]
 pub struct LogArgs {
-    /// Format of log lines: console for text, or json for objects with etcd's fields [default: console]
+    /// Format of log lines: console for text, or json for objects with etcd's fields [default:
+    /// console]
     #[arg(long, env = "QUORATE_LOG_FORMAT", value_name = "FORMAT")]
     pub log_format: Option<String>,
     /// With zap, the default of --log-format is json, as in etcd
@@ -28,8 +30,8 @@ pub struct LogArgs {
         default_missing_value = "true"
     )]
     pub enable_log_rotation: bool,
-    /// Size of a full log file in MiB, and how many old files to keep for how many days; 0 for no limit on old files
-    /// [default: {"maxsize": 100, "maxbackups": 0, "maxage": 0}]
+    /// Size of a full log file in MiB, and how many old files to keep for how many days; 0 for no
+    /// limit on old files [default: {"maxsize": 100, "maxbackups": 0, "maxage": 0}]
     #[arg(long, env = "QUORATE_LOG_ROTATION_CONFIG_JSON", value_name = "JSON")]
     pub log_rotation_config_json: Option<String>,
 }

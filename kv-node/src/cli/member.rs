@@ -48,7 +48,11 @@ impl Args {
         } else {
             remembered::DEFAULT_NAME
         };
-        let name = self.name.as_deref().map(clean).filter(|name| !name.is_empty());
+        let name = self
+            .name
+            .as_deref()
+            .map(clean)
+            .filter(|name| !name.is_empty());
         if let Some(warning) = name.and_then(|name| doubts("--name", name)) {
             tracing::warn!("{warning}");
         }
@@ -69,7 +73,11 @@ impl Args {
         })
     }
 
-    pub(super) fn bootstrap(&self, name: &str, peer_urls: &[String]) -> Result<Bootstrap, ConfigError> {
+    pub(super) fn bootstrap(
+        &self,
+        name: &str,
+        peer_urls: &[String],
+    ) -> Result<Bootstrap, ConfigError> {
         if !self.discovery_srv.is_empty() {
             if !self.join.is_empty() || !self.initial_cluster.is_empty() {
                 return Err(ConfigError::MembersTwice);
@@ -97,7 +105,9 @@ impl Args {
         let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
         // Templates leave a comma after the last member.
         for pair in self.initial_cluster.iter().filter(|pair| !pair.is_empty()) {
-            let parts = pair.split_once('=').map(|(name, url)| (clean(name), clean(url)));
+            let parts = pair
+                .split_once('=')
+                .map(|(name, url)| (clean(name), clean(url)));
             let Some((name, url)) = parts.filter(|(name, _)| !name.is_empty()) else {
                 return Err(ConfigError::InitialCluster(pair.clone()));
             };
@@ -106,8 +116,8 @@ impl Args {
                 .iter()
                 .any(|(other, urls)| other != name && urls.contains(&url))
             {
-                // etcd exits here. Only warn, because the other members can form a quorum, and earlier
-                // releases accepted this.
+                // etcd exits here. Only warn, because the other members can form a quorum, and
+                // earlier releases accepted this.
                 tracing::warn!(
                     "--initial-cluster has duplicate url {url}: only one of these members can run"
                 );
@@ -128,7 +138,10 @@ impl Args {
 
 /// This machine's name, as other machines on its network know it.
 pub(super) fn host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
+    rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned()
 }
 
 /// Adds `https://` to a host without a scheme if this node's own peer URLs use TLS.

@@ -1,5 +1,5 @@
-//! The command line of a node. Flags that etcd also has keep etcd's names, so that a script that starts etcd can
-//! start `quorate node` instead.
+//! The command line of a node. Flags that etcd also has keep etcd's names, so that a script that
+//! starts etcd can start `quorate node` instead.
 //!
 //! May import `api` and the layers below it, whose options it collects.
 //!

@@ -1,8 +1,8 @@
-//! Completes the flags with what the data directory knows. The directory is only read here: the node locks it later, and
-//! reports what is wrong with it then.
+//! Completes the flags with what the data directory knows. The directory is only read here: the
+//! node locks it later, and reports what is wrong with it then.
 //!
-//! This happens before there are `Settings`, because only the command line knows which values the operator gave. The rules
-//! are in [`crate::data_dir::last_start`].
+//! This happens before there are `Settings`, because only the command line knows which values the
+//! operator gave. The rules are in [`crate::data_dir::last_start`].
 
 use std::{
     collections::BTreeSet,
@@ -26,7 +26,8 @@ pub(super) const DEFAULT_NAME: &str = "default";
 /// The extension of default data directories.
 pub(super) const EXTENSION: &str = "quorate";
 
-/// NAME.quorate in `parent`, unless the data of this node are in another directory there, and the caller would miss them.
+/// NAME.quorate in `parent`, unless the data of this node are in another directory there, and the
+/// caller would miss them.
 pub(super) fn default_data_dir(parent: &Path, flags: &LastStart) -> Result<PathBuf, ConfigError> {
     let name = &flags.name;
     let own = parent.join(format!("{name}.{EXTENSION}"));
@@ -50,7 +51,8 @@ pub(super) fn default_data_dir(parent: &Path, flags: &LastStart) -> Result<PathB
     }
 }
 
-/// The unused directories that are named after a default name, such as an earlier name of this host.
+/// The unused directories that are named after a default name, such as an earlier name of this
+/// host.
 fn unnamed_dirs(parent: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(Path::new(".").join(parent))
         .into_iter()
@@ -60,12 +62,17 @@ fn unnamed_dirs(parent: &Path) -> Vec<PathBuf> {
     let is_unnamed = |dir: &PathBuf| {
         let last_start = DataDir::peek(dir).and_then(|identity| identity.last_start);
         match last_start {
-            Some(last) => last.is_unnamed && dir.file_stem().is_some_and(|stem| *stem == *last.name),
+            Some(last) => {
+                last.is_unnamed && dir.file_stem().is_some_and(|stem| *stem == *last.name)
+            }
             None => dir.file_stem().is_some_and(|stem| stem == DEFAULT_NAME),
         }
     };
     let mut dirs: Vec<PathBuf> = dirs
-        .filter(|dir| dir.extension().is_some_and(|extension| extension == EXTENSION))
+        .filter(|dir| {
+            dir.extension()
+                .is_some_and(|extension| extension == EXTENSION)
+        })
         .filter(|dir| is_unnamed(dir) && !DataDir::is_locked(dir))
         .collect();
     dirs.sort();
@@ -77,9 +84,11 @@ pub(super) fn member_in(dir: &Path) -> Option<Identity> {
     DataDir::peek(dir).filter(|identity| identity.cluster_id.is_some() && !identity.removed)
 }
 
-/// The member that `snapshot restore` has created in a data directory, until its node has loaded the backup.
+/// The member that `snapshot restore` has created in a data directory, until its node has loaded
+/// the backup.
 pub(super) fn founder_in(dir: &Path) -> Result<Option<Founder>, ConfigError> {
-    // The node locks only a subdirectory of a shared directory, so it would not notice this later. It does report other errors then.
+    // The node locks only a subdirectory of a shared directory, so it would not notice this later.
+    // It does report other errors then.
     if let Err(unfinished @ DirError::Unfinished(_)) = DataDir::check_finished(dir) {
         return Err(unfinished.into());
     }
@@ -95,14 +104,23 @@ pub(super) fn founder_in(dir: &Path) -> Result<Option<Founder>, ConfigError> {
     Ok(None)
 }
 
-/// How a restored member describes itself. As in etcd, flags that describe the old cluster have no effect.
+/// How a restored member describes itself. As in etcd, flags that describe the old cluster have no
+/// effect.
 pub(super) fn restored(founder: &Founder, flags: LastStart) -> Result<LastStart, ConfigError> {
-    if !flags.is_unnamed && flags.name != founder.name && founder.members.contains_key(&flags.name) {
-        return Err(ConfigError::RestoredForOther(founder.name.clone(), flags.name));
+    if !flags.is_unnamed && flags.name != founder.name && founder.members.contains_key(&flags.name)
+    {
+        return Err(ConfigError::RestoredForOther(
+            founder.name.clone(),
+            flags.name,
+        ));
     }
-    let urls = founder.members.get(&founder.name).cloned().unwrap_or_default();
-    let is_stale =
-        !flags.peer.is_derived && BTreeSet::from_iter(&flags.peer.urls) != BTreeSet::from_iter(&urls);
+    let urls = founder
+        .members
+        .get(&founder.name)
+        .cloned()
+        .unwrap_or_default();
+    let is_stale = !flags.peer.is_derived
+        && BTreeSet::from_iter(&flags.peer.urls) != BTreeSet::from_iter(&urls);
     if is_stale {
         tracing::warn!(
             peer_urls = urls.join(","),
@@ -117,7 +135,11 @@ pub(super) fn restored(founder: &Founder, flags: LastStart) -> Result<LastStart,
             urls,
             listen: flags.peer.listen,
             is_derived: false,
-            stale: if is_stale { flags.peer.urls } else { Vec::new() },
+            stale: if is_stale {
+                flags.peer.urls
+            } else {
+                Vec::new()
+            },
         },
         ..flags
     })
@@ -157,7 +179,11 @@ pub(super) fn restarted(identity: &Identity, flags: LastStart, is_dynamic: bool)
         );
     }
     LastStart {
-        name: if flags.is_unnamed { last.name } else { flags.name },
+        name: if flags.is_unnamed {
+            last.name
+        } else {
+            flags.name
+        },
         is_unnamed: flags.is_unnamed && last.is_unnamed,
         zone: if flags.zone.is_empty() {
             last.zone
@@ -169,10 +195,13 @@ pub(super) fn restarted(identity: &Identity, flags: LastStart, is_dynamic: bool)
     }
 }
 
-/// The address that a client has given a member, if it still holds and the node does not listen on exactly that.
+/// The address that a client has given a member, if it still holds and the node does not listen on
+/// exactly that.
 fn updated_elsewhere<'a>(member: &'a Member, own: &Advertised) -> Option<&'a String> {
     let holds = member.advertised_peer_urls == own.urls && !member.is_moving();
-    member.address().filter(|url| holds && !own.listen.contains(url))
+    member
+        .address()
+        .filter(|url| holds && !own.listen.contains(url))
 }
 
 #[cfg(test)]

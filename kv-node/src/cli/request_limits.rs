@@ -1,5 +1,5 @@
-//! `--max-request-bytes` and `--max-txn-ops`. Set-ups of etcd give them any large number to mean "no limit", but the public
-//! fields for them are narrow.
+//! `--max-request-bytes` and `--max-txn-ops`. Set-ups of etcd give them any large number to mean
+//! "no limit", but the public fields for them are narrow.
 
 use std::num::{IntErrorKind, ParseIntError};
 
@@ -11,10 +11,12 @@ use crate::format::MAX_ENTRY_BYTES;
 const REQUEST_BYTES_MIN: u64 = 1024;
 
 fn at_least(min: u64, text: &str) -> Result<u64, String> {
-    let number = text.parse().or_else(|error: ParseIntError| match error.kind() {
-        IntErrorKind::PosOverflow => Ok(u64::MAX),
-        _ => Err(error),
-    });
+    let number = text
+        .parse()
+        .or_else(|error: ParseIntError| match error.kind() {
+            IntErrorKind::PosOverflow => Ok(u64::MAX),
+            _ => Err(error),
+        });
     let number = number.ok().filter(|number| *number >= min);
     number.ok_or_else(|| format!("expected a whole number of at least {min}"))
 }
@@ -24,7 +26,8 @@ pub(super) fn request_bytes(text: &str) -> Result<u32, String> {
     at_least(REQUEST_BYTES_MIN, text).map(|bytes| bytes.try_into().unwrap_or(u32::MAX))
 }
 
-/// The limit that follows from `--max-request-bytes`. A write is one entry of the log, and no release can read larger ones.
+/// The limit that follows from `--max-request-bytes`. A write is one entry of the log, and no
+/// release can read larger ones.
 pub(super) fn request_bytes_in_effect(given: u32) -> usize {
     let given = given as usize;
     if given > MAX_ENTRY_BYTES {
@@ -69,7 +72,9 @@ impl clap::FromArgMatches for TxnOps {
     fn from_arg_matches(matches: &ArgMatches) -> Result<TxnOps, Error> {
         let given = matches.get_raw("max_txn_ops").into_iter().flatten().last();
         let ops = given.and_then(|text| at_least(1, text.to_str()?).ok());
-        Ok(TxnOps(ops.map_or(0, |ops| ops.try_into().unwrap_or(usize::MAX))))
+        Ok(TxnOps(
+            ops.map_or(0, |ops| ops.try_into().unwrap_or(usize::MAX)),
+        ))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {

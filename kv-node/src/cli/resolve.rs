@@ -3,7 +3,8 @@
 use std::{path::Path, time::Duration};
 
 use super::{
-    Args, ConfigError, error::ELECTION_HEARTBEATS_MIN, remembered, request_limits, settings::Settings,
+    Args, ConfigError, error::ELECTION_HEARTBEATS_MIN, remembered, request_limits,
+    settings::Settings,
 };
 use crate::{
     api::Browsers,
@@ -27,7 +28,8 @@ const LOG_BYTES_MAX: u64 = 2 << 30;
 const SNAPSHOT_COUNT_MIN: u64 = 10;
 
 impl Args {
-    /// The settings that these arguments describe. What they leave open about the member is taken from its data directory.
+    /// The settings that these arguments describe. What they leave open about the member is taken
+    /// from its data directory.
     pub(crate) fn settings(self) -> Result<Settings, ConfigError> {
         let copies = self.copies.options()?;
         let formats = self.compatibility.formats(&copies)?;
@@ -53,7 +55,8 @@ impl Args {
         }
         let flags = self.describe(&listen_client, &listen_peer)?;
         let data_dir = self.data_dir(&flags)?;
-        // Replicas that share a directory have no identity: any of them continues as any member, under its own name.
+        // Replicas that share a directory have no identity: any of them continues as any member,
+        // under its own name.
         let member = remembered::member_in(&data_dir).filter(|_| !self.shared_data_dir);
         let founder = remembered::founder_in(&data_dir)?;
         let own = match (&founder, &member) {
@@ -78,7 +81,11 @@ impl Args {
         let own_urls = [&client_urls[..], &peer_urls].concat();
         let known = member.iter().flat_map(|identity| identity.members.values());
         let mut dialed = bootstrap.urls();
-        dialed.extend(known.flat_map(|member| &member.peer_urls).map(String::as_str));
+        dialed.extend(
+            known
+                .flat_map(|member| &member.peer_urls)
+                .map(String::as_str),
+        );
         let tls = self
             .tls
             .config(&listen_client, &listen_peer, &own_urls, &dialed)?;

@@ -23,7 +23,8 @@ use crate::{
     telemetry::audit::AuditOptions,
 };
 
-/// The settings of a node. A new one is a field here, because most types of the existing fields are released.
+/// The settings of a node. A new one is a field here, because most types of the existing fields are
+/// released.
 #[derive(Clone)]
 pub struct Settings {
     /// The member's name.
@@ -64,7 +65,8 @@ pub struct Settings {
     pub corruption_checks: CorruptionChecks,
     /// Time between heartbeats.
     pub heartbeat_interval_ms: u64,
-    /// How long a leader may be silent before another is elected. One that has died is replaced sooner.
+    /// How long a leader may be silent before another is elected. One that has died is replaced
+    /// sooner.
     pub election_timeout_ms: u64,
     /// The healthy voter with the highest priority leads.
     pub leader_priority: u8,
@@ -74,7 +76,8 @@ pub struct Settings {
     pub etcd_version: EtcdVersion,
     /// Number of log entries between two snapshots.
     pub snapshot_count: u64,
-    /// Limit of the log on disk, even if it has few entries. The log of a small store is purged long before.
+    /// Limit of the log on disk, even if it has few entries. The log of a small store is purged
+    /// long before.
     pub log_bytes_max: u64,
     /// Interval of progress notifications on idle watches that requested them.
     pub watch_progress_interval: Duration,
@@ -128,8 +131,8 @@ impl Settings {
         i64::try_from((self.election_timeout_ms * 3 / 2).div_ceil(1000)).unwrap_or(i64::MAX)
     }
 
-    /// The flags that must be the same on all members, because any of them can lead or get a request. Paths are left out, and so is
-    /// whatever may be secret.
+    /// The flags that must be the same on all members, because any of them can lead or get a
+    /// request. Paths are left out, and so is whatever may be secret.
     pub(crate) fn shared(&self) -> BTreeMap<String, String> {
         let seconds = |time: Duration| format!("{}s", time.as_secs());
         let off = || "not set".to_owned();
@@ -143,14 +146,23 @@ impl Settings {
         };
         let backups = self.backups.as_ref();
         let flags = [
-            ("--heartbeat-interval", self.heartbeat_interval_ms.to_string()),
+            (
+                "--heartbeat-interval",
+                self.heartbeat_interval_ms.to_string(),
+            ),
             ("--election-timeout", self.election_timeout_ms.to_string()),
             ("--quota-backend-bytes", self.quota_bytes.to_string()),
-            ("--max-request-bytes", self.limits.max_request_bytes.to_string()),
+            (
+                "--max-request-bytes",
+                self.limits.max_request_bytes.to_string(),
+            ),
             ("--max-txn-ops", self.limits.max_txn_ops.to_string()),
             ("--auto-compaction-retention", retention.unwrap_or_else(off)),
             ("--auth-token", tokens),
-            ("--backup-dir", backups.map_or_else(off, |_| "set".to_owned())),
+            (
+                "--backup-dir",
+                backups.map_or_else(off, |_| "set".to_owned()),
+            ),
             ("--min-voters", self.autopilot.min_voters.to_string()),
             ("--max-voters", self.autopilot.max_voters.to_string()),
             (

@@ -1,5 +1,6 @@
-//! Keeps a node from starting with an empty store while its data are in a directory whose name differs only by stray characters. etcd and
-//! earlier releases create such directories if a value has a carriage return or quotes.
+//! Keeps a node from starting with an empty store while its data are in a directory whose name
+//! differs only by stray characters. etcd and earlier releases create such directories if a value
+//! has a carriage return or quotes.
 
 use std::{
     fs,
@@ -11,7 +12,8 @@ use kv_process::settings::{self, clean, has_contents};
 use super::{ConfigError, remembered::EXTENSION};
 use crate::data_dir::identity::DataDir;
 
-/// The default data directory: `dir`, or the one that an earlier release has named after `--name` as it is `written`.
+/// The default data directory: `dir`, or the one that an earlier release has named after `--name`
+/// as it is `written`.
 pub(super) fn default_dir(dir: PathBuf, written: Option<&str>) -> Result<PathBuf, ConfigError> {
     let Some(written) = written.filter(|written| clean(written) != *written) else {
         return Ok(dir);
@@ -48,30 +50,40 @@ pub(super) fn default_instead_of(dir: &Path) -> Option<PathBuf> {
     }
     let others = fs::read_dir(".").ok()?.flatten().map(|entry| entry.path());
     others
-        .filter(|other| other.extension().is_some_and(|extension| extension == EXTENSION))
+        .filter(|other| {
+            other
+                .extension()
+                .is_some_and(|extension| extension == EXTENSION)
+        })
         .filter(|other| DataDir::is_used(other) && !DataDir::is_locked(other))
         .min()
 }
 
-/// The paths that differ from `dir` only by stray characters. They exclude `dir`, which a node that shares it may fill at any moment.
+/// The paths that differ from `dir` only by stray characters. They exclude `dir`, which a node that
+/// shares it may fill at any moment.
 fn similar_paths(dir: &Path) -> Vec<PathBuf> {
     let mut paths = [spellings(dir), siblings(dir)].concat();
     paths.retain(|path| path != dir);
     paths
 }
 
-/// The path with something in front of it, which makes it relative, and without a comment that an env file has left in it.
+/// The path with something in front of it, which makes it relative, and without a comment that an
+/// env file has left in it.
 fn spellings(dir: &Path) -> Vec<PathBuf> {
     let text = dir.to_string_lossy();
     let around = [("\"", "\""), ("'", "'"), (" ", "")];
-    let padded = around
-        .into_iter()
-        .flat_map(|(before, after)| ["", "\r", " "].map(|end| format!("{before}{text}{after}{end}").into()));
+    let padded = around.into_iter().flat_map(|(before, after)| {
+        ["", "\r", " "].map(|end| format!("{before}{text}{after}{end}").into())
+    });
     let uncommented = text.split_once(" #").map(|(path, _)| clean(path).into());
-    padded.chain(uncommented).chain([bare(&text).into()]).collect()
+    padded
+        .chain(uncommented)
+        .chain([bare(&text).into()])
+        .collect()
 }
 
-/// A path without what is left of the syntax around it: half a pair of quotes, a separator, or an escaped line end.
+/// A path without what is left of the syntax around it: half a pair of quotes, a separator, or an
+/// escaped line end.
 fn bare(path: &str) -> &str {
     let path = path.trim_end_matches("\\n").trim_end_matches("\\r");
     path.trim_matches(|c: char| c.is_whitespace() || "\"'`“”‘’;,\\".contains(c))
@@ -86,7 +98,9 @@ fn siblings(dir: &Path) -> Vec<PathBuf> {
         Some(stem) => name == &*format!("{}.{EXTENSION}", clean(stem)),
         None => name == bare(clean(other)),
     };
-    let entries = fs::read_dir(Path::new(".").join(parent)).into_iter().flatten();
+    let entries = fs::read_dir(Path::new(".").join(parent))
+        .into_iter()
+        .flatten();
     let names = entries
         .flatten()
         .filter_map(|entry| entry.file_name().into_string().ok());

@@ -33,7 +33,11 @@ fn a_release_to_stay_compatible_with_limits_the_formats() {
         store_format(&[""]),
         Ok(crate::format::protocol::Formats::NEWEST.store)
     );
-    assert!(store_format(&["3"]).unwrap_err().contains("--compatible-with"));
+    assert!(
+        store_format(&["3"])
+            .unwrap_err()
+            .contains("--compatible-with")
+    );
     let standby = store_format(&["0.1.1", "--standby-of", "file:///"]);
     assert!(standby.unwrap_err().contains("cannot read the log"));
 }
@@ -76,7 +80,11 @@ fn limits_of_requests_may_be_as_large_as_in_etcd() {
         ("1024", "1", (1024, 1)),
         ("33554432", "65535", (32 << 20, 65_535)),
         ("104857600", "100000", (32 << 20, 100_000)),
-        ("10737418240", "99999999999999999999", (32 << 20, usize::MAX)),
+        (
+            "10737418240",
+            "99999999999999999999",
+            (32 << 20, usize::MAX),
+        ),
     ] {
         let line = format!("--max-request-bytes {bytes} --max-txn-ops {ops}");
         let limits = config(&line).unwrap().limits;
@@ -94,7 +102,8 @@ fn takes_etcds_flags_that_change_nothing() {
 #[test]
 fn advertises_the_host_name_for_all_addresses() {
     let config =
-        config("--listen-client-urls http://0.0.0.0:2379 --join kv-node --bootstrap-expect 3").unwrap();
+        config("--listen-client-urls http://0.0.0.0:2379 --join kv-node --bootstrap-expect 3")
+            .unwrap();
     assert_eq!(config.client_urls, [format!("http://{}:2379", host_name())]);
     assert_eq!(
         config.bootstrap,
@@ -124,11 +133,20 @@ fn takes_http_and_https() {
          --peer-client-cert-auth --join kv-node",
     )
     .unwrap();
-    let client_urls = ["http://127.0.0.1:1", "https://127.0.0.1:1", "https://127.0.0.1:2"];
+    let client_urls = [
+        "http://127.0.0.1:1",
+        "https://127.0.0.1:1",
+        "https://127.0.0.1:2",
+    ];
     assert_eq!(config.client_urls, client_urls);
     assert_eq!(config.listen_client.len(), 2);
     assert_eq!(config.peer_urls, [format!("https://{}:3", host_name())]);
-    assert!(config.tls.client.is_some_and(|files| files.trusted_ca.is_none()));
+    assert!(
+        config
+            .tls
+            .client
+            .is_some_and(|files| files.trusted_ca.is_none())
+    );
     assert!(
         config
             .tls
@@ -143,9 +161,10 @@ fn takes_http_and_https() {
 
 #[test]
 fn takes_unix_sockets() {
-    let both =
-        config("--listen-client-urls unix:///run/q.sock,unixs:///run/q.sock,http://127.0.0.1:1 --auto-tls")
-            .unwrap();
+    let both = config(
+        "--listen-client-urls unix:///run/q.sock,unixs:///run/q.sock,http://127.0.0.1:1 --auto-tls",
+    )
+    .unwrap();
     let Listen {
         address,
         is_socket,
@@ -179,7 +198,10 @@ fn members_are_given_up_after_a_while_or_never() {
 #[test]
 fn bad_values_name_the_flag() {
     for (line, expected) in [
-        ("--listen-client-urls 127.0.0.1:2379", "--listen-client-urls"),
+        (
+            "--listen-client-urls 127.0.0.1:2379",
+            "--listen-client-urls",
+        ),
         ("--listen-peer-urls http://127.0.0.1", "has no port"),
         (
             "--listen-peer-urls unix:///run/q.sock",
@@ -235,7 +257,10 @@ fn bad_values_name_the_flag() {
             "--tls-max-version TLS1.2 --cipher-suites TLS_RSA_WITH_AES_128_CBC_SHA",
             "none of them is supported",
         ),
-        ("--cipher-suites AES", "\"AES\" is not the name of a cipher suite"),
+        (
+            "--cipher-suites AES",
+            "\"AES\" is not the name of a cipher suite",
+        ),
         ("--initial-cluster nonsense", "is not NAME=URL"),
         (
             "--heartbeat-interval 200 --election-timeout 300",
@@ -247,7 +272,10 @@ fn bad_values_name_the_flag() {
             "--auto-compaction-retention \"all\": expected a number of revisions",
         ),
         ("--reap-after 1s", "is too short"),
-        ("--cors app.example", "--cors: \"app.example\" is not an origin"),
+        (
+            "--cors app.example",
+            "--cors: \"app.example\" is not an origin",
+        ),
         ("--join n1,ftp://n2", "--join"),
         ("--join n1:port", "--join"),
         ("--no-such-flag", "--no-such-flag"),

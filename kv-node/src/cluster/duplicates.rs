@@ -1,11 +1,13 @@
-//! Keeps a second process with a member's identity, such as a restored copy of its disk, from displacing the member.
+//! Keeps a second process with a member's identity, such as a restored copy of its disk, from
+//! displacing the member.
 //!
-//! A copy at another address looks exactly like a member that has moved. The only difference is that the member still responds at its
-//! listed address, so that is checked in three places:
+//! A copy at another address looks exactly like a member that has moved. The only difference is
+//! that the member still responds at its listed address, so that is checked in three places:
 //!
 //! - A starting node asks the address that its own disk lists.
-//! - It then has the other members ask the address that they list, because its disk may be outdated, or its network incomplete. If its
-//!   address is new, it neither campaigns nor leaves until one of them has done so. Nobody asks for its vote at an unlisted address.
+//! - It then has the other members ask the address that they list, because its disk may be
+//!   outdated, or its network incomplete. If its address is new, it neither campaigns nor leaves
+//!   until one of them has done so. Nobody asks for its vote at an unlisted address.
 //! - The leader asks before it changes a member's name or addresses, see [`super::membership`].
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -72,16 +74,19 @@ impl DuplicateCheck {
         self.as_member(url, hello, id)
     }
 
-    /// The process that has sent a response, if it runs as this member. Another node may have the address now, as when containers swap theirs.
+    /// The process that has sent a response, if it runs as this member. Another node may have the
+    /// address now, as when containers swap theirs.
     pub(crate) fn as_member(&self, url: &str, hello: Hello, id: u64) -> Option<Process> {
-        let is_member = hello.seen.node_id == id && hello.seen.cluster_id == self.own_hello().seen.cluster_id;
+        let is_member =
+            hello.seen.node_id == id && hello.seen.cluster_id == self.own_hello().seen.cluster_id;
         is_member.then(|| Process {
             url: url.to_owned(),
             hello,
         })
     }
 
-    /// The process at the listed address of a member. The wait is short, because an abandoned address often drops all packets.
+    /// The process at the listed address of a member. The wait is short, because an abandoned
+    /// address often drops all packets.
     pub(crate) async fn listed_process(&self, id: u64, listed: &Member) -> Option<Process> {
         planted!("copy-displaces-member" => return None);
         let process = timeout(self.election / 2, self.process_at(listed.address()?, id))
@@ -91,7 +96,8 @@ impl DuplicateCheck {
         (is_own || !self.has_other_lineage(&process.url).await).then_some(process)
     }
 
-    /// Whether a node merely has the same IDs, which a static list gives to the wiped machine from which a member has moved away.
+    /// Whether a node merely has the same IDs, which a static list gives to the wiped machine from
+    /// which a member has moved away.
     pub(crate) async fn has_other_lineage(&self, url: &str) -> bool {
         let Some(lineage) = self.history.lineage() else {
             return false;
@@ -112,8 +118,11 @@ impl DuplicateCheck {
             return Ok(());
         };
         match self.listed_process(own.seen.node_id, listed).await {
-            // The copy of a single node has no peers to mislead, and may be started to inspect its data.
-            Some(other) if other.hello.instance != own.instance && other.hello.members.len() > 1 => {
+            // The copy of a single node has no peers to mislead, and may be started to inspect its
+            // data.
+            Some(other)
+                if other.hello.instance != own.instance && other.hello.members.len() > 1 =>
+            {
                 Err(other.into_refusal())
             }
             _ => Ok(()),
@@ -128,7 +137,8 @@ impl DuplicateCheck {
         listed.is_some_and(|listed| !listed.shares_url(&own.seen.member.peer_urls))
     }
 
-    /// Asks the other members until one has checked this member's listed address, or this node has caught up.
+    /// Asks the other members until one has checked this member's listed address, or this node has
+    /// caught up.
     ///
     /// # Errors
     /// If another process runs there as this member.
@@ -169,10 +179,14 @@ impl DuplicateCheck {
         let mut answers: FuturesUnordered<_> = calls.collect();
         while let Some(answer) = answers.next().await {
             match answer {
-                Ok(Some(other)) if other.hello.instance != own.instance => return Err(other.into_refusal()),
+                Ok(Some(other)) if other.hello.instance != own.instance => {
+                    return Err(other.into_refusal());
+                }
                 // A member must be able to move while the others run an earlier release.
                 Ok(_) | Err(ControlError::Unsupported { .. }) => return Ok(true),
-                Err(error) => tracing::debug!(%error, "a peer has not checked this member's address"),
+                Err(error) => {
+                    tracing::debug!(%error, "a peer has not checked this member's address")
+                }
             }
         }
         Ok(false)
@@ -180,20 +194,26 @@ impl DuplicateCheck {
 
     /// Adds the call with which other members ask this one.
     pub(crate) fn add_to(&self, calls: Calls) -> Calls {
-        calls.within_history(CALL, &self.history, self, |check, asked: Question| async move {
-            let own = check.own_hello();
-            if asked.cluster_id != own.seen.cluster_id || asked.node_id == own.seen.node_id {
-                return Err(for_another_member());
-            }
-            // Without client URLs, the entry comes from flags, and not from a member that has run in this cluster.
-            let listed = own
-                .members
-                .get(&asked.node_id)
-                .filter(|listed| !listed.client_urls.is_empty());
-            Ok(match listed {
-                Some(listed) => check.listed_process(asked.node_id, listed).await,
-                None => None,
-            })
-        })
+        calls.within_history(
+            CALL,
+            &self.history,
+            self,
+            |check, asked: Question| async move {
+                let own = check.own_hello();
+                if asked.cluster_id != own.seen.cluster_id || asked.node_id == own.seen.node_id {
+                    return Err(for_another_member());
+                }
+                // Without client URLs, the entry comes from flags, and not from a member that has
+                // run in this cluster.
+                let listed = own
+                    .members
+                    .get(&asked.node_id)
+                    .filter(|listed| !listed.client_urls.is_empty());
+                Ok(match listed {
+                    Some(listed) => check.listed_process(asked.node_id, listed).await,
+                    None => None,
+                })
+            },
+        )
     }
 }

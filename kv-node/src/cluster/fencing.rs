@@ -1,9 +1,9 @@
 //! Finds out whether `recover` has replaced this node's cluster.
 //!
-//! All members of a recovered cluster name its predecessors in their response to `hello`. They never call the old
-//! members: those ask at the addresses of their own peers. A practice recovery runs at another address, so
-//! production never hears of it. Even at such an address, it is no successor while the member from whose data it
-//! was created still responds.
+//! All members of a recovered cluster name its predecessors in their response to `hello`. They
+//! never call the old members: those ask at the addresses of their own peers. A practice recovery
+//! runs at another address, so production never hears of it. Even at such an address, it is no
+//! successor while the member from whose data it was created still responds.
 
 use std::time::Duration;
 
@@ -37,7 +37,12 @@ pub(crate) async fn ask_members(
             calls.push(timeout(limit, client.hello_from(caller, url)));
         }
     }
-    join_all(calls).await.into_iter().flatten().flatten().collect()
+    join_all(calls)
+        .await
+        .into_iter()
+        .flatten()
+        .flatten()
+        .collect()
 }
 
 /// The ID of the cluster that has replaced this node's cluster, according to these responses.
@@ -57,13 +62,14 @@ fn is_replaced(own: &Identity, predecessor: &Predecessor, responses: &[Hello]) -
 
     match predecessor.survivor_id {
         Some(survivor_id) => is_missing(own, survivor_id, responses),
-        // No member has supplied the data. If all of them respond, the new cluster has taken nobody's place.
+        // No member has supplied the data. If all of them respond, the new cluster has taken
+        // nobody's place.
         None => own.members.keys().any(|id| is_missing(own, *id, responses)),
     }
 }
 
-/// Whether a member has not responded. A removed member is not missing: a recovery from its directory says
-/// nothing about the cluster that has moved on.
+/// Whether a member has not responded. A removed member is not missing: a recovery from its
+/// directory says nothing about the cluster that has moved on.
 fn is_missing(own: &Identity, member_id: u64, responses: &[Hello]) -> bool {
     let has_responded = responses
         .iter()

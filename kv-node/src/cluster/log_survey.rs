@@ -1,13 +1,16 @@
-//! Exchanges log summaries with the other members, from which [`crate::consensus::raft::forks`] detects forked histories.
+//! Exchanges log summaries with the other members, from which [`crate::consensus::raft::forks`]
+//! detects forked histories.
 //!
-//! A rejected call makes both members ask the others for their summaries. A node also stores the address of a caller with a conflicting log,
-//! because an initial member that has lost its disk knows none of the members that joined later.
+//! A rejected call makes both members ask the others for their summaries. A node also stores the
+//! address of a caller with a conflicting log, because an initial member that has lost its disk
+//! knows none of the members that joined later.
 //!
-//! Both the question and the answer carry all remembered terms if their receiver is too far behind for a short summary. So it does not
-//! matter which of the two members can call the other.
+//! Both the question and the answer carry all remembered terms if their receiver is too far behind
+//! for a short summary. So it does not matter which of the two members can call the other.
 //!
-//! A cluster ID does not prove membership: wiped machines derive the old IDs from their flags. A node with a conflicting log is therefore
-//! ignored as an outsider, unless it is a stored member, or has joined a cluster in which this node has run.
+//! A cluster ID does not prove membership: wiped machines derive the old IDs from their flags. A
+//! node with a conflicting log is therefore ignored as an outsider, unless it is a stored member,
+//! or has joined a cluster in which this node has run.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -60,7 +63,12 @@ pub(crate) fn add_to(
             report.log = history.summary_for(Some(theirs)).or(report.log.take());
         }
 
-        let conflicts = |report: &LogReport| asked.log.as_ref().is_some_and(|log| report.conflicts_with(log));
+        let conflicts = |report: &LogReport| {
+            asked
+                .log
+                .as_ref()
+                .is_some_and(|log| report.conflicts_with(log))
+        };
         // The caller may be the only member that knows both sides.
         if report.as_ref().is_some_and(conflicts) {
             if let Some(url) = asked.request.url {
@@ -72,8 +80,9 @@ pub(crate) fn add_to(
     })
 }
 
-/// Stores the URL of a node with another history, so that this node asks it too, also after a restart. A founder that has lost its
-/// disk may have no other way to learn that the cluster has grown.
+/// Stores the URL of a node with another history, so that this node asks it too, also after a
+/// restart. A founder that has lost its disk may have no other way to learn that the cluster has
+/// grown.
 fn remember_rival(local: &mut Local, url: String) {
     let identity = local.identity();
     let is_member = identity
@@ -95,7 +104,11 @@ fn remember_rival(local: &mut Local, url: String) {
 }
 
 /// Adds the call for a node whose Raft has not started yet.
-pub(crate) fn add_while_starting(calls: Calls, history: &TermHistory, local: &Arc<Mutex<Local>>) -> Calls {
+pub(crate) fn add_while_starting(
+    calls: Calls,
+    history: &TermHistory,
+    local: &Arc<Mutex<Local>>,
+) -> Calls {
     let own = history.clone();
     let stored = local.clone();
     add_to(calls, history, local, move |cluster_id| {
@@ -117,7 +130,10 @@ pub(crate) async fn fetch_summary(
     url: &str,
     limit: Duration,
 ) -> Option<LogSummary> {
-    fetch_report(client, cluster_id, url, limit).await.ok()??.log
+    fetch_report(client, cluster_id, url, limit)
+        .await
+        .ok()??
+        .log
 }
 
 pub(super) async fn fetch_report(
@@ -139,7 +155,8 @@ pub(super) async fn fetch_report(
         .await
 }
 
-/// Asks the members that this node knows, and the nodes that its flags name: an older copy of a disk does not know the later members.
+/// Asks the members that this node knows, and the nodes that its flags name: an older copy of a
+/// disk does not know the later members.
 #[derive(Clone)]
 pub(crate) struct LogSurvey {
     pub peers: PeerLogs,
@@ -159,7 +176,10 @@ impl LogSurvey {
             let local = self.local.lock();
             (local.identity().clone(), local.seen().member)
         });
-        let others = identity.members.iter().filter(|(id, _)| **id != identity.node_id);
+        let others = identity
+            .members
+            .iter()
+            .filter(|(id, _)| **id != identity.node_id);
         let known = others.filter_map(|(id, member)| self.network.url_of(*id, member));
         let listed = self
             .listed
@@ -180,12 +200,15 @@ impl LogSurvey {
 
     async fn ask(&self, url: &str, request: &Question, own: &Identity) {
         let log = self.peers.summary_for(url);
-        // A member that is far behind follows no leader until it has these terms, so they must also pass a slow link.
+        // A member that is far behind follows no leader until it has these terms, so they must also
+        // pass a slow link.
         let terms = log.as_ref().map_or(0, |log| log.terms.len());
         let limit = self.timeout * (1 + terms / TERMS_PER_TIMEOUT) as u32;
 
         let question = &WithLog { request, log };
-        let call = self.client.call::<Option<LogReport>>(url, CALL, question, limit);
+        let call = self
+            .client
+            .call::<Option<LogReport>>(url, CALL, question, limit);
         let answer = match timeout(limit, call).await {
             Ok(Ok(Some(report))) if report.member_id != own.node_id => {
                 match self.is_outsider(url, &report, own).await {
@@ -202,7 +225,8 @@ impl LogSurvey {
         self.peers.record(url, answer);
     }
 
-    /// Whether an outsider with this cluster's ID runs at an address. It would claim that this node was removed.
+    /// Whether an outsider with this cluster's ID runs at an address. It would claim that this node
+    /// was removed.
     ///
     /// # Errors
     /// If the node there does not respond.
@@ -216,7 +240,12 @@ impl LogSurvey {
         }
     }
 
-    async fn is_outsider(&self, url: &str, report: &LogReport, own: &Identity) -> Result<bool, ControlError> {
+    async fn is_outsider(
+        &self,
+        url: &str,
+        report: &LogReport,
+        own: &Identity,
+    ) -> Result<bool, ControlError> {
         planted!("stale-flags-surveyed" => return Ok(false));
         if report.member_id != own.node_id && own.members.contains_key(&report.member_id) {
             return Ok(false);
@@ -224,7 +253,10 @@ impl LogSurvey {
 
         // A member that has joined since this node's disk was written continues its log.
         let own_log = self.peers.history().full_summary().unwrap_or_default();
-        let is_ahead = report.log.as_ref().is_some_and(|log| log.end() >= own_log.end());
+        let is_ahead = report
+            .log
+            .as_ref()
+            .is_some_and(|log| log.end() >= own_log.end());
         if is_ahead && !report.conflicts_with(&own_log) {
             return Ok(false);
         }

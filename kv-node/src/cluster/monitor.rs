@@ -1,4 +1,5 @@
-//! Measures this node's health at each tick, passes the result on to its serving state and to leader transfer, and drives autopilot.
+//! Measures this node's health at each tick, passes the result on to its serving state and to
+//! leader transfer, and drives autopilot.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -73,7 +74,11 @@ impl Monitor {
     fn sample(&self) -> Sample {
         let log = self.wal.stats();
         let (done, is_pending) = kv_store::internals::written(&self.store);
-        let flushed = self.raft.watch_log_progress().get().and_then(|at| at.last_log_id);
+        let flushed = self
+            .raft
+            .watch_log_progress()
+            .get()
+            .and_then(|at| at.last_log_id);
         let applied = self.read_index.applied_index();
         Sample {
             log: Writes {
@@ -96,12 +101,15 @@ impl Monitor {
         } else {
             limits::LEADER_LOG_STALL
         };
-        progress.log_stall() >= log_stall_max || progress.apply_stall() >= limits::LEADER_APPLY_STALL
+        progress.log_stall() >= log_stall_max
+            || progress.apply_stall() >= limits::LEADER_APPLY_STALL
     }
 
     fn set_left_behind(&self, is_behind: bool, sample: &Sample) {
         let left_behind = &self.leadership.serving().left_behind;
-        if left_behind.send_if_modified(|was| std::mem::replace(was, is_behind) != is_behind) && is_behind {
+        if left_behind.send_if_modified(|was| std::mem::replace(was, is_behind) != is_behind)
+            && is_behind
+        {
             tracing::warn!(
                 applied = sample.applied,
                 stored = sample.stored,
@@ -111,12 +119,14 @@ impl Monitor {
         }
     }
 
-    /// Whether a call to the leader is overdue. `known` is the term of the last leader that this node has followed.
+    /// Whether a call to the leader is overdue. `known` is the term of the last leader that this
+    /// node has followed.
     fn misses_leader(&self, known: &mut u64) -> bool {
         let serving = self.leadership.serving();
         let term = self.heard.signs().term;
         match self.leadership.current() {
-            // The previous leader may be back in a moment, and then the calls that it has not answered still count.
+            // The previous leader may be back in a moment, and then the calls that it has not
+            // answered still count.
             Leader::Unknown => return false,
             Leader::There(..) if term == *known => {}
             Leader::Here | Leader::There(..) => {

@@ -1,10 +1,12 @@
 //! Peer repair: a member with damaged blocks fetches the records in them from the other members.
 //!
-//! The record of a revision is the same throughout a history and never changes, so this needs neither a leader nor a quorum. A node answers as soon
-//! as its store is open, even if that is too damaged for a start: otherwise members that are all damaged would wait for each other.
+//! The record of a revision is the same throughout a history and never changes, so this needs
+//! neither a leader nor a quorum. A node answers as soon as its store is open, even if that is too
+//! damaged for a start: otherwise members that are all damaged would wait for each other.
 //!
-//! This module only transports records. `node::maintenance::repair` drives the repair in a running node, and `startup::running::store` at
-//! startup. A peer refuses callers from another cluster, or whose log has a different history.
+//! This module only transports records. `node::maintenance::repair` drives the repair in a running
+//! node, and `startup::running::store` at startup. A peer refuses callers from another cluster, or
+//! whose log has a different history.
 
 use std::{fmt::Display, sync::Arc, time::Duration};
 
@@ -21,12 +23,13 @@ use tonic::Status;
 
 use super::control::{self, Calls, ControlClient, ControlError, WithLog};
 use crate::{
-    consensus::raft::term_history::TermHistory, data_dir::identity::Identity, format::types::Member,
-    runtime::blocking::spawn_blocking, telemetry,
+    consensus::raft::term_history::TermHistory, data_dir::identity::Identity,
+    format::types::Member, runtime::blocking::spawn_blocking, telemetry,
 };
 
 const CALL: &str = "records";
-/// Timeout for one page of records. Long, because a store without a loaded state is opened for each call.
+/// Timeout for one page of records. Long, because a store without a loaded state is opened for each
+/// call.
 const RECORDS_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Serialize, Deserialize)]
@@ -76,7 +79,9 @@ impl RepairServer {
         let offered = self.0.lock_owned().await;
         let read = spawn_blocking(move || match &*offered {
             Some((cluster_id, store)) if *cluster_id == request.cluster_id => read(store, &request),
-            Some(_) => Err(Status::permission_denied("this node belongs to another cluster")),
+            Some(_) => Err(Status::permission_denied(
+                "this node belongs to another cluster",
+            )),
             None => Err(control::starting()),
         });
         read.await.map_err(failed)?
@@ -91,7 +96,8 @@ fn read(store: &Store, request: &Request) -> Result<Answer, Status> {
         next: None,
     };
     if !request.spans.is_empty() {
-        let page = repair::read_for_peer(store, &request.spans, request.with_values).map_err(failed)?;
+        let page =
+            repair::read_for_peer(store, &request.spans, request.with_values).map_err(failed)?;
         answer.page = STANDARD.encode(page.bytes);
         answer.next = page.next;
     }
@@ -153,7 +159,8 @@ impl Peers {
         self.members.is_empty()
     }
 
-    /// Asks all peers concurrently what they can provide, so that an unresponsive peer delays no other.
+    /// Asks all peers concurrently what they can provide, so that an unresponsive peer delays no
+    /// other.
     pub(crate) fn offers(&self) -> impl Stream<Item = (u64, Member, Offer)> + Unpin {
         let asked = FuturesUnordered::new();
         for (id, member) in self.members.clone() {
@@ -169,7 +176,8 @@ impl Peers {
         asked
     }
 
-    /// Adds a member's records in the ascending `spans` to `copies`. Returns false, and logs why, if not all pages have arrived.
+    /// Adds a member's records in the ascending `spans` to `copies`. Returns false, and logs why,
+    /// if not all pages have arrived.
     pub(crate) async fn fetch(
         &self,
         member: &Member,

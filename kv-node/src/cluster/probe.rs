@@ -1,4 +1,5 @@
-//! The probe with which leader transfer and the diagnosis test a link: a request of a given size, which the other member sends back.
+//! The probe with which leader transfer and the diagnosis test a link: a request of a given size,
+//! which the other member sends back.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ const CALL: &str = "probe";
 
 /// More than a jumbo frame, and less than what TCP sends in its first round trip.
 pub(crate) const SMALL_PROBE_BYTES: usize = 10 << 10;
-/// If a probe of this size passes in time, so does a value of 1 MB within the time that clients are promised.
+/// If a probe of this size passes in time, so does a value of 1 MB within the time that clients are
+/// promised.
 pub(crate) const LARGE_PROBE_BYTES: usize = 512 << 10;
 
 /// A member as the receiver of probes. Any other node at its address rejects them.
@@ -33,7 +35,11 @@ impl Receiver {
     ///
     /// # Errors
     /// If the connection fails, or another node answers.
-    pub(crate) async fn probe(self, transport: Transport, bytes: usize) -> Result<Duration, Status> {
+    pub(crate) async fn probe(
+        self,
+        transport: Transport,
+        bytes: usize,
+    ) -> Result<Duration, Status> {
         let request = ControlRequest {
             name: CALL.to_owned(),
             json: [self.header(), vec![0; bytes]].concat().into(),
@@ -48,6 +54,8 @@ impl Receiver {
     }
 
     fn header(self) -> Vec<u8> {
-        [self.cluster_id, self.member_id].map(u64::to_le_bytes).concat()
+        [self.cluster_id, self.member_id]
+            .map(u64::to_le_bytes)
+            .concat()
     }
 }

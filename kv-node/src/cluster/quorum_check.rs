@@ -29,7 +29,11 @@ pub(crate) struct QuorumCheck {
 }
 
 impl QuorumCheck {
-    pub(crate) fn new(client: ControlClient, local: Arc<Mutex<Local>>, bootstrap: Bootstrap) -> QuorumCheck {
+    pub(crate) fn new(
+        client: ControlClient,
+        local: Arc<Mutex<Local>>,
+        bootstrap: Bootstrap,
+    ) -> QuorumCheck {
         QuorumCheck {
             client,
             local,

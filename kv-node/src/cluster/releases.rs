@@ -1,6 +1,8 @@
-//! Asks the members which version of the protocol they speak, and tells which features they have in common.
+//! Asks the members which version of the protocol they speak, and tells which features they have in
+//! common.
 //!
-//! The lowest version among the members decides. `--compatible-with` lowers the version that a member reports.
+//! The lowest version among the members decides. `--compatible-with` lowers the version that a
+//! member reports.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -36,8 +38,14 @@ pub(crate) struct Releases {
 }
 
 impl Releases {
-    /// For a node that speaks this version of the protocol. Knows nothing until [`Releases::follow`] runs.
-    pub(crate) fn new(cluster_id: u64, protocol: u32, raft: &Raft, client: ControlClient) -> Releases {
+    /// For a node that speaks this version of the protocol. Knows nothing until
+    /// [`Releases::follow`] runs.
+    pub(crate) fn new(
+        cluster_id: u64,
+        protocol: u32,
+        raft: &Raft,
+        client: ControlClient,
+    ) -> Releases {
         Releases {
             cluster_id,
             protocol,
@@ -51,7 +59,9 @@ impl Releases {
     /// The version that all voters and learners are known to speak.
     pub(crate) fn lowest(&self) -> u32 {
         let metrics = self.metrics.borrow_watched();
-        self.versions.lock().confirmed(others(&metrics).map(|(id, _)| id))
+        self.versions
+            .lock()
+            .confirmed(others(&metrics).map(|(id, _)| id))
     }
 
     /// Whether all voters and learners are known to have a feature.
@@ -74,11 +84,14 @@ impl Releases {
         lowest != UNKNOWN && lowest < feature.since()
     }
 
-    /// Asks the members now, unless all of them have been asked. A node that has just started knows nothing about them.
+    /// Asks the members now, unless all of them have been asked. A node that has just started knows
+    /// nothing about them.
     pub(crate) async fn until_asked(&self) {
         let is_asked = {
             let metrics = self.metrics.borrow_watched();
-            self.versions.lock().has_asked(others(&metrics).map(|(id, _)| id))
+            self.versions
+                .lock()
+                .has_asked(others(&metrics).map(|(id, _)| id))
         };
         if !is_asked {
             self.ask_all().await;
@@ -90,8 +103,9 @@ impl Releases {
         self.recheck.notify_one();
     }
 
-    /// Asks the members until none is behind this node, and once more under each new leader: a member may have gone back in the
-    /// moment before its store changed. Returns when Raft has stopped.
+    /// Asks the members until none is behind this node, and once more under each new leader: a
+    /// member may have gone back in the moment before its store changed. Returns when Raft has
+    /// stopped.
     pub(crate) async fn follow(self) {
         let mut metrics = self.metrics.clone();
         let mut asked_under = None;

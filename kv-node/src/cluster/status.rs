@@ -70,8 +70,8 @@ pub struct Status {
 }
 
 impl Status {
-    /// What etcd calls the size of the database. Tools and alerts compare it with the quota, and expect it to include
-    /// the bytes in use, which compressed files do not.
+    /// What etcd calls the size of the database. Tools and alerts compare it with the quota, and
+    /// expect it to include the bytes in use, which compressed files do not.
     pub(crate) fn etcd_db_size_bytes(&self) -> u64 {
         self.db_size_bytes.max(self.db_used_bytes)
     }

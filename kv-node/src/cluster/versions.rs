@@ -1,8 +1,8 @@
 //! The lowest version of the protocol among the members, from rounds of their answers. No I/O.
 //!
-//! During a rolling upgrade, a member can go back to its earlier release at any time. So the version rises only if all members
-//! answer in the same round, while a single answer lowers it. A member that stops responding keeps its version, and a new member
-//! has to answer first.
+//! During a rolling upgrade, a member can go back to its earlier release at any time. So the
+//! version rises only if all members answer in the same round, while a single answer lowers it. A
+//! member that stops responding keeps its version, and a new member has to answer first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,8 +36,15 @@ impl Versions {
             self.confirmed_by = round.keys().copied().collect();
             self.confirmed = self.own;
         }
-        self.confirmed = round.values().flatten().copied().fold(self.confirmed, u32::min);
-        assert!(self.confirmed <= self.own, "this node speaks the common version");
+        self.confirmed = round
+            .values()
+            .flatten()
+            .copied()
+            .fold(self.confirmed, u32::min);
+        assert!(
+            self.confirmed <= self.own,
+            "this node speaks the common version"
+        );
         self.last_round = round;
     }
 
@@ -55,7 +62,8 @@ impl Versions {
         others.all(|id| self.last_round.contains_key(&id))
     }
 
-    /// The lowest version among this node and those of the `others` that responded in the last round.
+    /// The lowest version among this node and those of the `others` that responded in the last
+    /// round.
     pub(super) fn responding(&self, others: impl Iterator<Item = u64>) -> u32 {
         others
             .filter_map(|id| *self.last_round.get(&id)?)

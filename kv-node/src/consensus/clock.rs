@@ -1,19 +1,19 @@
 //! The cluster clock, by which leases expire.
 //!
-//! The clock is a number of milliseconds in the replicated state. It advances through timestamps that the leader adds
-//! to commands; wall clocks are not involved. Between timestamps, each node adds the time that its own monotonic clock
-//! has measured:
+//! The clock is a number of milliseconds in the replicated state. It advances through timestamps
+//! that the leader adds to commands; wall clocks are not involved. Between timestamps, each node
+//! adds the time that its own monotonic clock has measured:
 //!
-//! - A follower counts from the moment it applied the last timestamp. It is never ahead of the leader, because
-//!   applying happens after the leader added the timestamp.
-//! - A leader counts from the beginning of its term, not from its own timestamps, which it applies later than it
-//!   made them. It adds no timestamps before it has applied an entry of its own term, and therefore all timestamps
-//!   of previous leaders. Its timestamps are only valid in its term, see
-//!   [`crate::consensus::write::submit::Submitter::submit_in_term`].
+//! - A follower counts from the moment it applied the last timestamp. It is never ahead of the
+//!   leader, because applying happens after the leader added the timestamp.
+//! - A leader counts from the beginning of its term, not from its own timestamps, which it applies
+//!   later than it made them. It adds no timestamps before it has applied an entry of its own term,
+//!   and therefore all timestamps of previous leaders. Its timestamps are only valid in its term,
+//!   see [`crate::consensus::write::submit::Submitter::submit_in_term`].
 //!
-//! Between two consecutive timestamps, the clock therefore never advances by more than the time that has passed. Leases
-//! may expire late, by as much as a new leader was behind, but never early. This assumes that the monotonic clocks of
-//! all machines run at the same rate.
+//! Between two consecutive timestamps, the clock therefore never advances by more than the time
+//! that has passed. Leases may expire late, by as much as a new leader was behind, but never early.
+//! This assumes that the monotonic clocks of all machines run at the same rate.
 
 use std::{sync::Arc, time::Duration};
 
@@ -59,8 +59,8 @@ impl ClusterClock {
         self.state.lock().applied_term = term;
     }
 
-    /// Called by the state machine: it has applied a timestamp from the leader of `term`, and the replicated clock
-    /// now shows `clock_ms`.
+    /// Called by the state machine: it has applied a timestamp from the leader of `term`, and the
+    /// replicated clock now shows `clock_ms`.
     pub(crate) fn stamped(&self, term: u64, clock_ms: u64) {
         let at = (self.monotonic)();
         let mut state = self.state.lock();
@@ -77,8 +77,8 @@ impl ClusterClock {
         self.state.lock().at(now)
     }
 
-    /// A timestamp from this node as the leader of `term`; `None` until it has applied an entry of that term, and
-    /// therefore all earlier timestamps.
+    /// A timestamp from this node as the leader of `term`; `None` until it has applied an entry of
+    /// that term, and therefore all earlier timestamps.
     pub(crate) fn stamp(&self, term: u64) -> Option<u64> {
         let now = (self.monotonic)();
         let mut state = self.state.lock();
@@ -162,7 +162,8 @@ mod tests {
     }
 
     proptest! {
-        /// Between any two timestamps, the replicated clock never advances by more than the time that has passed.
+        /// Between any two timestamps, the replicated clock never advances by more than the time
+        /// that has passed.
         #[test]
         fn the_clock_is_never_fast(steps in prop::collection::vec(step(), 1..200)) {
             let (ms, monotonic) = manual();

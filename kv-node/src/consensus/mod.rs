@@ -1,6 +1,8 @@
-//! The replicated log, and its application to the store. docs/internals/consensus.md explains the design.
+//! The replicated log, and its application to the store. docs/internals/consensus.md explains the
+//! design.
 //!
-//! May import `watch`, `security`, `data_dir` and the layers below them. It follows the membership, but does not decide it.
+//! May import `watch`, `security`, `data_dir` and the layers below them. It follows the membership,
+//! but does not decide it.
 //!
 //! | module | contents |
 //! | --- | --- |

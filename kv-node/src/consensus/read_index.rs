@@ -1,13 +1,14 @@
 //! Linearizable reads with the ReadIndex protocol (Raft thesis, section 6.4).
 //!
-//! A read waits until its node has applied everything that was committed when the read arrived. To find out what that
-//! is, the leader confirms with a round of heartbeats that it still leads; a follower asks the leader for the index,
-//! never for the data. One confirmation serves all reads that are waiting when it starts. Reads that arrive later wait
-//! for the next one. A follower that makes a quorum with the leader needs no heartbeats ([`super::raft::term_ack`]).
+//! A read waits until its node has applied everything that was committed when the read arrived. To
+//! find out what that is, the leader confirms with a round of heartbeats that it still leads; a
+//! follower asks the leader for the index, never for the data. One confirmation serves all reads
+//! that are waiting when it starts. Reads that arrive later wait for the next one. A follower that
+//! makes a quorum with the leader needs no heartbeats ([`super::raft::term_ack`]).
 //!
-//! For example: a client writes `x = 1` through node A and then reads `x` on node B. B asks the leader for its commit
-//! index, say 57, waits until it has applied entry 57, and then reads its own store. The write was acknowledged before
-//! the read began, so its entry is at or before 57.
+//! For example: a client writes `x = 1` through node A and then reads `x` on node B. B asks the
+//! leader for its commit index, say 57, waits until it has applied entry 57, and then reads its own
+//! store. The write was acknowledged before the read began, so its entry is at or before 57.
 
 use std::{
     sync::{
@@ -20,7 +21,8 @@ use std::{
 use kv_proto::peer::ReadIndexRequest;
 use kv_wal::Wal;
 use openraft::{
-    ReadPolicy, async_runtime::watch::WatchReceiver, errors::LinearizableReadError, errors::RaftError,
+    ReadPolicy, async_runtime::watch::WatchReceiver, errors::LinearizableReadError,
+    errors::RaftError,
 };
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -30,7 +32,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     peer::{
-        commit_interest::CommitInterest, deadlines::Deadlines, log_headers::for_leader, network::Network,
+        commit_interest::CommitInterest, deadlines::Deadlines, log_headers::for_leader,
+        network::Network,
     },
     raft::{
         Raft,
@@ -143,7 +146,8 @@ impl ReadIndex {
         Ok(())
     }
 
-    /// A barrier on the leader, for a request that arrived at a follower before the follower created `term_ack`.
+    /// A barrier on the leader, for a request that arrived at a follower before the follower
+    /// created `term_ack`.
     ///
     /// # Errors
     /// See [`ReadBarrierError`].
@@ -163,7 +167,8 @@ impl ReadIndex {
         term_ack?.confirm(&self.raft).await
     }
 
-    /// This node's term acknowledgement for the requests that have arrived so far; `None` if the leader could not use it.
+    /// This node's term acknowledgement for the requests that have arrived so far; `None` if the
+    /// leader could not use it.
     pub(crate) fn term_ack(&self) -> Option<TermAck> {
         self.term_acks.now()
     }
@@ -173,7 +178,8 @@ impl ReadIndex {
         &self.commit_interest
     }
 
-    /// Begins a round that nobody waits for. An isolated node serves no reads, and would otherwise not learn that its leader answers again.
+    /// Begins a round that nobody waits for. An isolated node serves no reads, and would otherwise
+    /// not learn that its leader answers again.
     pub(crate) fn ping(&self) {
         // If the queue is full, there will be a round anyway.
         let _ = self.enqueue();
@@ -186,11 +192,14 @@ impl ReadIndex {
 
     /// How long a probe should wait for a barrier: longer if round trips are long.
     pub(crate) fn probe_timeout(&self) -> Duration {
-        deadlines(&self.leadership).probe().max(3 * self.round_time())
+        deadlines(&self.leadership)
+            .probe()
+            .max(3 * self.round_time())
     }
 
-    /// The result of a read's round. Without a leader, the read waits no longer than a write. The round before its own would otherwise
-    /// double that time, and clients would give up before they learn the reason.
+    /// The result of a read's round. Without a leader, the read waits no longer than a write. The
+    /// round before its own would otherwise double that time, and clients would give up before they
+    /// learn the reason.
     async fn confirmed(
         &self,
         mut index: oneshot::Receiver<Result<u64, ReadBarrierError>>,
@@ -207,8 +216,8 @@ impl ReadIndex {
         }
     }
 
-    /// Waits until this node has applied everything that it acknowledged before it was started: its store may be
-    /// older than its log.
+    /// Waits until this node has applied everything that it acknowledged before it was started: its
+    /// store may be older than its log.
     ///
     /// # Errors
     /// See [`ReadBarrierError`].
@@ -226,8 +235,8 @@ impl ReadIndex {
         self.is_current.load(Ordering::Relaxed)
     }
 
-    /// Waits until barriers take no longer than a round, or at least succeed within `timeout` and become no faster.
-    /// Returns `false` if Raft has stopped.
+    /// Waits until barriers take no longer than a round, or at least succeed within `timeout` and
+    /// become no faster. Returns `false` if Raft has stopped.
     pub(crate) async fn catch_up(&self, timeout: Duration) -> bool {
         let round = deadlines(&self.leadership).unit();
         let mut before = Duration::MAX;
@@ -238,7 +247,9 @@ impl ReadIndex {
                 .await
             {
                 // Applying the entries that were written meanwhile may take nearly as long again.
-                Ok(()) if round < asked.elapsed() && asked.elapsed() < before => before = asked.elapsed(),
+                Ok(()) if round < asked.elapsed() && asked.elapsed() < before => {
+                    before = asked.elapsed()
+                }
                 Ok(()) => return true,
                 Err(ReadBarrierError::Stopped) => return false,
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
@@ -255,7 +266,11 @@ impl ReadIndex {
     ///
     /// # Errors
     /// See [`ReadBarrierError`].
-    pub(crate) async fn applied(&self, index: u64, deadline: Instant) -> Result<(), ReadBarrierError> {
+    pub(crate) async fn applied(
+        &self,
+        index: u64,
+        deadline: Instant,
+    ) -> Result<(), ReadBarrierError> {
         if self.applied_index() >= index {
             return Ok(());
         }
@@ -269,8 +284,9 @@ impl ReadIndex {
         }
     }
 
-    /// Waits until openraft's metrics include every entry that is applied on this node. openraft hands entries to the state
-    /// machine before it publishes them, so a barrier alone does not make the membership in the metrics current.
+    /// Waits until openraft's metrics include every entry that is applied on this node. openraft
+    /// hands entries to the state machine before it publishes them, so a barrier alone does not
+    /// make the membership in the metrics current.
     ///
     /// # Errors
     /// See [`ReadBarrierError`].
@@ -286,24 +302,28 @@ impl ReadIndex {
         Ok(())
     }
 
-    /// Ends all waits for entries, now and later, because this node is no longer a member. The leader still answers
-    /// its calls, but with indexes that it never sends here.
+    /// Ends all waits for entries, now and later, because this node is no longer a member. The
+    /// leader still answers its calls, but with indexes that it never sends here.
     pub(crate) fn note_removal(&self) {
         self.removed.cancel();
     }
 
-    /// Returns, for a follower, the index that a read arriving now must wait for. Unless its `term_ack` is enough, shares the
-    /// rounds of this node's own reads.
+    /// Returns, for a follower, the index that a read arriving now must wait for. Unless its
+    /// `term_ack` is enough, shares the rounds of this node's own reads.
     ///
     /// # Errors
     /// [`ReadBarrierError::NoLeader`] when this node does not lead or cannot reach a quorum.
-    pub(crate) async fn for_follower(&self, term_ack: Option<TermAck>) -> Result<u64, ReadBarrierError> {
+    pub(crate) async fn for_follower(
+        &self,
+        term_ack: Option<TermAck>,
+    ) -> Result<u64, ReadBarrierError> {
         if let Some(index) = self.confirmed_by_ack(term_ack).await {
             return Ok(index);
         }
         let mut leadership = self.leadership.clone();
         let mut index = self.enqueue()?;
-        // Not forwarded: two nodes that each consider the other the leader would wait for each other.
+        // Not forwarded: two nodes that each consider the other the leader would wait for each
+        // other.
         while leadership.current() == Leader::Here {
             tokio::select! {
                 index = &mut index => return index.map_err(|_| ReadBarrierError::Stopped)?,
@@ -313,7 +333,9 @@ impl ReadIndex {
         Err(ReadBarrierError::NoLeader)
     }
 
-    fn enqueue(&self) -> Result<oneshot::Receiver<Result<u64, ReadBarrierError>>, ReadBarrierError> {
+    fn enqueue(
+        &self,
+    ) -> Result<oneshot::Receiver<Result<u64, ReadBarrierError>>, ReadBarrierError> {
         let (waiter, index) = oneshot::channel();
         self.queue.try_send(waiter).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => ReadBarrierError::TooManyRequests,
@@ -394,7 +416,9 @@ impl Rounds {
         };
         // Keeps what it has learned about leaders for the next round.
         let mut leadership = self.leadership.clone();
-        let result = leadership.ask(leadership.give_up(), RETRY_PAUSE, attempt).await;
+        let result = leadership
+            .ask(leadership.give_up(), RETRY_PAUSE, attempt)
+            .await;
         self.leadership = leadership;
         result.unwrap_or(Err(ReadBarrierError::NoLeader))
     }

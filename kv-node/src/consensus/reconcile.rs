@@ -51,8 +51,8 @@ enum FetchError {
     Task(#[from] JoinError),
 }
 
-/// Checks that the log and the store belong together. If entries between them are missing, rebuilds the store from
-/// a peer's snapshot.
+/// Checks that the log and the store belong together. If entries between them are missing, rebuilds
+/// the store from a peer's snapshot.
 ///
 /// # Errors
 /// When the log is missing while the store is not.
@@ -64,12 +64,17 @@ pub(crate) async fn reconcile(
     progress: &watch::Sender<String>,
 ) -> Result<(), StorageError> {
     let applied = RaftPoint::of(store)?.last_applied.map(|id| id.index);
-    if applied.is_some() && wal.last().is_none() && wal.vote().is_none() && identity.restored.is_none() {
+    if applied.is_some()
+        && wal.last().is_none()
+        && wal.vote().is_none()
+        && identity.restored.is_none()
+    {
         return Err(StorageError::LogLost);
     }
     let purged = wal.purged().map(|position| position.index);
     if purged <= applied {
-        // The log can conflict with the store if the node stopped right after it had fetched a snapshot.
+        // The log can conflict with the store if the node stopped right after it had fetched a
+        // snapshot.
         return drop_conflicting(wal, store).await;
     }
     if identity.members.keys().all(|id| *id == identity.node_id) {
@@ -89,7 +94,8 @@ pub(crate) async fn reconcile(
     drop_conflicting(wal, store).await
 }
 
-/// Replaces the store with the first snapshot that reaches the start of the log; false if no peer has one.
+/// Replaces the store with the first snapshot that reaches the start of the log; false if no peer
+/// has one.
 pub(crate) async fn fetch_from_any(
     store: &Store,
     network: &Network,
@@ -109,7 +115,8 @@ pub(crate) async fn fetch_from_any(
     false
 }
 
-/// Drops log entries that were never committed: the fetched state contains a different entry at the same index.
+/// Drops log entries that were never committed: the fetched state contains a different entry at the
+/// same index.
 async fn drop_conflicting(wal: &Wal, store: &Store) -> Result<(), StorageError> {
     let Some(last) = RaftPoint::of(store)?.last_applied else {
         return Ok(());
@@ -130,7 +137,10 @@ async fn fetch(
     purged: Option<u64>,
 ) -> Result<(), FetchError> {
     let mut client = network.connect(id, member)?;
-    let mut request = with_summary(FetchSnapshotRequest {}, network.history().summary().as_ref());
+    let mut request = with_summary(
+        FetchSnapshotRequest {},
+        network.history().summary().as_ref(),
+    );
     let yes = tonic::metadata::MetadataValue::from_static("1");
     request.metadata_mut().insert(send::PACKED_HEADER, yes);
     let response = client.fetch_snapshot(request).await?;
@@ -146,6 +156,10 @@ async fn fetch(
     let store = store.clone();
     spawn_blocking(move || store.install(prepared)).await??;
     network.history().restore_from(donor);
-    tracing::info!(peer = member.name, index, "store rebuilt from a peer's snapshot");
+    tracing::info!(
+        peer = member.name,
+        index,
+        "store rebuilt from a peer's snapshot"
+    );
     Ok(())
 }

@@ -1,12 +1,14 @@
-//! How memory counts towards the quota, and the allowance for stores that were filled before it did. No I/O.
+//! How memory counts towards the quota, and the allowance for stores that were filled before it
+//! did. No I/O.
 //!
-//! Release 0.1.2 did not count memory, so its stores can be far above the quota by that measure. Such a store gets an allowance, with
-//! which its memory counts as half of the quota. From then on it pays in full for growth, and the allowance falls whenever the
-//! store is smaller than ever since. The leader decides, the others copy it (`node::maintenance::allowance`), and all keep it in
-//! their identity: the replicated state has no place for it that 0.1.2 could read.
+//! Release 0.1.2 did not count memory, so its stores can be far above the quota by that measure.
+//! Such a store gets an allowance, with which its memory counts as half of the quota. From then on
+//! it pays in full for growth, and the allowance falls whenever the store is smaller than ever
+//! since. The leader decides, the others copy it (`node::maintenance::allowance`), and all keep it
+//! in their identity: the replicated state has no place for it that 0.1.2 could read.
 
-/// The bytes that the state's memory counts towards the quota. A node that receives a snapshot holds two states, which then take four
-/// fifths of the quota. The rest is for caches and requests.
+/// The bytes that the state's memory counts towards the quota. A node that receives a snapshot
+/// holds two states, which then take four fifths of the quota. The rest is for caches and requests.
 pub(crate) fn charge(memory_bytes: u64) -> u64 {
     memory_bytes * 5 / 2
 }

@@ -1,5 +1,5 @@
-//! The identity of a node. It is created at the first start, stored in `<data-dir>/identity.json`, and never used
-//! again after the directory is wiped.
+//! The identity of a node. It is created at the first start, stored in `<data-dir>/identity.json`,
+//! and never used again after the directory is wiped.
 
 mod files;
 mod sealed;
@@ -23,7 +23,8 @@ use crate::format::types::{Ballot, LogSummary, Member};
 
 /// The version of the data directory's layout that this release writes, and the newest it reads.
 const FORMAT: u32 = 1;
-/// Prefixes of the names that are expected in a data directory: our own files, and what file systems create.
+/// Prefixes of the names that are expected in a data directory: our own files, and what file
+/// systems create.
 const OWN: [&str; 8] = [
     "LOCK",
     "identity.",
@@ -47,7 +48,8 @@ pub struct Identity {
     format: u32,
     /// This node's ID in Raft.
     pub node_id: u64,
-    /// Whether this node has created its log. If the log is missing later, it is not replaced by an empty one.
+    /// Whether this node has created its log. If the log is missing later, it is not replaced by an
+    /// empty one.
     #[serde(default)]
     pub log_created: bool,
     /// The random number with which this node claimed a member ID that was reserved for it, see
@@ -60,41 +62,45 @@ pub struct Identity {
     /// Whether this node was removed from its cluster. It then never starts again.
     #[serde(default)]
     pub removed: bool,
-    /// Whether this node has asked to leave and has not learned the outcome yet. Earlier releases do not have
-    /// this field.
+    /// Whether this node has asked to leave and has not learned the outcome yet. Earlier releases
+    /// do not have this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaving: bool,
-    /// Whether the directory has turned out to be an older copy. Earlier releases do not have this field.
+    /// Whether the directory has turned out to be an older copy. Earlier releases do not have this
+    /// field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rolled_back: bool,
     /// Whether this node has left its cluster. The directory can then be emptied for a new member.
     #[serde(default)]
     pub left: bool,
-    /// Whether this node has asked to join and does not know yet that it was admitted. Until then, a cluster
-    /// that does not know this node has not removed it: the admission may have been lost.
+    /// Whether this node has asked to join and does not know yet that it was admitted. Until then,
+    /// a cluster that does not know this node has not removed it: the admission may have been lost.
     #[serde(default)]
     pub joining: bool,
     /// The cluster that this node belongs to, once that is decided.
     pub cluster_id: Option<u64>,
     /// The ballot that this node agrees to.
     pub ballot: Option<Ballot>,
-    /// The lowest author of a ballot it has ever agreed to, see [`crate::cluster::bootstrap::agree`].
+    /// The lowest author of a ballot it has ever agreed to, see
+    /// [`crate::cluster::bootstrap::agree`].
     #[serde(default)]
     pub floor: Option<u64>,
     /// The last known members. If the store must be rebuilt, they are asked for a snapshot.
     #[serde(default)]
     pub members: BTreeMap<u64, Member>,
-    /// How this node described itself when it was started last. Earlier releases do not have this field.
+    /// How this node described itself when it was started last. Earlier releases do not have this
+    /// field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_start: Option<LastStart>,
     /// See `data_dir::allowance`. Earlier releases do not have this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) quota_allowance: Option<u64>,
-    /// The lineage ID and the terms of the log, see `consensus::raft::term_history`. Earlier releases do not have this field.
+    /// The lineage ID and the terms of the log, see `consensus::raft::term_history`. Earlier
+    /// releases do not have this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) terms: Option<LogSummary>,
-    /// The peer URLs of nodes with another history that are not among `members`, see `cluster::log_survey`. Earlier releases do not
-    /// have this field.
+    /// The peer URLs of nodes with another history that are not among `members`, see
+    /// `cluster::log_survey`. Earlier releases do not have this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) rival_urls: Vec<String>,
     /// The IDs of the members that this node has seen leave, the latest last.
@@ -103,13 +109,16 @@ pub struct Identity {
     /// The clusters that `recover` has replaced with this node's cluster, see `cluster::fencing`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) predecessors: Vec<Predecessor>,
-    /// The ID of the cluster that has replaced this node's cluster. The node then never starts again.
+    /// The ID of the cluster that has replaced this node's cluster. The node then never starts
+    /// again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replaced_by: Option<u64>,
-    /// Whether the directory may hold writes that the cluster lacks, so that only an operator may discard it.
+    /// Whether the directory may hold writes that the cluster lacks, so that only an operator may
+    /// discard it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) may_be_last_copy: bool,
-    /// The voters of the side of a fork to which this node has yielded, see `consensus::raft::forks`.
+    /// The voters of the side of a fork to which this node has yielded, see
+    /// `consensus::raft::forks`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) outvoted_by: BTreeSet<u64>,
 }
@@ -118,8 +127,8 @@ pub struct Identity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Predecessor {
     pub cluster_id: u64,
-    /// The member from whose data the new cluster was created. `None` if the operator has returned to data that
-    /// this cluster had fenced.
+    /// The member from whose data the new cluster was created. `None` if the operator has returned
+    /// to data that this cluster had fenced.
     pub survivor_id: Option<u64>,
 }
 
@@ -192,7 +201,8 @@ pub enum DirError {
          To start without the data instead, move the directory aside"
     )]
     Unfinished(PathBuf),
-    /// The directory cannot be shared, because it contains the data of a node that did not share it.
+    /// The directory cannot be shared, because it contains the data of a node that did not share
+    /// it.
     #[error(
         "{0} contains the data of a single node: start that without --shared-data-dir, or move identity.*, wal and \
          store to {0}/node-1 first"
@@ -378,12 +388,16 @@ impl DataDir {
         }
     }
 
-    /// Stores the identity again if one of its files is not intact. A full disk must not keep a member from starting.
+    /// Stores the identity again if one of its files is not intact. A full disk must not keep a
+    /// member from starting.
     pub(crate) fn heal(&self, identity: &Identity) {
         if let Backing::Disk { path, .. } = &self.0
             && let Err(error) = files::heal(path, identity)
         {
-            incidents::warn(path, format!("cannot store two copies of the identity: {error}"));
+            incidents::warn(
+                path,
+                format!("cannot store two copies of the identity: {error}"),
+            );
         }
     }
 
@@ -401,7 +415,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// Removes the data of a member. The identity goes last, so that a crash in between does no harm.
+    /// Removes the data of a member. The identity goes last, so that a crash in between does no
+    /// harm.
     ///
     /// # Errors
     /// When a file operation fails, or the data is not that of the stored identity.
@@ -460,8 +475,8 @@ impl DataDir {
     }
 }
 
-/// Removes the files of a log. Its directory may be the mount point of a disk, which cannot be removed, and neither can
-/// `lost+found` in it.
+/// Removes the files of a log. Its directory may be the mount point of a disk, which cannot be
+/// removed, and neither can `lost+found` in it.
 fn empty(log: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(log) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -476,13 +491,16 @@ fn empty(log: &Path) -> io::Result<()> {
     File::open(log)?.sync_all()
 }
 
-/// Makes a data directory private. An earlier release, or the user who created it, may have left it readable.
+/// Makes a data directory private. An earlier release, or the user who created it, may have left it
+/// readable.
 fn shut(path: &Path) {
     let path_shown = path.display();
     match private::shut(path, |name| OWN.iter().any(|own| name.starts_with(own))) {
         Ok(false) => {}
         Ok(true) => {
-            tracing::info!("other users of this machine can no longer read data directory {path_shown}")
+            tracing::info!(
+                "other users of this machine can no longer read data directory {path_shown}"
+            )
         }
         Err(why) if why.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) => {
             incidents::warn(
@@ -513,7 +531,10 @@ mod tests {
         data.save(&identity).unwrap();
         assert!(matches!(DataDir::open(dir.path()), Err(DirError::InUse(_))));
         drop(data);
-        assert_eq!(DataDir::open(dir.path()).unwrap().load().unwrap(), Some(identity));
+        assert_eq!(
+            DataDir::open(dir.path()).unwrap().load().unwrap(),
+            Some(identity)
+        );
     }
 
     #[test]

@@ -1,6 +1,8 @@
-//! The last error of the store or the log, which `status` shows for a while after the node has recovered from it.
+//! The last error of the store or the log, which `status` shows for a while after the node has
+//! recovered from it.
 //!
-//! An error that stops the node is also written to a file. That is best effort, because the disk has just failed.
+//! An error that stops the node is also written to a file. That is best effort, because the disk
+//! has just failed.
 
 use std::{
     fs,

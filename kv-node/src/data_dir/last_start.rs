@@ -1,5 +1,5 @@
-//! The name and addresses of a node's last start. If the node restarts without the corresponding flags, these stored values take precedence
-//! over defaults. No I/O.
+//! The name and addresses of a node's last start. If the node restarts without the corresponding
+//! flags, these stored values take precedence over defaults. No I/O.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,8 @@ pub struct Advertised {
     pub listen: Vec<String>,
     /// Whether `urls` were derived from `listen` and the host name, because the operator gave none.
     pub is_derived: bool,
-    /// The value of the flag, if it was left over from the time before a restore. It has no effect until it changes.
+    /// The value of the flag, if it was left over from the time before a restore. It has no effect
+    /// until it changes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stale: Vec<String>,
 }
@@ -30,7 +31,8 @@ pub struct Advertised {
 /// What a restarted node knows about its cluster, as far as its peer URLs depend on it.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Situation {
-    /// Members find each other through DNS (`--join`), as containers do, whose host names are their addresses.
+    /// Members find each other through DNS (`--join`), as containers do, whose host names are their
+    /// addresses.
     pub is_dynamic: bool,
     /// There are other members, which know this one by its URLs.
     pub has_peers: bool,
@@ -42,8 +44,9 @@ pub(crate) struct Situation {
 pub(crate) const DEFAULT_LISTEN_PEER: &str = "http://localhost:2380";
 
 impl Advertised {
-    /// The client URLs after a restart, whose flags alone would lead to `now`. Derived URLs are derived again, because
-    /// only this node can tell clients where it is. Given ones stay, unless the node has moved to other ports.
+    /// The client URLs after a restart, whose flags alone would lead to `now`. Derived URLs are
+    /// derived again, because only this node can tell clients where it is. Given ones stay, unless
+    /// the node has moved to other ports.
     pub(crate) fn for_clients(self, now: Advertised) -> Advertised {
         let stays = now.is_derived && !self.is_derived && ports(&self.listen) == ports(&now.listen);
         if stays { self.kept(now) } else { now }
@@ -59,16 +62,17 @@ impl Advertised {
             // Only the host name can have changed.
             !situation.is_dynamic
         } else {
-            // The operator has moved the node, unless it only listens on more addresses than before.
-            let is_wider =
-                now.listen.iter().all(|url| is_wildcard(url)) && ports(&self.urls) == ports(&now.listen);
+            // The operator has moved the node, unless it only listens on more addresses than
+            // before.
+            let is_wider = now.listen.iter().all(|url| is_wildcard(url))
+                && ports(&self.urls) == ports(&now.listen);
             is_wider && situation.has_peers && !situation.is_dynamic
         };
         if stays { self.kept(now) } else { now }
     }
 
-    /// For a data directory that only contains the member's entry, as those of earlier releases do. Its peer URLs count
-    /// as given, unless they look derived or cannot lead to this node any more.
+    /// For a data directory that only contains the member's entry, as those of earlier releases do.
+    /// Its peer URLs count as given, unless they look derived or cannot lead to this node any more.
     pub(crate) fn guessed(urls: Vec<String>, now: &Advertised, situation: Situation) -> Advertised {
         let is_elsewhere =
             ports(&urls) != ports(&now.listen) && !now.listen.iter().any(|url| is_wildcard(url));

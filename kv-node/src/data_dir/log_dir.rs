@@ -1,8 +1,9 @@
 //! Keeps the log outside the data directory (`--wal-dir`).
 //!
-//! `wal` in the data directory then is a symbolic link, so the data directory alone still leads to everything: for
-//! `recover`, for a start without the flag, and for earlier releases. The log gets a subdirectory, because it deletes
-//! files, and the directory that the operator names may hold others, such as the log of an etcd.
+//! `wal` in the data directory then is a symbolic link, so the data directory alone still leads to
+//! everything: for `recover`, for a start without the flag, and for earlier releases. The log gets
+//! a subdirectory, because it deletes files, and the directory that the operator names may hold
+//! others, such as the log of an etcd.
 
 use std::{
     ffi::OsString,
@@ -85,8 +86,8 @@ fn failed(path: &Path) -> impl Fn(io::Error) -> LogDirError {
     }
 }
 
-/// Makes `wal` in a locked data directory lead to the log below `wal_dir`, or checks that it leads somewhere. `has_log` says
-/// whether the node has created its log. Returns the lock of [`lock`].
+/// Makes `wal` in a locked data directory lead to the log below `wal_dir`, or checks that it leads
+/// somewhere. `has_log` says whether the node has created its log. Returns the lock of [`lock`].
 ///
 /// # Errors
 /// See [`LogDirError`].
@@ -115,13 +116,16 @@ pub(crate) fn place(
     }
 }
 
-/// Records that a locked log belongs to this data directory. A trial with a copy of the directory must not write to the log of the original.
+/// Records that a locked log belongs to this data directory. A trial with a copy of the directory
+/// must not write to the log of the original.
 fn claim(data_dir: &Path) -> Result<(), LogDirError> {
     let own = data_dir.canonicalize().map_err(failed(data_dir))?;
     let file = own.join(LOG).join(OWNER);
     match fs::read(&file).map(|path| PathBuf::from(OsString::from_vec(path))) {
         Ok(owner) if is_same_dir(&owner, &own) => Ok(()),
-        Ok(owner) if is_same_dir(&owner.join(LOG), &own.join(LOG)) => Err(LogDirError::Shared(owner)),
+        Ok(owner) if is_same_dir(&owner.join(LOG), &own.join(LOG)) => {
+            Err(LogDirError::Shared(owner))
+        }
         _ => private::replace(&file, own.as_os_str().as_encoded_bytes()).map_err(failed(&file)),
     }
 }
@@ -135,8 +139,8 @@ fn is_same_dir(one: &Path, other: &Path) -> bool {
     id(one).is_some_and(|one| Some(one) == id(other))
 }
 
-/// Locks a log outside its data directory. The lock of the data directory does not cover it, because a copy of that directory
-/// contains the same link.
+/// Locks a log outside its data directory. The lock of the data directory does not cover it,
+/// because a copy of that directory contains the same link.
 ///
 /// # Errors
 /// If another process has the lock, or the log cannot be read.
@@ -156,13 +160,14 @@ fn lock_dir(dir: &Path) -> Result<File, LogDirError> {
     let lock = File::open(dir).map_err(failed(dir))?;
     match lock.try_lock() {
         Err(TryLockError::WouldBlock) => Err(LogDirError::InUse(dir.to_owned())),
-        // NFS cannot lock directories. The lock of the data directory still keeps a second start of this node out.
+        // NFS cannot lock directories. The lock of the data directory still keeps a second start of
+        // this node out.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(lock),
     }
 }
 
-/// Replaces `own` by a link to `wanted`, if that abandons no log and adopts none by mistake. That a log belongs to this member
-/// is checked when it is opened.
+/// Replaces `own` by a link to `wanted`, if that abandons no log and adopts none by mistake. That a
+/// log belongs to this member is checked when it is opened.
 fn redirect(own: &Path, wanted: &Path, has_log: bool) -> Result<File, LogDirError> {
     let is = fs::read_link(own).unwrap_or_else(|_| own.to_owned());
     match (contains_log(own)?, contains_log(wanted)?, has_log) {
@@ -216,7 +221,8 @@ pub(super) fn create_durably(dir: &Path) -> io::Result<()> {
     })
 }
 
-/// Replaces `own` with a link to `target`. A crash midway leaves `own` missing, and the next start retries.
+/// Replaces `own` with a link to `target`. A crash midway leaves `own` missing, and the next start
+/// retries.
 fn link(own: &Path, target: &Path) -> io::Result<()> {
     if own.is_symlink() {
         fs::remove_file(own)?;

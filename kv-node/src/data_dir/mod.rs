@@ -1,10 +1,13 @@
-//! What a node keeps on disk: its identity, its log and its store, and whether there is space for more.
+//! What a node keeps on disk: its identity, its log and its store, and whether there is space for
+//! more.
 //!
-//! May import `format`, `telemetry` and `runtime`. It knows nothing of the network, and does not run Raft.
+//! May import `format`, `telemetry` and `runtime`. It knows nothing of the network, and does not
+//! run Raft.
 //!
-//! The directory contains `LOCK`, `identity.json`, `identity.copy`, `wal/` and `store/`. It can also contain `fixtures/` (with `--auto-tls`),
-//! `revisions.json` (with auto-compaction), `revisions.unarchived` (with an archive), `tokens.used` (with simple tokens),
-//! `store.reserve` (when little space is free) and `last-error.json` (after a disk error).
+//! The directory contains `LOCK`, `identity.json`, `identity.copy`, `wal/` and `store/`. It can
+//! also contain `fixtures/` (with `--auto-tls`), `revisions.json` (with auto-compaction),
+//! `revisions.unarchived` (with an archive), `tokens.used` (with simple tokens), `store.reserve`
+//! (when little space is free) and `last-error.json` (after a disk error).
 
 pub(crate) mod allowance;
 pub(crate) mod identity;

@@ -1,4 +1,5 @@
-//! Keeps a data directory usable for its owner after a node has run on it as root, for example under sudo.
+//! Keeps a data directory usable for its owner after a node has run on it as root, for example
+//! under sudo.
 
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
@@ -7,7 +8,8 @@ use kv_wal::internals::incidents;
 
 use super::log_dir::SUBDIRECTORY;
 
-/// Prefixes of the names that a node creates in its data directory, or in a shared one. Other files of root stay root's.
+/// Prefixes of the names that a node creates in its data directory, or in a shared one. Other files
+/// of root stay root's.
 const CREATED: [&str; 8] = [
     "identity.",
     "revisions.",
@@ -36,7 +38,8 @@ pub(crate) fn hand_back(data_dir: &Path, wal_dir: Option<&Path>) {
 }
 
 fn try_hand_back(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
-    // The lock file is never replaced, so it shows who ran the node first. A container may always run as root on a user's directory.
+    // The lock file is never replaced, so it shows who ran the node first. A container may always
+    // run as root on a user's directory.
     let usual_user = fs::symlink_metadata(data_dir.join("LOCK"))?.uid();
     if usual_user == 0 || usual_user != fs::metadata(data_dir)?.uid() {
         return Ok(());

@@ -1,10 +1,12 @@
-//! Checks whether there is space for writes: on the disk, in the quota, and in the queue of log entries that wait
-//! for the disk.
+//! Checks whether there is space for writes: on the disk, in the quota, and in the queue of log
+//! entries that wait for the disk.
 //!
-//! The quota counts keys and values at their full size, so that what fits does not depend on how well it compresses. Where their
-//! space on disk or their memory (`allowance`) comes to more, it counts that instead.
+//! The quota counts keys and values at their full size, so that what fits does not depend on how
+//! well it compresses. Where their space on disk or their memory (`allowance`) comes to more, it
+//! counts that instead.
 //!
-//! The leader decides whether a write is refused, and transfers the leadership if only its own disk is nearly full. A follower with a full disk pauses until there is space.
+//! The leader decides whether a write is refused, and transfers the leadership if only its own disk
+//! is nearly full. A follower with a full disk pauses until there is space.
 
 use std::{
     os::unix::fs::MetadataExt,
@@ -30,10 +32,11 @@ use super::{
 };
 use crate::runtime::blocking::{is_alone, spawn_blocking};
 
-/// With less free disk space than this, writes that grow the store are rejected. The rest is for the next segment
-/// of the log, and for the store to write what is already in the log.
+/// With less free disk space than this, writes that grow the store are rejected. The rest is for
+/// the next segment of the log, and for the store to write what is already in the log.
 pub(crate) const FREE_BYTES_MIN: u64 = 192 << 20;
-/// A warning is logged when this percentage of the quota is used, and again only after usage has fallen below [`QUOTA_RELIEF_PERCENT`].
+/// A warning is logged when this percentage of the quota is used, and again only after usage has
+/// fallen below [`QUOTA_RELIEF_PERCENT`].
 const QUOTA_WARNING_PERCENT: u64 = 80;
 const QUOTA_RELIEF_PERCENT: u64 = 70;
 /// How often the free space is checked.
@@ -41,7 +44,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// New proposals are rejected while more log bytes than this are waiting for the disk.
 const LOG_QUEUE_BYTES_MAX: usize = 64 << 20;
 
-/// How long a rejected write waits for the alarm at most, and how often it checks. The leader raises it within half a second.
+/// How long a rejected write waits for the alarm at most, and how often it checks. The leader
+/// raises it within half a second.
 const ALARM_WITHIN: Duration = Duration::from_secs(2);
 const ALARM_PAUSE: Duration = Duration::from_millis(10);
 
@@ -62,8 +66,8 @@ pub(crate) struct Space {
     exhausted: Arc<AtomicBool>,
     /// The free disk space at the last check.
     free_bytes: Arc<AtomicU64>,
-    /// The store uses as much disk space as the quota allows. With small values, this is more than the size of all
-    /// keys and values.
+    /// The store uses as much disk space as the quota allows. With small values, this is more than
+    /// the size of all keys and values.
     quota_used: Arc<AtomicBool>,
     allowance: Arc<Mutex<Allowance>>,
     /// The directory of the reserve. A simulated node has none.
@@ -74,7 +78,8 @@ pub(crate) struct Space {
 }
 
 impl Space {
-    /// Tracks the space of a node's log and store. `quota_bytes` limits the bytes in use in the store.
+    /// Tracks the space of a node's log and store. `quota_bytes` limits the bytes in use in the
+    /// store.
     pub(crate) fn new(wal: Wal, store: Store, quota_bytes: u64) -> Space {
         Space {
             exhausted: Arc::default(),
@@ -95,15 +100,17 @@ impl Space {
             || self.state_bytes() >= self.quota_bytes
     }
 
-    /// Waits until the alarm NOSPACE is raised, if the quota is used up: as in etcd, a client whose write is rejected finds the
-    /// alarm. A full disk may have no room for the alarm's entry, so nothing waits for that.
+    /// Waits until the alarm NOSPACE is raised, if the quota is used up: as in etcd, a client whose
+    /// write is rejected finds the alarm. A full disk may have no room for the alarm's entry, so
+    /// nothing waits for that.
     pub(crate) async fn quota_alarm_is_raised(&self, deadline: Instant) {
         let is_raised = || {
             self.store
                 .with_state(|state| state.alarms().any(|alarm| alarm.kind == AlarmKind::NoSpace))
         };
         let give_up = deadline.min(Instant::now() + ALARM_WITHIN);
-        while self.is_exhausted() && !self.is_disk_low() && !is_raised() && Instant::now() < give_up {
+        while self.is_exhausted() && !self.is_disk_low() && !is_raised() && Instant::now() < give_up
+        {
             tokio::time::sleep(ALARM_PAUSE).await;
         }
     }
@@ -141,8 +148,8 @@ impl Space {
         self.quota_bytes
     }
 
-    /// What the quota counts: the size of all keys and values with their history, their space on disk, or the charge for
-    /// their memory, whichever is most.
+    /// What the quota counts: the size of all keys and values with their history, their space on
+    /// disk, or the charge for their memory, whichever is most.
     pub(crate) fn used_bytes(&self) -> u64 {
         let on_disk = self.store.size().map_or(0, |size| size.used_bytes);
         on_disk.max(self.state_bytes())
@@ -177,7 +184,8 @@ impl Space {
         }
     }
 
-    /// Prepares for a backup, or for freeing space: on a full disk, releases the reserve, and waits until the store writes again.
+    /// Prepares for a backup, or for freeing space: on a full disk, releases the reserve, and waits
+    /// until the store writes again.
     pub(crate) async fn make_room(&self) {
         self.adjust_reserve(true).await;
         let give_up = Instant::now() + RESUMES_WITHIN;
@@ -190,9 +198,11 @@ impl Space {
         matches!(self.store.trouble(), Some(StoreFault::NoSpace { .. }))
     }
 
-    /// Whether a full disk keeps even deletions and compactions from being logged or applied, or soon will.
+    /// Whether a full disk keeps even deletions and compactions from being logged or applied, or
+    /// soon will.
     fn is_blocked(&self) -> bool {
-        self.wal.stats().stalled_for.is_some() || (self.store_waits() && self.store.apply_may_block(&[]))
+        self.wal.stats().stalled_for.is_some()
+            || (self.store_waits() && self.store.apply_may_block(&[]))
     }
 
     async fn adjust_reserve(&self, is_needed: bool) {
@@ -210,15 +220,19 @@ impl Space {
             return;
         };
         match spawn_blocking(move || step.run(&dir)).await {
-            Ok(Ok(())) if step == Step::Release => tracing::info!("released the reserved disk space"),
+            Ok(Ok(())) if step == Step::Release => {
+                tracing::info!("released the reserved disk space")
+            }
             // Some file systems cannot allocate space.
-            Ok(Err(error)) => tracing::debug!(%error, ?step, "cannot change the reserved disk space"),
+            Ok(Err(error)) => {
+                tracing::debug!(%error, ?step, "cannot change the reserved disk space")
+            }
             _ => {}
         }
     }
 
-    /// Checks the disk of `dir` until the task is dropped. Logs when the disk or the quota is nearly full, and when
-    /// the disk has space again.
+    /// Checks the disk of `dir` until the task is dropped. Logs when the disk or the quota is
+    /// nearly full, and when the disk has space again.
     pub(crate) async fn watch(self, dir: impl AsRef<Path>, free_bytes: FreeBytes) {
         let mut has_warned = false;
         let mut compacted = self.store.compacted();
@@ -239,7 +253,8 @@ impl Space {
             }
             has_warned = is_near;
             let before = std::mem::replace(&mut compacted, self.store.compacted());
-            self.adjust_reserve(compacted > before || self.is_blocked()).await;
+            self.adjust_reserve(compacted > before || self.is_blocked())
+                .await;
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
@@ -255,7 +270,9 @@ impl Space {
         self.measure_store();
         let free = match free_bytes {
             Ok(free) => free,
-            Err(error) => return tracing::warn!(%error, dir = %dir.display(), "cannot read the free space"),
+            Err(error) => {
+                return tracing::warn!(%error, dir = %dir.display(), "cannot read the free space");
+            }
         };
         self.free_bytes.store(free, Ordering::Relaxed);
         let exhausted = free < FREE_BYTES_MIN;
@@ -292,7 +309,8 @@ pub(crate) fn free_bytes(dir: &Path) -> std::io::Result<u64> {
     noted(dir, "examine", kv_store::internals::free_bytes(dir))
 }
 
-/// The free disk space of a node: that of its store with the reserve, or of its log, which may have a disk of its own, whichever is less.
+/// The free disk space of a node: that of its store with the reserve, or of its log, which may have
+/// a disk of its own, whichever is less.
 ///
 /// # Errors
 /// When `statvfs` fails.

@@ -1,7 +1,9 @@
-//! Disk space that a node sets aside, because freeing space takes some: the store copies what is live before it deletes a file.
+//! Disk space that a node sets aside, because freeing space takes some: the store copies what is
+//! live before it deletes a file.
 //!
-//! A leader stops accepting writes early enough, but another program can take the last byte. The reserve is a file without contents.
-//! The file exists only on a disk with little free space, counts as free, and is released as late as possible, since that program may take it too.
+//! A leader stops accepting writes early enough, but another program can take the last byte. The
+//! reserve is a file without contents. The file exists only on a disk with little free space,
+//! counts as free, and is released as late as possible, since that program may take it too.
 
 use std::{fs, io, path::Path};
 
@@ -102,7 +104,11 @@ mod tests {
             if let Some(step) = Step::due(free_space, held_bytes(dir.path()), is_needed) {
                 step.run(dir.path()).unwrap();
             }
-            assert_eq!(held_bytes(dir.path()) >> 20, held_mib, "{free_mib} {is_needed}");
+            assert_eq!(
+                held_bytes(dir.path()) >> 20,
+                held_mib,
+                "{free_mib} {is_needed}"
+            );
         }
     }
 }

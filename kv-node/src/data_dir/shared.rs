@@ -1,14 +1,16 @@
-//! A data directory shared by several nodes, such as the common volume of container replicas. Each node locks a
-//! subdirectory.
+//! A data directory shared by several nodes, such as the common volume of container replicas. Each
+//! node locks a subdirectory.
 //!
-//! A recreated replica has a new name, so any replica can continue as any member. Subdirectories of members are taken
-//! first, so that no member stays down while there is a machine for it.
+//! A recreated replica has a new name, so any replica can continue as any member. Subdirectories of
+//! members are taken first, so that no member stays down while there is a machine for it.
 //!
-//! A restarted replica keeps its name, and returns to the member with that name. As another member, it would have the name and
-//! the address of one that is down, which is how a node looks that has lost its data.
+//! A restarted replica keeps its name, and returns to the member with that name. As another member,
+//! it would have the name and the address of one that is down, which is how a node looks that has
+//! lost its data.
 //!
-//! A member that was removed while it was down does not know that, and only a leader can tell it. Its subdirectory comes after
-//! those of the other members, because they may be needed to elect that leader.
+//! A member that was removed while it was down does not know that, and only a leader can tell it.
+//! Its subdirectory comes after those of the other members, because they may be needed to elect
+//! that leader.
 
 use std::{
     cmp::Reverse,
@@ -45,12 +47,17 @@ impl Free {
     }
 }
 
-/// Locks a subdirectory for the node with this name and these peer URLs, or creates one. If no member's is free, those of
-/// removed members are emptied, unless they may hold the last copy of some writes.
+/// Locks a subdirectory for the node with this name and these peer URLs, or creates one. If no
+/// member's is free, those of removed members are emptied, unless they may hold the last copy of
+/// some writes.
 ///
 /// # Errors
 /// See [`DirError`].
-pub(crate) fn take(shared: &Path, name: &str, peer_urls: &[String]) -> Result<(PathBuf, DataDir), DirError> {
+pub(crate) fn take(
+    shared: &Path,
+    name: &str,
+    peer_urls: &[String],
+) -> Result<(PathBuf, DataDir), DirError> {
     let failed = |source| DirError::Io {
         path: shared.to_owned(),
         source,
@@ -61,7 +68,8 @@ pub(crate) fn take(shared: &Path, name: &str, peer_urls: &[String]) -> Result<(P
         .append(true)
         .open(shared.join("LOCK"));
     let turn = turn.map_err(failed)?;
-    // Only one node chooses at a time: checking a subdirectory locks it for a moment, and other nodes would skip it.
+    // Only one node chooses at a time: checking a subdirectory locks it for a moment, and other
+    // nodes would skip it.
     turn.lock().map_err(failed)?;
     // In a subdirectory, the node would start empty and ignore the existing data.
     if DataDir::is_used(shared) {
@@ -91,7 +99,9 @@ pub(crate) fn take(shared: &Path, name: &str, peer_urls: &[String]) -> Result<(P
     if let Some(Free { path, dir, .. }) = free.into_iter().next() {
         return Ok((path, dir));
     }
-    let number = (1..).find(|number| !numbers.contains(number)).unwrap_or_default();
+    let number = (1..)
+        .find(|number| !numbers.contains(number))
+        .unwrap_or_default();
     let path = shared.join(format!("{PREFIX}{number}"));
     let dir = DataDir::open(&path)?;
     Ok((path, dir))
@@ -111,7 +121,11 @@ fn lock_free(shared: &Path, numbers: &BTreeSet<u32>) -> Result<Vec<Free>, DirErr
         let loaded = opened.and_then(|dir| {
             let identity = dir.load()?;
             dir.check_owner(identity.as_ref().map(|identity| identity.node_id))?;
-            Ok(Free { path, dir, identity })
+            Ok(Free {
+                path,
+                dir,
+                identity,
+            })
         });
         match loaded {
             Ok(found) => free.push(found),
@@ -149,8 +163,9 @@ fn is_recovered_from(successor: &Identity, member: &Identity) -> bool {
     replaced.any(|cluster| Some(cluster.cluster_id) == member.cluster_id)
 }
 
-/// Whether `observer` was in a cluster with `member`, and no longer lists it. An observer that does not list itself is still catching up.
-/// One that was killed while `member` joined looks the same, so this never justifies emptying a directory.
+/// Whether `observer` was in a cluster with `member`, and no longer lists it. An observer that does
+/// not list itself is still catching up. One that was killed while `member` joined looks the same,
+/// so this never justifies emptying a directory.
 fn has_seen_removal(observer: &Identity, member: &Identity) -> bool {
     member.members.contains_key(&observer.node_id)
         && observer.members.contains_key(&observer.node_id)
@@ -195,7 +210,8 @@ mod tests {
         identity
     }
 
-    /// The IDs as which nodes with these names and hosts continue, if they start in this order on a volume with these members.
+    /// The IDs as which nodes with these names and hosts continue, if they start in this order on a
+    /// volume with these members.
     fn chosen(members: &[Identity], nodes: &[(&str, &str)]) -> Vec<u64> {
         let shared = tempfile::tempdir().unwrap();
         for (index, identity) in members.iter().enumerate() {
@@ -205,7 +221,8 @@ mod tests {
         let mut running = Vec::new();
         let mut ids = Vec::new();
         for (name, host) in nodes {
-            let (_, dir) = super::take(shared.path(), name, &[format!("http://{host}:2380")]).unwrap();
+            let (_, dir) =
+                super::take(shared.path(), name, &[format!("http://{host}:2380")]).unwrap();
             ids.push(dir.load().unwrap().unwrap().node_id);
             running.push(dir);
         }
@@ -219,7 +236,10 @@ mod tests {
         let members = all.map(|id| member(id, &all));
         let same_names = [("replica1", "host5"), ("replica2", "a"), ("replica3", "b")];
         assert_eq!(chosen(&members, &same_names), [1, 2, 3]);
-        assert_eq!(chosen(&members, &[("renamed", "host2"), ("new", "a")]), [2, 4]);
+        assert_eq!(
+            chosen(&members, &[("renamed", "host2"), ("new", "a")]),
+            [2, 4]
+        );
     }
 
     #[test]
@@ -325,7 +345,10 @@ mod tests {
     #[test]
     fn the_data_of_a_single_node_are_not_passed_over() {
         let shared = tempfile::tempdir().unwrap();
-        let alone = (shared.path().to_owned(), DataDir::open(shared.path()).unwrap());
+        let alone = (
+            shared.path().to_owned(),
+            DataDir::open(shared.path()).unwrap(),
+        );
         save_identity(&alone, 1, false);
         drop(alone);
         assert!(matches!(take(shared.path()), Err(DirError::NotShared(_))));
@@ -335,7 +358,10 @@ mod tests {
     fn a_restored_backup_is_not_passed_over() {
         let shared = tempfile::tempdir().unwrap();
         fs::write(shared.path().join(RESTORE_FILE), "").unwrap();
-        assert!(matches!(take(shared.path()), Err(DirError::RestoredNotShared(_))));
+        assert!(matches!(
+            take(shared.path()),
+            Err(DirError::RestoredNotShared(_))
+        ));
     }
 
     #[test]
@@ -345,10 +371,16 @@ mod tests {
             let choosing: Vec<_> = (0..16)
                 .map(|_| scope.spawn(|| take(shared.path()).unwrap()))
                 .collect();
-            choosing.into_iter().map(|taken| taken.join().unwrap()).collect()
+            choosing
+                .into_iter()
+                .map(|taken| taken.join().unwrap())
+                .collect()
         });
         let names: BTreeSet<&str> = taken.iter().map(name).collect();
         assert_eq!(names.len(), 16);
-        assert!(names.contains("node-16"), "no number is left out: {names:?}");
+        assert!(
+            names.contains("node-16"),
+            "no number is left out: {names:?}"
+        );
     }
 }

@@ -1,11 +1,12 @@
 //! Opens the log and the store of a node.
 //!
-//! The log is authoritative. A store that is missing or beyond repair is rebuilt from the log, or from a peer's
-//! snapshot if the log does not reach back far enough (`consensus::reconcile`). This is safe because the log still
-//! contains everything that the node has promised. For damage in the log itself, see `startup::running::damaged_log`.
+//! The log is authoritative. A store that is missing or beyond repair is rebuilt from the log, or
+//! from a peer's snapshot if the log does not reach back far enough (`consensus::reconcile`). This
+//! is safe because the log still contains everything that the node has promised. For damage in the
+//! log itself, see `startup::running::damaged_log`.
 //!
-//! A store that ran out of space is reopened in the same process. After any other disk error the process exits, because
-//! the contents of the disk are then unknown.
+//! A store that ran out of space is reopened in the same process. After any other disk error the
+//! process exits, because the contents of the disk are then unknown.
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
@@ -19,22 +20,24 @@ use super::identity::Identity;
 use crate::format::{self, FormatError, protocol::Formats};
 
 /// Opens the log in a directory.
-pub(crate) type OpenLog =
-    Arc<dyn Fn(&Path, kv_wal::Options) -> Result<(Wal, kv_wal::Recovery), StorageError> + Send + Sync>;
+pub(crate) type OpenLog = Arc<
+    dyn Fn(&Path, kv_wal::Options) -> Result<(Wal, kv_wal::Recovery), StorageError> + Send + Sync,
+>;
 /// Opens the store of a cluster in a directory.
 pub(crate) type OpenStore = Arc<dyn Fn(&Path, u64) -> Result<Store, StorageError> + Send + Sync>;
 
 /// The advice in errors about damage.
-pub(crate) const SALVAGE: &str =
-    "While the node is stopped, `quorate salvage DATA_DIR --to FILE` makes a backup of what can be read";
+pub(crate) const SALVAGE: &str = "While the node is stopped, `quorate salvage DATA_DIR --to FILE` makes a backup of what can be read";
 
 /// Default of `--memory-budget`.
 pub(crate) const CACHES_BYTES: u64 = 64 << 20;
 
-/// Size of a segment of the log. Space is taken and freed in whole segments, and a start reads the last one to its end.
+/// Size of a segment of the log. Space is taken and freed in whole segments, and a start reads the
+/// last one to its end.
 const SEGMENT_BYTES: u64 = 16 << 20;
 
-/// How long the log's watermark may lag behind. Writing it after each batch would cost every lone write a system call on each member.
+/// How long the log's watermark may lag behind. Writing it after each batch would cost every lone
+/// write a system call on each member.
 const WATERMARK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The sizes of a node's caches in bytes.
@@ -44,7 +47,8 @@ pub(crate) struct Caches {
     log: u64,
     /// Values that were read or written recently.
     values: u64,
-    /// Pages of the engine. They serve only writes, and small values that are not in the cache above.
+    /// Pages of the engine. They serve only writes, and small values that are not in the cache
+    /// above.
     pages: u64,
 }
 
@@ -142,7 +146,8 @@ pub(crate) fn open_log_on(
 /// Opens the log of a node.
 ///
 /// # Errors
-/// When an existing log has gone missing, is damaged before its end, or was written by a newer release.
+/// When an existing log has gone missing, is damaged before its end, or was written by a newer
+/// release.
 pub(crate) fn open_log(
     open: &OpenLog,
     dir: &Path,
@@ -156,7 +161,8 @@ pub(crate) fn open_log(
         segment_bytes: SEGMENT_BYTES,
         max_record_bytes: format::MAX_ENTRY_BYTES,
         on_sync: Some(on_sync),
-        // Raft's log cannot reject an entry. Writers are slowed down instead, see `Space::log_is_behind`.
+        // Raft's log cannot reject an entry. Writers are slowed down instead, see
+        // `Space::log_is_behind`.
         queue_bytes: usize::MAX,
         ..kv_wal::Options::default()
     };
@@ -190,17 +196,20 @@ pub fn open_store(dir: &Path, cluster_id: u64) -> Result<Store, StorageError> {
     )
 }
 
-/// Opens the store. A damaged one may come without its state, see `startup::running::store`. An empty one gets `new_format`.
+/// Opens the store. A damaged one may come without its state, see `startup::running::store`. An
+/// empty one gets `new_format`.
 ///
 /// # Errors
-/// When the store is locked, belongs to another cluster, or was written by a newer release, or when its directory
-/// cannot be used.
+/// When the store is locked, belongs to another cluster, or was written by a newer release, or when
+/// its directory cannot be used.
 pub(crate) fn open_store_with(
     dir: &Path,
     options: kv_store::Options,
     new_format: u32,
 ) -> Result<Store, StorageError> {
-    Ok(kv_store::internals::open_for_repair(dir, options, new_format)?)
+    Ok(kv_store::internals::open_for_repair(
+        dir, options, new_format,
+    )?)
 }
 
 /// Whether the log alone can rebuild a store. Reads all its entries.
@@ -218,7 +227,10 @@ pub(crate) fn has_whole_log(wal: &Wal, store: &Store, identity: &Identity) -> bo
         let entries = wal
             .read(next..last.index + 1, SEGMENT_BYTES as usize)
             .unwrap_or_default();
-        if entries.first().is_none_or(|first| first.position.index != next) {
+        if entries
+            .first()
+            .is_none_or(|first| first.position.index != next)
+        {
             return false;
         }
         next += entries.len() as u64;

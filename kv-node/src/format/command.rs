@@ -1,5 +1,5 @@
-//! Records without a separate form: commands, their results, and the header of a snapshot, which contains its own
-//! version.
+//! Records without a separate form: commands, their results, and the header of a snapshot, which
+//! contains its own version.
 
 use bytes::Bytes;
 use kv_core::Command;

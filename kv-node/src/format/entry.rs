@@ -51,7 +51,8 @@ pub fn is_membership(entry: &kv_wal::Entry) -> bool {
     entry.payload.first() == Some(&kind::MEMBERSHIP)
 }
 
-/// The IDs in the blank entry with which a leader begins its term. They follow the kind, where earlier releases ignore them.
+/// The IDs in the blank entry with which a leader begins its term. They follow the kind, where
+/// earlier releases ignore them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TermStart {
     /// See [`super::types::TermRecord::id`].
@@ -73,7 +74,8 @@ pub(crate) fn term_start(entry: &kv_wal::Entry) -> Option<TermStart> {
     Some(TermStart { id, lineage })
 }
 
-/// Encodes the last committed entry for [`kv_wal::Wal::save_committed`]. Earlier releases do not read that mark.
+/// Encodes the last committed entry for [`kv_wal::Wal::save_committed`]. Earlier releases do not
+/// read that mark.
 pub(crate) fn to_commit_mark(committed: Position) -> Bytes {
     pair_to_bytes(committed.term, committed.index).into()
 }
@@ -98,7 +100,8 @@ fn tagged(kind: u8, body: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
-/// Decodes an entry from the log on disk. A command's bytes are shared with the log's cache, not copied.
+/// Decodes an entry from the log on disk. A command's bytes are shared with the log's cache, not
+/// copied.
 ///
 /// # Errors
 /// If this release does not know the kind of the entry, or cannot decode its membership.
@@ -160,7 +163,9 @@ impl<M: Form<Member>> Form<Entry> for EntryForm<M> {
             payload: match &entry.payload {
                 EntryPayload::Blank => PayloadForm::Blank,
                 EntryPayload::Normal(proposal) => PayloadForm::Command(proposal.encoded.clone()),
-                EntryPayload::Membership(membership) => PayloadForm::Membership(Form::of(membership)?),
+                EntryPayload::Membership(membership) => {
+                    PayloadForm::Membership(Form::of(membership)?)
+                }
             },
         })
     }
@@ -171,7 +176,9 @@ impl<M: Form<Member>> Form<Entry> for EntryForm<M> {
             payload: match self.payload {
                 PayloadForm::Blank => EntryPayload::Blank,
                 PayloadForm::Command(encoded) => EntryPayload::Normal(Proposal { encoded }),
-                PayloadForm::Membership(membership) => EntryPayload::Membership(membership.value()?),
+                PayloadForm::Membership(membership) => {
+                    EntryPayload::Membership(membership.value()?)
+                }
             },
         })
     }

@@ -1,9 +1,9 @@
 //! Frames: a version, a checksum, and a body in bincode.
 //!
-//! A frame is `[version: u8][crc32c: u32 LE][body]` in every version. A frame is rejected if its checksum is
-//! wrong, if it exceeds [`MAX_FRAME_BYTES`], or if there are trailing bytes. Nothing is decoded before the
-//! checksum has been verified. bincode is pinned to 1.3.3, which is no longer developed, so its encoding is
-//! stable. Integers have variable length and are little endian.
+//! A frame is `[version: u8][crc32c: u32 LE][body]` in every version. A frame is rejected if its
+//! checksum is wrong, if it exceeds [`MAX_FRAME_BYTES`], or if there are trailing bytes. Nothing is
+//! decoded before the checksum has been verified. bincode is pinned to 1.3.3, which is no longer
+//! developed, so its encoding is stable. Integers have variable length and are little endian.
 
 use bincode::Options;
 use bytes::Bytes;
@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 const HEADER_BYTES: usize = 5;
 
-/// The maximum size of a frame. Batches of log entries are kept well below it (see `raft::log_store`).
+/// The maximum size of a frame. Batches of log entries are kept well below it (see
+/// `raft::log_store`).
 pub(crate) const MAX_FRAME_BYTES: usize = 64 << 20;
 
 /// Why a frame could not be written or read.
@@ -37,7 +38,9 @@ pub enum FormatError {
     #[error("larger than the maximum frame size of {MAX_FRAME_BYTES} bytes")]
     TooLarge,
     /// The checksum is correct, but this release cannot decode the body.
-    #[error("cannot decode this data ({0}): upgrade this node, and run only consecutive releases together")]
+    #[error(
+        "cannot decode this data ({0}): upgrade this node, and run only consecutive releases together"
+    )]
     Body(#[source] bincode::Error),
     /// The fields contradict each other.
     #[error("frame is inconsistent: {0}")]
@@ -79,7 +82,8 @@ pub(super) fn seal_with<T: Serialize + ?Sized>(
     last_fields: &[u8],
 ) -> Result<Bytes, FormatError> {
     let too_large = |_| FormatError::TooLarge;
-    let size = options().serialized_size(first_fields).map_err(too_large)? as usize + last_fields.len();
+    let size =
+        options().serialized_size(first_fields).map_err(too_large)? as usize + last_fields.len();
     if size > MAX_FRAME_BYTES {
         return Err(FormatError::TooLarge);
     }

@@ -1,9 +1,11 @@
-//! What the fuzz targets do with decoded messages: as much as is possible without a node. They are validated, encoded
-//! again, and applied to a state.
+//! What the fuzz targets do with decoded messages: as much as is possible without a node. They are
+//! validated, encoded again, and applied to a state.
 
 use std::collections::BTreeMap;
 
-use kv_core::{Command, Effects, KeyValue, LeaseExpire, LeaseGrant, Limits, Put, Revision, State, Values};
+use kv_core::{
+    Command, Effects, KeyValue, LeaseExpire, LeaseGrant, Limits, Put, Revision, State, Values,
+};
 
 use crate::format::{self, Record, types::Attempt};
 
@@ -22,7 +24,8 @@ impl Values for Memory {
     }
 }
 
-/// Applies a command twice to a state with two keys, one of which has a lease, and then expires all leases.
+/// Applies a command twice to a state with two keys, one of which has a lease, and then expires all
+/// leases.
 pub(crate) fn apply(command: &Command) {
     let mut state = State::new();
     let mut memory = Memory::default();

@@ -1,5 +1,5 @@
-//! Compares the encoding of every record with the bytes in `golden/`: whatever was ever written must remain
-//! readable, and its encoding must not change.
+//! Compares the encoding of every record with the bytes in `golden/`: whatever was ever written
+//! must remain readable, and its encoding must not change.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -54,7 +54,11 @@ impl Golden {
             assert_eq!(before, None, "{file}: duplicate {name}");
         }
         let missing = String::new();
-        Golden { file, kept, missing }
+        Golden {
+            file,
+            kept,
+            missing,
+        }
     }
 
     /// The line with this name must decode to `value`, and `value` must encode to that line.
@@ -103,7 +107,11 @@ impl Golden {
     }
 
     fn finish(self) {
-        let Golden { file, kept, missing } = self;
+        let Golden {
+            file,
+            kept,
+            missing,
+        } = self;
         assert!(
             missing.is_empty(),
             "golden/{file} lacks these lines; add them only if the samples are new:\n{missing}"
@@ -121,7 +129,10 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn unhex(text: &str) -> Vec<u8> {
-    let digits: Vec<u32> = text.chars().map(|digit| digit.to_digit(16).unwrap()).collect();
+    let digits: Vec<u32> = text
+        .chars()
+        .map(|digit| digit.to_digit(16).unwrap())
+        .collect();
     digits
         .chunks(2)
         .map(|pair| (pair[0] << 4 | pair[1]) as u8)
@@ -185,8 +196,9 @@ fn metadata() {
     let mut golden = Golden::new("metadata.txt", include_str!("golden/metadata.txt"));
     for (name, entry) in metadata_samples() {
         let key = entry.key().to_bytes();
-        let read =
-            |kept: &str| MetadataEntry::from_bytes(&key, &unhex(kept)).map_err(|error| error.to_string());
+        let read = |kept: &str| {
+            MetadataEntry::from_bytes(&key, &unhex(kept)).map_err(|error| error.to_string())
+        };
         golden.check(&name, &entry, |entry| hex(&entry.to_bytes()), read);
         golden.check(
             &format!("{name} key"),
@@ -203,7 +215,10 @@ fn log_and_store() {
     let mut golden = Golden::new("disk.txt", include_str!("golden/disk.txt"));
     golden.frames("Vote", samples::votes());
     golden.frame("RaftPoint", &samples::point(samples::membership()));
-    golden.frame("RaftPoint later", &samples::point(samples::later_membership()));
+    golden.frame(
+        "RaftPoint later",
+        &samples::point(samples::later_membership()),
+    );
     golden.frame("Membership later", &samples::later_membership());
     golden.frame("SnapshotHeader", &samples::header());
     for entry in samples::entries(samples::membership()) {
@@ -374,8 +389,7 @@ fn json_of_changes() {
     let refused = refusals
         .into_iter()
         .map(|(_, refusal)| ChangeAnswer::Refused(refusal));
-    for (name, answer) in
-        every!(ChangeAnswer { Done, Refused, NotLeader, Unknown } answers.into_iter().chain(refused))
+    for (name, answer) in every!(ChangeAnswer { Done, Refused, NotLeader, Unknown } answers.into_iter().chain(refused))
     {
         golden.json(&name, &answer);
     }
@@ -440,7 +454,11 @@ fn cluster_configs_and_large_copies() {
         }),
     ] {
         state
-            .apply(&NoValues, &Command::Standby(change), &mut Effects::default())
+            .apply(
+                &NoValues,
+                &Command::Standby(change),
+                &mut Effects::default(),
+            )
             .unwrap();
     }
     let deletions: Vec<_> = ["a", "c", "d"]
@@ -448,7 +466,10 @@ fn cluster_configs_and_large_copies() {
         .zip(0..)
         .map(|(key, sub)| (at(3, sub), kv_core::Record::Delete { key: key.into() }))
         .collect();
-    let command = Some(Command::Standby(StandbyChange::Promote { id: 1, revision: 2 }));
+    let command = Some(Command::Standby(StandbyChange::Promote {
+        id: 1,
+        revision: 2,
+    }));
     for (name, logged) in [
         (
             "Amend",
@@ -467,7 +488,8 @@ fn cluster_configs_and_large_copies() {
         ),
     ] {
         let read = |kept: &str| {
-            decode_command(Box::leak(Box::new(unhex(kept).into()))).map_err(|error| error.to_string())
+            decode_command(Box::leak(Box::new(unhex(kept).into())))
+                .map_err(|error| error.to_string())
         };
         golden.check(
             name,

@@ -10,7 +10,8 @@ use crate::format::types::{Member, MemberRole, StoredMembership};
 /// The voters (two sets during a change) and all members by ID.
 type Members = openraft::Membership<u64, Member>;
 
-/// Prefix of an additional last peer URL that contains the member's zone, because version 1 is older than zones.
+/// Prefix of an additional last peer URL that contains the member's zone, because version 1 is
+/// older than zones.
 const ZONE_SCHEME: &str = "zone:";
 
 /// A member with the fields of the first release.
@@ -25,8 +26,8 @@ pub(super) struct MemberV1 {
 
 impl Form<Member> for MemberV1 {
     fn of(member: &Member) -> Option<MemberV1> {
-        // All fields are listed, so that none is forgotten: if a field that this version cannot represent is not
-        // empty, the result is `None`.
+        // All fields are listed, so that none is forgotten: if a field that this version cannot
+        // represent is not empty, the result is `None`.
         let Member {
             name,
             peer_urls,
@@ -43,8 +44,10 @@ impl Form<Member> for MemberV1 {
         if !zone.is_empty() {
             peer_urls.push(format!("{ZONE_SCHEME}{zone}"));
         }
-        let fits =
-            later.is_empty() && advertised_peer_urls.is_empty() && former_peer_urls.is_empty() && !is_forked;
+        let fits = later.is_empty()
+            && advertised_peer_urls.is_empty()
+            && former_peer_urls.is_empty()
+            && !is_forked;
         fits.then(|| MemberV1 {
             name: name.clone(),
             peer_urls,
@@ -138,8 +141,8 @@ mod tests {
     use super::*;
     use crate::format::{decode, encode, frame, samples};
 
-    /// A member with a field of a later release is written in version 2. Without that field, it is written in
-    /// version 1 again.
+    /// A member with a field of a later release is written in version 2. Without that field, it is
+    /// written in version 1 again.
     #[test]
     fn the_oldest_version_that_can_represent_a_value_is_written() {
         let later = samples::later_membership();

@@ -2,18 +2,20 @@
 //!
 //! May import `runtime`. The values themselves are in [`types`].
 //!
-//! A [`Record`] is written as a frame, which begins with a version. For each version of a record there is a
-//! separate struct here, its *form*, with plain fields in a fixed order. A form never changes and contains no
-//! types of openraft, so neither a new field nor a new release of openraft makes old data unreadable. `golden/`
-//! contains the bytes of every version.
+//! A [`Record`] is written as a frame, which begins with a version. For each version of a record
+//! there is a separate struct here, its *form*, with plain fields in a fixed order. A form never
+//! changes and contains no types of openraft, so neither a new field nor a new release of openraft
+//! makes old data unreadable. `golden/` contains the bytes of every version.
 //!
-//! **Each value is written in the oldest version that can represent it**, so that the previous release can read it
-//! if possible. To change a record, add a new version beside the old ones: a form, and an entry in `versions!`.
-//! Write it only under a [`protocol::Feature`] that all members have. A [`Member`] needs none of that: its version 2
-//! accepts any field, even one that this release does not know.
+//! **Each value is written in the oldest version that can represent it**, so that the previous
+//! release can read it if possible. To change a record, add a new version beside the old ones: a
+//! form, and an entry in `versions!`. Write it only under a [`protocol::Feature`] that all members
+//! have. A [`Member`] needs none of that: its version 2 accepts any field, even one that this
+//! release does not know.
 //!
-//! Commands and their results (`kv_core`) are encoded without a separate form, because they make up most of the
-//! log. They are released, and never change. A new command is a variant of `LogCommand`, with a version of the frame of its own.
+//! Commands and their results (`kv_core`) are encoded without a separate form, because they make up
+//! most of the log. They are released, and never change. A new command is a variant of
+//! `LogCommand`, with a version of the frame of its own.
 //!
 //! [`Member`]: crate::format::types::Member
 

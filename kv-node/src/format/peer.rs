@@ -47,11 +47,14 @@ impl<M: Form<Member>> Form<AppendEntriesRequest<TypeConfig>> for AppendForm<M> {
 
 versions!(AppendEntriesRequest<TypeConfig> { 1 => AppendForm<MemberV1>, 2 => AppendForm<MemberV2> });
 
-/// Reads an AppendEntries request without copying its commands: the log copies them when it appends them.
+/// Reads an AppendEntries request without copying its commands: the log copies them when it appends
+/// them.
 ///
 /// # Errors
 /// See [`FormatError`].
-pub(crate) fn decode_append(frame: &Bytes) -> Result<AppendEntriesRequest<TypeConfig>, FormatError> {
+pub(crate) fn decode_append(
+    frame: &Bytes,
+) -> Result<AppendEntriesRequest<TypeConfig>, FormatError> {
     let (version, body) = frame::open(frame)?;
     if version != 1 {
         return AppendEntriesRequest::from_body(version, body);
@@ -139,7 +142,8 @@ impl Form<VoteRequest<TypeConfig>> for VoteRequestV1 {
     }
 }
 
-/// The leader that has handed over to a candidate. A request does not name it, but it can only be that of the previous term.
+/// The leader that has handed over to a candidate. A request does not name it, but it can only be
+/// that of the previous term.
 pub(crate) fn predecessor(candidate: &Vote) -> Vote {
     Vote::new_committed(candidate.leader_id.term.saturating_sub(1), 0)
 }
@@ -223,10 +227,12 @@ impl Form<TransferLeaderResponse<TypeConfig>> for TransferAnswerV1 {
     fn of(answer: &TransferLeaderResponse<TypeConfig>) -> Option<TransferAnswerV1> {
         Some(TransferAnswerV1::Refused(match answer {
             Ok(()) => return Some(TransferAnswerV1::Done),
-            Err(TransferLeaderError::VoteChanged { expected, actual }) => TransferRefusedV1::VoteChanged {
-                expected: Form::of(expected)?,
-                actual: Form::of(actual)?,
-            },
+            Err(TransferLeaderError::VoteChanged { expected, actual }) => {
+                TransferRefusedV1::VoteChanged {
+                    expected: Form::of(expected)?,
+                    actual: Form::of(actual)?,
+                }
+            }
             Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
                 TransferRefusedV1::LogNotFlushed {
                     expected: Form::of(expected)?,

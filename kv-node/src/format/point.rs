@@ -44,7 +44,8 @@ impl<M: Form<Member>> PointForm<M> {
     }
 }
 
-/// An applied point with a cluster configuration. Written only under [`super::protocol::Feature::ClusterConfig`].
+/// An applied point with a cluster configuration. Written only under
+/// [`super::protocol::Feature::ClusterConfig`].
 #[derive(Serialize, Deserialize)]
 struct PointWithConfigForm<M> {
     point: PointForm<M>,
@@ -74,7 +75,8 @@ versions!(RaftPoint {
     4 => PointWithConfigForm<MemberV2>,
 });
 
-/// Encodes the points of successive batches. They differ only in their first field, unless the members or the cluster configuration have changed.
+/// Encodes the points of successive batches. They differ only in their first field, unless the
+/// members or the cluster configuration have changed.
 #[derive(Default)]
 pub(crate) struct PointEncoder(Option<Template>);
 
@@ -89,13 +91,15 @@ impl PointEncoder {
     /// Encodes a point, with the same result as [`super::encode`].
     pub(crate) fn encode(&mut self, point: &RaftPoint) -> Result<Bytes, FormatError> {
         let fits = |known: &Template| {
-            known.point.membership == point.membership && known.point.cluster_config == point.cluster_config
+            known.point.membership == point.membership
+                && known.point.cluster_config == point.cluster_config
         };
         let template = match &mut self.0 {
             Some(known) if fits(known) => known,
             outdated => outdated.insert(Template::of(point)?),
         };
-        let last_applied: Option<LogIdV1> = Form::of(&point.last_applied).expect("each log ID has this form");
+        let last_applied: Option<LogIdV1> =
+            Form::of(&point.last_applied).expect("each log ID has this form");
         frame::seal_with(template.version, &last_applied, &template.other_fields)
     }
 }

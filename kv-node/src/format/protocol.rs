@@ -14,8 +14,8 @@ pub(crate) enum Feature {
     RenewalsInMemory,
     /// Stores compress values and save their index.
     StoreFormat4,
-    /// Undo, revert and import. Release 0.1.1 applies their transactions correctly, but checks a lease again for each key that
-    /// gets it, and stalls meanwhile.
+    /// Undo, revert and import. Release 0.1.1 applies their transactions correctly, but checks a
+    /// lease again for each key that gets it, and stalls meanwhile.
     Rewrites,
     /// Copies with their authors, fencing and promotion.
     Standby,
@@ -29,7 +29,10 @@ impl Feature {
     /// The first version of the protocol that has the feature. A released number never changes.
     pub(crate) const fn since(self) -> u32 {
         match self {
-            Feature::RenewalsInMemory | Feature::StoreFormat4 | Feature::Rewrites | Feature::Standby => 2,
+            Feature::RenewalsInMemory
+            | Feature::StoreFormat4
+            | Feature::Rewrites
+            | Feature::Standby => 2,
             Feature::ClusterConfig => 3,
             Feature::TokenSalt => 4,
         }
@@ -54,7 +57,8 @@ pub struct Formats {
     pub store: u32,
 }
 
-/// The releases in which the formats have changed. 0.1.0 is missing, because a start converts its store at once.
+/// The releases in which the formats have changed. 0.1.0 is missing, because a start converts its
+/// store at once.
 const CHANGES: &[([u32; 3], Formats)] = &[
     ([0, 1, 1], Formats::new(1, 3)),
     ([0, 1, 2], Formats::new(2, 4)),
@@ -92,7 +96,10 @@ impl Formats {
 }
 
 fn numbers(release: &str) -> Option<[u32; 3]> {
-    let numbers: Option<Vec<u32>> = release.split('.').map(|number| number.parse().ok()).collect();
+    let numbers: Option<Vec<u32>> = release
+        .split('.')
+        .map(|number| number.parse().ok())
+        .collect();
     numbers?.try_into().ok()
 }
 
@@ -104,7 +111,9 @@ mod tests {
     fn a_release_has_the_formats_of_the_last_change() {
         assert_eq!(Formats::of_release("0.1.1"), Ok(Formats::new(1, 3)));
         assert_eq!(Formats::of_release("0.1.2"), Ok(Formats::new(2, 4)));
-        for unknown in ["0.1.0", "0.1.999", "3.5.0", "0.1", "0.1.2.0", "4", "latest", ""] {
+        for unknown in [
+            "0.1.0", "0.1.999", "3.5.0", "0.1", "0.1.2.0", "4", "latest", "",
+        ] {
             let error = Formats::of_release(unknown).unwrap_err();
             assert!(error.contains("from 0.1.1 to "), "{unknown}: {error}");
         }

@@ -96,8 +96,9 @@ impl TxnView<'_> {
     }
 }
 
-/// Reads a command as it is applied. The key and value of a put share the memory of the frame. In a transaction, they only do if
-/// the value is most of the frame: otherwise a watcher that keeps one event would keep all operations in memory.
+/// Reads a command as it is applied. The key and value of a put share the memory of the frame. In a
+/// transaction, they only do if the value is most of the frame: otherwise a watcher that keeps one
+/// event would keep all operations in memory.
 ///
 /// # Errors
 /// See [`FormatError`].
@@ -161,10 +162,15 @@ pub(crate) fn encode_command(logged: &LogCommand<'_>) -> Result<Bytes, FormatErr
         LogCommand::Plain(command) => command.to_frame(),
         LogCommand::Write { command, origin } => {
             let (caller, write) = command.split();
-            frame::seal(1, &(AS, caller, AS, USER, origin.address, origin.unix_ms, write))
+            frame::seal(
+                1,
+                &(AS, caller, AS, USER, origin.address, origin.unix_ms, write),
+            )
         }
         LogCommand::Copy { command, authors } => frame::seal(WITH_AUTHORS, &(authors, command)),
-        LogCommand::CopyLarge { revision, authors } => frame::seal(LARGE_COPY, &(authors, revision)),
+        LogCommand::CopyLarge { revision, authors } => {
+            frame::seal(LARGE_COPY, &(authors, revision))
+        }
         LogCommand::Amend(Amendment {
             expected,
             cluster_config,
@@ -200,7 +206,10 @@ mod tests {
         };
         for (name, command) in samples::commands() {
             for caller in [Caller::Anonymous, Caller::Node, ada.clone()] {
-                let sent = command.bare().clone().sent(caller, 1 << 40, "10.0.0.1".into());
+                let sent = command
+                    .bare()
+                    .clone()
+                    .sent(caller, 1 << 40, "10.0.0.1".into());
                 let frame = encode(&sent).unwrap();
                 let decoded = decode_command(&frame).unwrap();
                 assert_eq!(decoded.command().unwrap().split(), sent.split(), "{name}");
@@ -226,7 +235,11 @@ mod tests {
         let authors = vec![author(2, kv_core::Author::Client { user, address })];
         let copy = LogCommand::Copy { command, authors };
         let frame = encode_command(&copy).unwrap();
-        let kept = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/src/format/golden/copy.txt")).unwrap();
+        let kept = std::fs::read(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/src/format/golden/copy.txt"
+        ))
+        .unwrap();
         assert_eq!(format!("{frame:x}"), String::from_utf8_lossy(&kept).trim());
         assert_eq!(decode_command(&frame).unwrap(), copy);
     }
@@ -254,8 +267,7 @@ mod tests {
         let frame = encode(&command).unwrap();
         let decoded = decode_command(&frame).unwrap().command().unwrap().clone();
         assert_eq!(&decoded, command.bare());
-        let is_shared =
-            |op: &Op| matches!(op, Op::Put(put) if frame.as_ptr_range().contains(&put.value.as_ptr()));
+        let is_shared = |op: &Op| matches!(op, Op::Put(put) if frame.as_ptr_range().contains(&put.value.as_ptr()));
         let Command::Txn(txn) = decoded.bare() else {
             unreachable!()
         };

@@ -1,14 +1,16 @@
-//! Samples of every kind of value that leaves this process, for the golden files and as seeds for the fuzzer.
+//! Samples of every kind of value that leaves this process, for the golden files and as seeds for
+//! the fuzzer.
 //!
 //! Neighbouring fields of the same type have different values, so that the bytes show their order.
 
 use std::collections::BTreeMap;
 
 use kv_core::{
-    Alarm, AlarmChange, AlarmKind, AuthCommand, AuthError, Caller, Command, Compact, Compare, CompareResult,
-    CompareTarget, Copied, DeleteRange, Error, KeyValue, LeaseExpire, LeaseGrant, LeaseRenew, LeaseRevoke,
-    Op, Outcome, PasswordHash, Permission, PermissionKind, PermissionRange, Put, Range, RangeResult, Record,
-    Response, Revision, Secret, SortOrder, SortTarget, Source, StandbyChange, StandbyError, Txn,
+    Alarm, AlarmChange, AlarmKind, AuthCommand, AuthError, Caller, Command, Compact, Compare,
+    CompareResult, CompareTarget, Copied, DeleteRange, Error, KeyValue, LeaseExpire, LeaseGrant,
+    LeaseRenew, LeaseRevoke, Op, Outcome, PasswordHash, Permission, PermissionKind,
+    PermissionRange, Put, Range, RangeResult, Record, Response, Revision, Secret, SortOrder,
+    SortTarget, Source, StandbyChange, StandbyError, Txn,
 };
 use kv_store::SnapshotHeader;
 use openraft::{
@@ -22,16 +24,16 @@ use openraft::{
 use crate::format::{
     self,
     types::{
-        Attempt, Entry, LogId, Member, MemberRole, Payload, Proposal, ProposeError, RaftPoint, SnapshotMeta,
-        StoredMembership, TypeConfig, Vote,
+        Attempt, Entry, LogId, Member, MemberRole, Payload, Proposal, ProposeError, RaftPoint,
+        SnapshotMeta, StoredMembership, TypeConfig, Vote,
     },
 };
 
 /// Values with their names.
 pub(crate) type Named<T> = Vec<(String, T)>;
 
-/// Names the samples of an enum by their variants, and makes sure that no variant is missing: an unlisted variant
-/// does not compile, and one without a sample panics.
+/// Names the samples of an enum by their variants, and makes sure that no variant is missing: an
+/// unlisted variant does not compile, and one without a sample panics.
 macro_rules! every {
     ($of:ident { $($variant:ident),+ $(,)? } $samples:expr) => {{
         let variant = |sample: &$of| match sample {
@@ -156,13 +158,15 @@ fn standby_changes() -> Vec<StandbyChange> {
         leases: Some(BTreeMap::from([(7, 60)])),
         auth: Some(Vec::new()),
     };
-    values(every!(StandbyChange { Begin, Copy, Cutover, Abandon, Promote } [
-        StandbyChange::Begin(SOURCE),
-        StandbyChange::Copy(copied),
-        StandbyChange::Cutover { id: 6 },
-        StandbyChange::Abandon { id: 7 },
-        StandbyChange::Promote { id: 9, revision: 8 },
-    ]))
+    values(
+        every!(StandbyChange { Begin, Copy, Cutover, Abandon, Promote } [
+            StandbyChange::Begin(SOURCE),
+            StandbyChange::Copy(copied),
+            StandbyChange::Cutover { id: 6 },
+            StandbyChange::Abandon { id: 7 },
+            StandbyChange::Promote { id: 9, revision: 8 },
+        ]),
+    )
 }
 
 /// Comparisons that cover every operator and every target.
@@ -192,8 +196,7 @@ fn compares() -> Vec<Compare> {
 
 /// Ranges that cover every sort order and every sort target.
 fn ranges() -> Vec<Range> {
-    let orders =
-        every!(SortOrder { None, Ascend, Descend } [SortOrder::None, SortOrder::Ascend, SortOrder::Descend]);
+    let orders = every!(SortOrder { None, Ascend, Descend } [SortOrder::None, SortOrder::Ascend, SortOrder::Descend]);
     let targets = every!(SortTarget { Key, Version, Create, Mod, Value } [
         SortTarget::Key, SortTarget::Version, SortTarget::Create, SortTarget::Mod, SortTarget::Value,
     ]);
@@ -329,7 +332,12 @@ pub(crate) fn attempts() -> Named<Attempt> {
         Response::LeaseExpire { expired: vec![7] },
         Response::Standby,
     ]);
-    let outcome = |result| Attempt::Done(Outcome { revision: 9, result });
+    let outcome = |result| {
+        Attempt::Done(Outcome {
+            revision: 9,
+            result,
+        })
+    };
     let mut done = values(responses);
     // Newer samples come last, so that the others keep their numbers.
     let newer = done.pop().map(Ok);
@@ -437,12 +445,16 @@ pub(crate) fn member() -> Member {
     }
 }
 
-/// A membership that is written in version 1: a joint configuration with a learner, and members of every role,
-/// with and without a zone.
+/// A membership that is written in version 1: a joint configuration with a learner, and members of
+/// every role, with and without a zone.
 pub(crate) fn membership() -> Membership<u64, Member> {
     let roles = every!(MemberRole { Joined, Voter, Learner } [MemberRole::Joined, MemberRole::Voter, MemberRole::Learner]);
     let member = |(id, role)| {
-        let zone = if id == 1 { String::new() } else { format!("z{id}") };
+        let zone = if id == 1 {
+            String::new()
+        } else {
+            format!("z{id}")
+        };
         (
             id,
             Member {
@@ -497,7 +509,9 @@ pub(crate) fn header() -> SnapshotHeader {
 }
 
 /// What a follower receives before the chunks of a snapshot.
-pub(crate) fn snapshot_begin(membership: Membership<u64, Member>) -> (Vote, SnapshotMeta, SnapshotHeader) {
+pub(crate) fn snapshot_begin(
+    membership: Membership<u64, Member>,
+) -> (Vote, SnapshotMeta, SnapshotHeader) {
     (votes()[1], point(membership).snapshot_meta(), header())
 }
 
@@ -530,7 +544,11 @@ pub(crate) fn appends() -> [AppendEntriesRequest<TypeConfig>; 3] {
         entries: entries(membership),
         leader_commit: None,
     };
-    [heartbeat, request(membership()), request(later_membership())]
+    [
+        heartbeat,
+        request(membership()),
+        request(later_membership()),
+    ]
 }
 
 /// Responses to AppendEntries requests.

@@ -1,5 +1,5 @@
-//! Code shared by the archiver and standby replication: their options, the change stream, and support for tasks that run only on the
-//! leader.
+//! Code shared by the archiver and standby replication: their options, the change stream, and
+//! support for tasks that run only on the leader.
 
 use std::{panic::AssertUnwindSafe, sync::atomic::AtomicBool, time::Duration};
 
@@ -130,14 +130,18 @@ impl Node {
         }
     }
 
-    /// The terms of the log up to the last applied entry, by which an archive or a standby detects a rollback.
+    /// The terms of the log up to the last applied entry, by which an archive or a standby detects
+    /// a rollback.
     pub(super) fn applied_terms(&self) -> Option<Terms> {
         let applied = self.store().applied()?.index;
         let mut log = terms_of(self.inner.peer_logs.history())?.up_to(applied)?;
 
-        // Release 0.1.4 could drop this many terms from the middle of the list, so the term before them may seem longer than it was.
+        // Release 0.1.4 could drop this many terms from the middle of the list, so the term before
+        // them may seem longer than it was.
         let mut pairs = log.terms.windows(2);
-        if let Some(gap) = pairs.rposition(|pair| pair[1].number >= pair[0].number + TERMS_MAX as u64) {
+        if let Some(gap) =
+            pairs.rposition(|pair| pair[1].number >= pair[0].number + TERMS_MAX as u64)
+        {
             log.terms.drain(..=gap);
         }
         Some(log)
@@ -190,13 +194,21 @@ impl LastFailure {
         result.ok()
     }
 
-    /// Runs a task, and restarts it after each panic. Data from another cluster or an object store must not crash one leader after another.
-    pub(super) async fn restart_on_panic<F: Future<Output = ()>>(&self, what: &str, task: impl Fn() -> F) {
+    /// Runs a task, and restarts it after each panic. Data from another cluster or an object store
+    /// must not crash one leader after another.
+    pub(super) async fn restart_on_panic<F: Future<Output = ()>>(
+        &self,
+        what: &str,
+        task: impl Fn() -> F,
+    ) {
         while contained(AssertUnwindSafe(Box::pin(task())).catch_unwind())
             .await
             .is_err()
         {
-            self.note(what, Err::<(), _>("an internal error: see the leader's log"));
+            self.note(
+                what,
+                Err::<(), _>("an internal error: see the leader's log"),
+            );
             sleep(PANIC_PAUSE).await;
         }
     }

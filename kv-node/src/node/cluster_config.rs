@@ -15,7 +15,8 @@ use crate::format::{
     types::{AppliedClusterConfig, ClusterConfig},
 };
 
-/// Timeout for applying an entry. It is long because entries can be large, and no client waits for them.
+/// Timeout for applying an entry. It is long because entries can be large, and no client waits for
+/// them.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why the cluster has not applied a change of its configuration or its role.
@@ -39,7 +40,8 @@ impl From<ProposeError> for NotApplied {
 }
 
 impl AppliedClusterConfig {
-    /// A compare-and-set entry that applies `change`. It fails if another amendment is applied first.
+    /// A compare-and-set entry that applies `change`. It fails if another amendment is applied
+    /// first.
     pub(crate) fn amended(
         &self,
         command: Option<Command>,
@@ -58,7 +60,8 @@ impl AppliedClusterConfig {
         }
     }
 
-    /// The entry that fences a cluster that has `role`. It fails if the cluster has been promoted since this cluster configuration.
+    /// The entry that fences a cluster that has `role`. It fails if the cluster has been promoted
+    /// since this cluster configuration.
     pub(crate) fn fenced(&self, role: Role, fence: Command) -> Amendment {
         self.amended(Some(fence), |cluster_config| {
             // Clear the fields that remain from the cluster's last promotion.
@@ -86,16 +89,21 @@ impl Node {
         self.may_use(Feature::ClusterConfig)
     }
 
-    /// Proposes an entry and waits until it is applied, if this node still leads in a term: a change of an earlier leader must not
-    /// follow those of a later one.
-    pub(super) async fn apply_in_term(&self, term: u64, logged: &LogCommand<'_>) -> Result<(), NotApplied> {
+    /// Proposes an entry and waits until it is applied, if this node still leads in a term: a
+    /// change of an earlier leader must not follow those of a later one.
+    pub(super) async fn apply_in_term(
+        &self,
+        term: u64,
+        logged: &LogCommand<'_>,
+    ) -> Result<(), NotApplied> {
         let outcome = self
             .propose_as_leader(logged, term, Instant::now() + APPLY_TIMEOUT)
             .await?;
         Ok(outcome.result.map(drop)?)
     }
 
-    /// Applies a standby change, atomically with a cluster configuration amendment if all members support cluster configurations.
+    /// Applies a standby change, atomically with a cluster configuration amendment if all members
+    /// support cluster configurations.
     pub(super) async fn change_role(
         &self,
         term: u64,
@@ -114,7 +122,8 @@ impl Node {
         self.apply_in_term(term, &logged).await
     }
 
-    /// Stops the writes of this cluster, unless it has been promoted since `seen` was its configuration.
+    /// Stops the writes of this cluster, unless it has been promoted since `seen` was its
+    /// configuration.
     pub(super) async fn fence_self(
         &self,
         term: u64,
@@ -133,14 +142,16 @@ impl Node {
         self.apply_in_term(term, &logged).await
     }
 
-    /// Whether this cluster's data came from another cluster, as far as this node can tell without a cluster configuration.
+    /// Whether this cluster's data came from another cluster, as far as this node can tell without
+    /// a cluster configuration.
     pub(super) fn is_descendant(&self) -> bool {
         self.inner.restored.is_some()
             || self.inner.is_to_follow
             || Epoch::of(self.store().revision()) > Epoch::FIRST
     }
 
-    /// Records a primary's lineage in the cluster configuration, unless it is already recorded or cannot be yet. Works on any member.
+    /// Records a primary's lineage in the cluster configuration, unless it is already recorded or
+    /// cannot be yet. Works on any member.
     pub(crate) async fn found_history(&self) -> Result<(), NotApplied> {
         loop {
             let seen = self.cluster_config();
@@ -153,7 +164,10 @@ impl Node {
     }
 
     async fn found_history_under(&self, seen: &AppliedClusterConfig) -> Result<(), NotApplied> {
-        if seen.history.is_some() || !self.may_amend() || self.role() != Role::Primary || self.awaits_source()
+        if seen.history.is_some()
+            || !self.may_amend()
+            || self.role() != Role::Primary
+            || self.awaits_source()
         {
             return Ok(());
         }
@@ -167,7 +181,9 @@ impl Node {
             _ if self.is_descendant() => founded.forked_from(None, revision, false),
             _ => founded,
         };
-        let amendment = seen.amended(None, |cluster_config| cluster_config.history = Some(history));
+        let amendment = seen.amended(None, |cluster_config| {
+            cluster_config.history = Some(history)
+        });
         let deadline = Instant::now() + self.limits().request_timeout;
         let outcome = self.inner.proposer.amend(amendment, deadline).await?;
         Ok(outcome.result.map(drop)?)

@@ -1,4 +1,5 @@
-//! The parts of a machine that a node uses: disk, network and clocks. The simulation replaces all of them.
+//! The parts of a machine that a node uses: disk, network and clocks. The simulation replaces all
+//! of them.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Faults for demonstrations: a node that cannot reach its peers, or whose disk is slow.
 //!
-//! Only `quorate demo` uses them. They replace the same parts of the machine as the simulation does ([`crate::Env`]), so
-//! a partition needs no privileges, and nodes without the hidden flag `--demo` never run this code. Any client of the peer
-//! port can inject them.
+//! Only `quorate demo` uses them. They replace the same parts of the machine as the simulation does
+//! ([`crate::Env`]), so a partition needs no privileges, and nodes without the hidden flag `--demo`
+//! never run this code. Any client of the peer port can inject them.
 
 use std::{
     collections::BTreeSet,

@@ -10,8 +10,8 @@ use crate::format::protocol::{Feature, PROTOCOL};
 pub(crate) const NOT_UPGRADED: &str = kv_proto::internals::messages::NOT_UPGRADED;
 
 impl Node {
-    /// Whether all members are known to speak the protocol of this build or a later one, and `--compatible-with` holds none of
-    /// them back.
+    /// Whether all members are known to speak the protocol of this build or a later one, and
+    /// `--compatible-with` holds none of them back.
     pub fn members_are_upgraded(&self) -> bool {
         self.inner.releases.lowest() >= PROTOCOL
     }
@@ -20,19 +20,22 @@ impl Node {
     pub(crate) fn may_use(&self, feature: Feature) -> bool {
         let releases = &self.inner.releases;
         match feature {
-            // An older member is only slow, which is no reason to refuse an undo because a member is down.
+            // An older member is only slow, which is no reason to refuse an undo because a member
+            // is down.
             Feature::Rewrites => releases.responding_have(feature),
-            // A member that is down must not block a failover. An older store is upgraded to format 4 only after all members had the
-            // feature.
+            // A member that is down must not block a failover. An older store is upgraded to format
+            // 4 only after all members had the feature.
             Feature::Standby => {
                 kv_store::internals::format(self.store()) >= 4 && releases.responding_have(feature)
             }
-            // An existing cluster configuration proves that all members had the feature, so a member that is down does not block amendments.
+            // An existing cluster configuration proves that all members had the feature, so a
+            // member that is down does not block amendments.
             Feature::ClusterConfig => {
                 self.inner.cluster_config.borrow().serial > 0 || releases.all_have(feature)
             }
-            // A member that never starts must not leave the others unprotected. Once there is a salt, only those that respond count,
-            // because nodes must agree, and a restarted one does not remember the others.
+            // A member that never starts must not leave the others unprotected. Once there is a
+            // salt, only those that respond count, because nodes must agree, and a restarted one
+            // does not remember the others.
             Feature::TokenSalt => {
                 releases.responding_have(feature)
                     && (self.shared_token_salt().is_some() || !releases.one_lacked(feature))
@@ -44,8 +47,8 @@ impl Node {
     /// Proposes any command and waits until it is applied, but only if this node leads in `term`.
     ///
     /// # Errors
-    /// [`ProposeError::NotUnderstood`] if a member may be unable to apply it, and [`ProposeError::NoLeader`] if this node does
-    /// not lead in that term.
+    /// [`ProposeError::NotUnderstood`] if a member may be unable to apply it, and
+    /// [`ProposeError::NoLeader`] if this node does not lead in that term.
     pub(crate) async fn propose_as_leader(
         &self,
         command: &LogCommand<'_>,

@@ -1,4 +1,5 @@
-//! A running node, as its APIs and tests use it, and its background work. [`crate::startup::running`] starts it.
+//! A running node, as its APIs and tests use it, and its background work.
+//! [`crate::startup::running`] starts it.
 //!
 //! May import `cluster` and the layers below it.
 //!
@@ -162,16 +163,21 @@ pub(crate) const REMOVED: &str = "this member was removed from its cluster, and 
 
 /// Pause before looking for a leader again, unless the leader changes earlier.
 const LEADER_PAUSE: Duration = Duration::from_millis(20);
-/// How often to check whether the store or the log has failed. Without writes, nothing else would notice.
+/// How often to check whether the store or the log has failed. Without writes, nothing else would
+/// notice.
 const STORE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Node {
-    /// Proposes a validated command on behalf of the node itself, without a permission check, and waits until it is
-    /// applied.
+    /// Proposes a validated command on behalf of the node itself, without a permission check, and
+    /// waits until it is applied.
     ///
     /// # Errors
     /// See [`ProposeError`], which says whether the command may have been executed.
-    pub async fn propose(&self, command: Command, deadline: Instant) -> Result<Outcome, ProposeError> {
+    pub async fn propose(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Outcome, ProposeError> {
         let command = self.sent(command, Caller::Node, String::new());
         self.propose_sent(&command, deadline).await
     }
@@ -181,7 +187,8 @@ impl Node {
         self.inner.proposer.sent(command, caller, address)
     }
 
-    /// Like [`Node::propose`], for the result of [`Node::sent`]. The caller's permissions are checked when it is applied.
+    /// Like [`Node::propose`], for the result of [`Node::sent`]. The caller's permissions are
+    /// checked when it is applied.
     ///
     /// # Errors
     /// As [`Node::propose`].
@@ -206,7 +213,8 @@ impl Node {
         self.inner.read_index.barrier(deadline).await
     }
 
-    /// Like [`Node::read_barrier`], and also waits until [`Node::members`] includes every change acknowledged before the call.
+    /// Like [`Node::read_barrier`], and also waits until [`Node::members`] includes every change
+    /// acknowledged before the call.
     ///
     /// # Errors
     /// See [`ReadBarrierError`].
@@ -228,7 +236,8 @@ impl Node {
         self.inner.read_index.is_current()
     }
 
-    /// Waits until this node serves clients. Returns `false` at the deadline, and earlier if it finds no leader or stops.
+    /// Waits until this node serves clients. Returns `false` at the deadline, and earlier if it
+    /// finds no leader or stops.
     pub(crate) async fn serves_by(&self, deadline: Instant) -> bool {
         let mut serves = self.inner.serves.subscribe();
         loop {
@@ -244,9 +253,11 @@ impl Node {
         }
     }
 
-    /// Waits until this node has a leader that it can use. Returns `false` at the deadline, if the node stops, or if too many requests wait.
+    /// Waits until this node has a leader that it can use. Returns `false` at the deadline, if the
+    /// node stops, or if too many requests wait.
     ///
-    /// The conditions depend on the time since the leader's last response, so no event announces them. They are checked at each tick.
+    /// The conditions depend on the time since the leader's last response, so no event announces
+    /// them. They are checked at each tick.
     pub(crate) async fn has_leader_by(&self, deadline: Instant) -> bool {
         let Ok(_permit) = self.inner.leader_waits.try_acquire() else {
             return false;
@@ -276,8 +287,8 @@ impl Node {
         self.inner.lease_ttl_s_min
     }
 
-    /// Restarts a lease's TTL, together with all other waiting renewals, and returns it in seconds, or 0 if there is
-    /// no such lease.
+    /// Restarts a lease's TTL, together with all other waiting renewals, and returns it in seconds,
+    /// or 0 if there is no such lease.
     ///
     /// # Errors
     /// See [`ProposeError`].
@@ -285,8 +296,8 @@ impl Node {
         self.inner.renewer.renew(id).await
     }
 
-    /// The milliseconds that each of these leases has left, according to the leader; `None` for those that do not exist. With
-    /// at least one ID, it includes a [`Node::read_barrier`].
+    /// The milliseconds that each of these leases has left, according to the leader; `None` for
+    /// those that do not exist. With at least one ID, it includes a [`Node::read_barrier`].
     ///
     /// # Errors
     /// See [`ReadBarrierError`].
@@ -319,11 +330,13 @@ impl Node {
     /// Whether there is a leader; waits for one that is being elected.
     pub(crate) async fn is_led(&self) -> bool {
         let mut leadership = self.inner.leadership.clone();
-        let led = leadership.ask(leadership.give_up(), LEADER_PAUSE, |_| async { self.leader() });
+        let led = leadership.ask(leadership.give_up(), LEADER_PAUSE, |_| async {
+            self.leader()
+        });
         let is_led = led.await.is_some();
         if is_led {
-            // Clear the flag now, because its task notices a new leader only later. Until then, each new stream that requires a leader
-            // would end at once.
+            // Clear the flag now, because its task notices a new leader only later. Until then,
+            // each new stream that requires a leader would end at once.
             let leaderless = &self.inner.leadership.serving().leaderless;
             leaderless.send_if_modified(std::mem::take);
         }
@@ -423,11 +436,16 @@ impl Node {
         }
         let alarms = self.alarms();
         errors.extend(alarms.iter().map(alarm_text));
-        let is_own = |alarm: &Alarm| alarm.member_id == metrics.id && alarm.kind == AlarmKind::NoSpace;
+        let is_own =
+            |alarm: &Alarm| alarm.member_id == metrics.id && alarm.kind == AlarmKind::NoSpace;
         if space.is_exhausted() && !alarms.iter().any(is_own) {
             errors.push("NOSPACE".to_owned());
         }
-        errors.extend(store.damage().map(|what| StoreFault::Damaged(what).to_string()));
+        errors.extend(
+            store
+                .damage()
+                .map(|what| StoreFault::Damaged(what).to_string()),
+        );
         let size = store.size().unwrap_or_default();
         Status {
             leader: self.inner.leadership.alive(&metrics),
@@ -446,7 +464,9 @@ impl Node {
 
     /// The raised alarms, according to the locally applied state.
     pub fn alarms(&self) -> Vec<Alarm> {
-        self.inner.store.with_state(|state| state.alarms().collect())
+        self.inner
+            .store
+            .with_state(|state| state.alarms().collect())
     }
 
     /// Whether this node rejects writes that grow the store, for lack of space.
@@ -459,7 +479,8 @@ impl Node {
         MemberInfo::all(&self.inner.raft)
     }
 
-    /// Whether the members contain this node with client URLs, which may be those of an earlier start.
+    /// Whether the members contain this node with client URLs, which may be those of an earlier
+    /// start.
     pub(crate) fn is_listed(&self) -> bool {
         let is_own = |member: &MemberInfo| member.id == self.inner.ids.member_id;
         let own = self.members().into_iter().find(is_own);
@@ -470,14 +491,23 @@ impl Node {
     pub fn voters(&self) -> usize {
         // `Raft::voter_ids` would copy all members, and each write asks for this.
         let metrics = self.inner.raft.metrics();
-        metrics.borrow_watched().membership_config.voter_ids().count()
+        metrics
+            .borrow_watched()
+            .membership_config
+            .voter_ids()
+            .count()
     }
 
-    /// Changes the membership, and waits until this node has applied the change, unless it is the one being removed.
+    /// Changes the membership, and waits until this node has applied the change, unless it is the
+    /// one being removed.
     ///
     /// # Errors
     /// See [`ChangeError`], which says whether the change may have been made.
-    pub async fn change_members(&self, change: Change, deadline: Instant) -> Result<Changed, ChangeError> {
+    pub async fn change_members(
+        &self,
+        change: Change,
+        deadline: Instant,
+    ) -> Result<Changed, ChangeError> {
         let changed = self.inner.membership.ask(change, deadline).await?;
         let stays = changed
             .members
@@ -494,13 +524,14 @@ impl Node {
         &self.inner.membership
     }
 
-    /// Whether a member votes. A member that a client added as a voter only votes once it has caught up.
+    /// Whether a member votes. A member that a client added as a voter only votes once it has
+    /// caught up.
     pub(crate) fn is_voter(&self, id: u64) -> bool {
         transfer::is_voter(&self.inner.raft, id)
     }
 
-    /// Transfers leadership to a voter, if this node leads. Returns `false` if `to` is not a voter, or has not
-    /// taken over by the deadline.
+    /// Transfers leadership to a voter, if this node leads. Returns `false` if `to` is not a voter,
+    /// or has not taken over by the deadline.
     pub async fn transfer_leader(&self, to: u64, deadline: Instant) -> bool {
         let timeout = deadline.saturating_duration_since(Instant::now());
         transfer::transfer_leader(&self.inner.raft, to, timeout).await
@@ -508,8 +539,8 @@ impl Node {
 
     /// Why this node has no usable leader; `None` if it leads or follows one.
     pub(crate) fn leader_fault(&self) -> Option<&'static str> {
-        // A restarted node remembers the leader, which may still look for it at its old address. A rolling restart has
-        // to wait until it counts towards the quorum again.
+        // A restarted node remembers the leader, which may still look for it at its old address. A
+        // rolling restart has to wait until it counts towards the quorum again.
         let is_heard = self.inner.leadership.has_heard(self.term());
         match self.leader() {
             _ if self.inner.peer_logs.history().is_outvoted() => {
@@ -519,7 +550,9 @@ impl Node {
             Some(leader) if leader != self.inner.ids.member_id && !is_heard => {
                 Some("the leader has not reached this node yet")
             }
-            Some(_) if self.inner.leadership.has_stalled_leader() => Some("no leader with a quorum"),
+            Some(_) if self.inner.leadership.has_stalled_leader() => {
+                Some("no leader with a quorum")
+            }
             Some(_) => None,
         }
     }
@@ -532,7 +565,8 @@ impl Node {
         let stalled = log
             .stalled_for
             .map(|for_| format!("the disk has been full for {} s", for_.as_secs()));
-        let behind = (self.inner.progress.lock()).apply_failure(status.committed_index, status.applied_index);
+        let behind = (self.inner.progress.lock())
+            .apply_failure(status.committed_index, status.applied_index);
         let check = |name, failure| Check { name, failure };
         let mut checks = vec![
             check("running", running),
@@ -558,7 +592,8 @@ impl Node {
 
     /// Resolves when the node can no longer run, with the reason.
     pub async fn failed(&self) -> String {
-        // Unlike Raft's metrics, the roles do not change with each entry. Their channel closes when Raft stops.
+        // Unlike Raft's metrics, the roles do not change with each entry. Their channel closes when
+        // Raft stops.
         let mut roles = Roles::of(&self.inner.raft);
         let mut refused = self.inner.refused.subscribe();
         let mut store_check = tokio::time::interval(STORE_CHECK_INTERVAL);
@@ -567,7 +602,9 @@ impl Node {
                 return why;
             }
             match &*refused.borrow_and_update() {
-                Some(Refused::Never(why)) => return format!("the cluster rejects this node: {why}"),
+                Some(Refused::Never(why)) => {
+                    return format!("the cluster rejects this node: {why}");
+                }
                 Some(Refused::Removed) => return REMOVED.to_owned(),
                 None => {}
             }
@@ -587,7 +624,11 @@ impl Node {
     fn raft_failure(&self) -> Option<String> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
-        metrics.running_state.as_ref().err().map(ToString::to_string)
+        metrics
+            .running_state
+            .as_ref()
+            .err()
+            .map(ToString::to_string)
     }
 
     /// Why the store or the log has to be opened again.

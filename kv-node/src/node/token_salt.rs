@@ -1,10 +1,13 @@
 //! Keeps a backup from revealing the key for the tokens of a cluster that was restored from it.
 //!
-//! Members are restored independently, so they can agree only on a secret that follows from the backup. The same holds for the target
-//! of a migration. Such a cluster signs tokens with that secret and a random salt, which it adds to its configuration at the first
-//! login. No backup, archive or standby gets the salt. Until there is one, each node uses its own, so the bare secret is never valid.
+//! Members are restored independently, so they can agree only on a secret that follows from the
+//! backup. The same holds for the target of a migration. Such a cluster signs tokens with that
+//! secret and a random salt, which it adds to its configuration at the first login. No backup,
+//! archive or standby gets the salt. Until there is one, each node uses its own, so the bare secret
+//! is never valid.
 //!
-//! Earlier releases ignore the salt. While a member runs one, all use the bare secret, which that member accepts in any case.
+//! Earlier releases ignore the salt. While a member runs one, all use the bare secret, which that
+//! member accepts in any case.
 
 use kv_core::{Secret, internals::may_have_imported_secret};
 use tokio::time::Instant;
@@ -26,7 +29,8 @@ impl Node {
         )
     }
 
-    /// Gives the cluster a salt if it needs one. A failure must not prevent the login of an operator who could remove its cause.
+    /// Gives the cluster a salt if it needs one. A failure must not prevent the login of an
+    /// operator who could remove its cause.
     pub(crate) async fn draw_token_salt(&self) {
         if let Err(error) = self.try_draw_token_salt().await {
             tracing::warn!(%error, "cannot store a new key for tokens, so only this member accepts its tokens for now");
@@ -45,7 +49,9 @@ impl Node {
             if !lacks_salt() {
                 return Ok(());
             }
-            let amendment = seen.amended(None, |config| config.token_salt = Some(Secret(rand::random())));
+            let amendment = seen.amended(None, |config| {
+                config.token_salt = Some(Secret(rand::random()))
+            });
             match self.inner.proposer.amend(amendment, deadline).await?.result {
                 // Another amendment came first.
                 Err(_) if self.cluster_config() != seen => {}

@@ -21,7 +21,8 @@ use crate::{cluster::control::ControlError, format::types::Member};
 
 /// A member that does not respond within this time keeps its previous state in the report.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(900);
-/// Timeout for a member that missed the previous poll. It is shorter, so that the member does not delay the report again.
+/// Timeout for a member that missed the previous poll. It is shorter, so that the member does not
+/// delay the report again.
 const SILENT_MEMBER_TIMEOUT: Duration = Duration::from_millis(400);
 /// Round trips that are added to the timeout of a distant member, for connecting, TLS and the call.
 const ROUND_TRIPS: u32 = 4;
@@ -47,7 +48,8 @@ enum Asked {
 #[derive(Default)]
 pub(super) struct Memory {
     heard: BTreeMap<u64, Heard>,
-    /// When each member was first polled. For a member with an older release, the first poll after its last response.
+    /// When each member was first polled. For a member with an older release, the first poll after
+    /// its last response.
     asked_since: BTreeMap<u64, Instant>,
     /// Members that run a release without this call, and responded the last time.
     older: BTreeSet<u64>,
@@ -62,7 +64,10 @@ impl Memory {
     }
 
     pub(super) fn usage(&self) -> Usage {
-        let responding = self.heard.iter().filter(|(id, _)| !self.silent.contains(id));
+        let responding = self
+            .heard
+            .iter()
+            .filter(|(id, _)| !self.silent.contains(id));
         usage::combined(responding.map(|(_, heard)| &heard.latest.usage))
     }
 }
@@ -80,7 +85,8 @@ impl Overview {
         let links = self.0.links.evidence();
         let within = |id: &u64| {
             let link = links.iter().find(|link| link.to == format!("{id:x}"));
-            let round_trip = Duration::from_micros(link.and_then(|link| link.round_trip_us).unwrap_or(0));
+            let round_trip =
+                Duration::from_micros(link.and_then(|link| link.round_trip_us).unwrap_or(0));
             let near = if memory.silent.contains(id) {
                 SILENT_MEMBER_TIMEOUT
             } else {
@@ -121,8 +127,12 @@ impl Overview {
         let Some(url) = self.0.network.url_of(id, member) else {
             return Asked::Silent(id);
         };
-        let call = self.0.client.call::<StateResponse>(&url, STATE, &asker, within);
-        // Another cluster may have reused the address, or the member may have started again without its data.
+        let call = self
+            .0
+            .client
+            .call::<StateResponse>(&url, STATE, &asker, within);
+        // Another cluster may have reused the address, or the member may have started again without
+        // its data.
         let is_from_it = |answer: &StateResponse| {
             let mut evidence = answer.evidence.iter();
             answer.cluster_id == self.0.node.identity().cluster_id

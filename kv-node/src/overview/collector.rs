@@ -25,7 +25,8 @@ use crate::consensus::raft::roles::Roles;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time between two reports.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// Reports are made for this long after the last watcher has left, for programs that ask at intervals.
+/// Reports are made for this long after the last watcher has left, for programs that ask at
+/// intervals.
 const UNWATCHED_FOR: Duration = Duration::from_secs(5);
 /// The busiest keys are counted for at least this long.
 const COUNTED_FOR_MIN: Duration = Duration::from_millis(500);
@@ -41,7 +42,8 @@ pub(crate) struct Json {
     pub(crate) whole: Bytes,
     /// The evidence on which the findings are based.
     pub(crate) evidence: Bytes,
-    /// The busiest clients, for administrators; `None` in the first report, when the members have only begun to count.
+    /// The busiest clients, for administrators; `None` in the first report, when the members have
+    /// only begun to count.
     pub(crate) usage: Option<Arc<Usage>>,
 }
 
@@ -104,7 +106,8 @@ impl Json {
 }
 
 impl Overview {
-    /// Reports about the cluster, about once a second, as long as the receiver exists. The first value may be `None`.
+    /// Reports about the cluster, about once a second, as long as the receiver exists. The first
+    /// value may be `None`.
     pub(crate) fn watch(&self) -> watch::Receiver<Option<Json>> {
         let collector = &self.0.collector;
         let receiver = collector.latest.subscribe();
@@ -120,7 +123,8 @@ impl Overview {
                     let reporting = AssertUnwindSafe(contained(overview.collect())).catch_unwind();
                     tokio::select! {
                         reported = reporting => match reported {
-                            // There are no subscribers. The next one may already have started another collector.
+                            // There are no subscribers. The next one may already have started
+                            // another collector.
                             Ok(()) => return,
                             Err(_) => tokio::time::sleep(INTERVAL_MIN).await,
                         },
@@ -132,7 +136,8 @@ impl Overview {
         receiver
     }
 
-    /// Whether somebody watches. If not, the collector must end, and the next watcher starts it again.
+    /// Whether somebody watches. If not, the collector must end, and the next watcher starts it
+    /// again.
     fn is_watched(&self) -> bool {
         let collector = &self.0.collector;
         let mut state = collector.state.lock();
@@ -158,7 +163,8 @@ impl Overview {
         loop {
             metrics.borrow_and_update();
             await_quorum(&self.0.node, &mut won).await;
-            let before = std::mem::replace(&mut leader, self.0.node.led().map(|(_, leader)| leader));
+            let before =
+                std::mem::replace(&mut leader, self.0.node.led().map(|(_, leader)| leader));
             if before != leader {
                 // The old leader may hang, which must not delay the report of the new one.
                 memory.mark_silent(before);
@@ -169,7 +175,8 @@ impl Overview {
                 () = self.replaced(leader) => continue,
             }
             if counted_since.elapsed() >= COUNTED_FOR_MIN {
-                busiest = self.busiest(std::mem::replace(&mut counted_since, Instant::now()).elapsed());
+                busiest =
+                    self.busiest(std::mem::replace(&mut counted_since, Instant::now()).elapsed());
             }
             let gathered = self.gather(&memory).await;
             let usage = (began.elapsed() >= INTERVAL).then(|| memory.usage());
@@ -186,7 +193,8 @@ impl Overview {
         }
     }
 
-    /// Resolves when another node has replaced this leader. Never if it is this node, for which no round has to wait.
+    /// Resolves when another node has replaced this leader. Never if it is this node, for which no
+    /// round has to wait.
     async fn replaced(&self, leader: Option<u64>) {
         let own = self.0.node.identity().member_id;
         match leader.filter(|leader| *leader != own) {

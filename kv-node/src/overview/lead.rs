@@ -18,8 +18,8 @@ use crate::{
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Overview {
-    /// Makes a member the leader. Returns `false` if that failed: it must be a voter that has caught up, and there must be a
-    /// leader that knows this call.
+    /// Makes a member the leader. Returns `false` if that failed: it must be a voter that has
+    /// caught up, and there must be a leader that knows this call.
     pub(crate) async fn lead(&self, member: u64) -> bool {
         match self.0.node.inner.leadership.current() {
             Leader::Here => transfer(&self.0.node, member).await,
@@ -27,7 +27,10 @@ impl Overview {
                 let Some(url) = leader.address() else {
                     return false;
                 };
-                let call = self.0.client.call::<bool>(url, LEAD, &member, TRANSFER_TIMEOUT);
+                let call = self
+                    .0
+                    .client
+                    .call::<bool>(url, LEAD, &member, TRANSFER_TIMEOUT);
                 call.await.unwrap_or(false)
             }
             Leader::Unknown => false,
@@ -35,8 +38,8 @@ impl Overview {
     }
 }
 
-/// Transfers the leadership of this node. A leader steps down even if the other member cannot take over, and then nothing can
-/// be written for a while, so the member is checked first.
+/// Transfers the leadership of this node. A leader steps down even if the other member cannot take
+/// over, and then nothing can be written for a while, so the member is checked first.
 pub(super) async fn transfer(node: &Node, member: u64) -> bool {
     let id = format!("{member:x}");
     let report = node.membership().autopilot();

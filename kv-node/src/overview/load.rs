@@ -25,8 +25,8 @@ pub(crate) struct Period {
 }
 
 impl Overview {
-    /// The request rates, oldest period first. Omits periods in which none of the responding members was
-    /// running.
+    /// The request rates, oldest period first. Omits periods in which none of the responding
+    /// members was running.
     pub(crate) async fn load(&self) -> Vec<Period> {
         let ids = self.0.node.identity();
         let mut others = self.members();
@@ -34,7 +34,10 @@ impl Overview {
         let asked = others.iter().map(|(id, (member, _))| async move {
             let url = member.address()?;
             let to = (ids.cluster_id, id);
-            let call = self.0.client.call::<Rates>(url, LOAD, &to, RESPONSE_TIMEOUT);
+            let call = self
+                .0
+                .client
+                .call::<Rates>(url, LOAD, &to, RESPONSE_TIMEOUT);
             timeout(RESPONSE_TIMEOUT, call).await.ok()?.ok()
         });
         let answers = join_all(asked).await;
@@ -42,7 +45,8 @@ impl Overview {
         let period = |bucket: usize| {
             let all = answers.iter().flatten().chain([&own]);
             let rates = all.filter_map(|rates| *rates.get(bucket)?);
-            let (writes_per_s, reads_per_s) = rates.reduce(|sum, one| (sum.0 + one.0, sum.1 + one.1))?;
+            let (writes_per_s, reads_per_s) =
+                rates.reduce(|sum, one| (sum.0 + one.0, sum.1 + one.1))?;
             Some(Period {
                 age_ms: millis(BUCKET) * bucket as u64,
                 writes_per_s,

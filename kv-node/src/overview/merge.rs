@@ -95,7 +95,11 @@ pub(super) fn merge(gathered: &Gathered) -> Merged {
         .filter_map(|(id, known)| Some((&**id, known.fresh()?.evidence.as_ref()?)));
     let mut held_back: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (id, known) in members {
-        if let Some(release) = known.latest.as_ref().and_then(|it| it.compatible_with.as_ref()) {
+        if let Some(release) = known
+            .latest
+            .as_ref()
+            .and_then(|it| it.compatible_with.as_ref())
+        {
             held_back.entry(release).or_default().push(id);
         }
     }
@@ -110,7 +114,10 @@ pub(super) fn merge(gathered: &Gathered) -> Merged {
         .map(|by_leader| problems::tolerance(&case, by_leader));
     let availability = problems::availability(&cluster, &copies, &findings);
     cluster.summary = format!("{availability}. {}", problems::summary(&cluster));
-    cluster.problems = findings.iter().map(|finding| finding.problem.clone()).collect();
+    cluster.problems = findings
+        .iter()
+        .map(|finding| finding.problem.clone())
+        .collect();
     let impairing = findings.iter().filter(|finding| finding.code.impairs());
     let impaired: Vec<&String> = impairing.flat_map(|finding| &finding.culprits).collect();
     for member in &mut cluster.members {
@@ -131,7 +138,8 @@ pub(super) fn merge(gathered: &Gathered) -> Merged {
     }
 }
 
-/// A leader takes a member with another history for silent, and the distance between their logs means nothing.
+/// A leader takes a member with another history for silent, and the distance between their logs
+/// means nothing.
 pub(super) fn show_fork(cluster: &mut Cluster, fork: &Finding) {
     let is_involved = |id: &String| fork.culprits.contains(id) || fork.suspects.contains(id);
     for member in cluster.members.iter_mut().filter(|it| is_involved(&it.id)) {
@@ -141,8 +149,10 @@ pub(super) fn show_fork(cluster: &mut Cluster, fork: &Finding) {
         member.lag = None;
     }
     let voters = count(cluster.voters, "voter");
-    let is_outvoted = |member: &&Member| member.role != "learner" && fork.culprits.contains(&member.id);
-    let agreeing = problems::responding(cluster) - cluster.members.iter().filter(is_outvoted).count();
+    let is_outvoted =
+        |member: &&Member| member.role != "learner" && fork.culprits.contains(&member.id);
+    let agreeing =
+        problems::responding(cluster) - cluster.members.iter().filter(is_outvoted).count();
     cluster.summary = match (&fork.culprits[..], &fork.suspects[..]) {
         ([], []) => "Forked history: the member with the other history does not respond".to_owned(),
         ([], [_]) => "Forked history: this member serves no client".to_owned(),
@@ -167,7 +177,9 @@ fn described(gathered: &Gathered, report: Option<&Report>) -> Cluster {
     let members = gathered.members.iter();
     // After an election, the report of the old leader may still be the latest one.
     let term = report.map(|report| report.term).or_else(|| {
-        let terms = members.clone().filter_map(|known| Some(known.fresh()?.node.term));
+        let terms = members
+            .clone()
+            .filter_map(|known| Some(known.fresh()?.node.term));
         terms.max()
     });
     let timeline = timeline(gathered, report);
@@ -208,16 +220,19 @@ fn report(gathered: &Gathered) -> Option<&Report> {
     let has_quorum = |report: &&Report| {
         let has = |is_wanted: fn(&MemberReport) -> bool| report.members.iter().any(is_wanted);
         report.failure_tolerance >= 0
-            || has(|member| member.is_stalled) && !has(|member| member.health == MemberHealth::NoQuorum)
+            || has(|member| member.is_stalled)
+                && !has(|member| member.health == MemberHealth::NoQuorum)
     };
     let leading = reports.chain(&gathered.report).filter(has_quorum);
     leading.max_by_key(|report| report.term)
 }
 
-/// The leader without a report: it may not respond to the reporting member, or run a release without this call.
+/// The leader without a report: it may not respond to the reporting member, or run a release
+/// without this call.
 ///
-/// A leader that has lost its quorum still sends heartbeats. So a member that hears them cannot tell whether it leads: the leader
-/// itself can, and otherwise a majority of the voters. The word of a learner does not count.
+/// A leader that has lost its quorum still sends heartbeats. So a member that hears them cannot
+/// tell whether it leads: the leader itself can, and otherwise a majority of the voters. The word
+/// of a learner does not count.
 fn leader_named_by_others(gathered: &Gathered) -> Option<String> {
     let members = gathered.members.iter();
     let named = members.clone().filter_map(|known| {
@@ -232,10 +247,13 @@ fn leader_named_by_others(gathered: &Gathered) -> Option<String> {
     };
     let itself = members.clone().find(|known| is_leader(known));
     let voters = members.filter(|known| known.votes);
-    let backing = voters.clone().filter(|known| is_leader(known) || follows(known));
+    let backing = voters
+        .clone()
+        .filter(|known| is_leader(known) || follows(known));
     let has_majority = backing.count() > voters.count() / 2;
     let leads = match itself.and_then(Known::fresh) {
-        // Any report of this leader lacks a quorum, or it would have been used. A few late heartbeats cause that, as during a membership change.
+        // Any report of this leader lacks a quorum, or it would have been used. A few late
+        // heartbeats cause that, as during a membership change.
         Some(answer) => {
             answer.node.leader.as_ref() == Some(leader) && (answer.report.is_none() || has_majority)
         }
@@ -260,7 +278,8 @@ fn member(
         .find(|other| Some(&*format!("{:x}", other.id)) == leader);
     let from_leader = of_leader.and_then(Known::fresh);
     let last = |answer: &StateResponse| answer.node.log.last;
-    let outage_ms = outage_since(timeline, known.id).map(|since| gathered.at_unix_ms.saturating_sub(since));
+    let outage_ms =
+        outage_since(timeline, known.id).map(|since| gathered.at_unix_ms.saturating_sub(since));
     let silence = (health == "silent").then(|| silence(known, seen, outage_ms));
     Member {
         role: match () {
@@ -296,9 +315,9 @@ fn member(
     }
 }
 
-/// How long a member has been silent in milliseconds, and whether that is only a lower bound. The time is exact if the reporting member has
-/// heard from the silent one itself. A leader only counts from its election, but the timeline also has the outages that earlier leaders
-/// recorded.
+/// How long a member has been silent in milliseconds, and whether that is only a lower bound. The
+/// time is exact if the reporting member has heard from the silent one itself. A leader only counts
+/// from its election, but the timeline also has the outages that earlier leaders recorded.
 fn silence(known: &Known, seen: Option<&MemberReport>, outage_ms: Option<u64>) -> (u64, bool) {
     let by_leader = seen.map_or(0, |seen| seen.for_ms);
     let unheard = millis(known.age);
@@ -311,7 +330,9 @@ fn silence(known: &Known, seen: Option<&MemberReport>, outage_ms: Option<u64>) -
 fn health(known: &Known, seen: Option<&MemberReport>, leader: Option<&str>) -> &'static str {
     match seen.map(|seen| seen.health) {
         Some(MemberHealth::Healthy | MemberHealth::NoQuorum) => "healthy",
-        Some(MemberHealth::CatchingUp) if seen.is_some_and(|seen| !seen.is_stalled) => "catching_up",
+        Some(MemberHealth::CatchingUp) if seen.is_some_and(|seen| !seen.is_stalled) => {
+            "catching_up"
+        }
         Some(MemberHealth::CatchingUp | MemberHealth::Stalled) => "stalled",
         Some(MemberHealth::Silent) => "silent",
         Some(MemberHealth::Unstarted) => "unstarted",
@@ -319,12 +340,18 @@ fn health(known: &Known, seen: Option<&MemberReport>, leader: Option<&str>) -> &
         None if known.fresh().is_none() && !known.is_older => "silent",
         None if leader.is_none() => "no_leader",
         // Others reach the leader, but this member does not.
-        None if known.fresh().is_some_and(|answer| answer.node.leader.is_none()) => "no_leader",
+        None if known
+            .fresh()
+            .is_some_and(|answer| answer.node.leader.is_none()) =>
+        {
+            "no_leader"
+        }
         None => "healthy",
     }
 }
 
-/// Whether a member voted for the leader of the current term. `None` if it has been restarted since, or was not asked.
+/// Whether a member voted for the leader of the current term. `None` if it has been restarted
+/// since, or was not asked.
 fn voted(known: &Known, leader: Option<&Known>) -> Option<bool> {
     let leader = leader?;
     let term = leader.fresh()?.node.term;
@@ -376,7 +403,10 @@ fn planned(report: &Report, next: &Next) -> String {
 
 /// The events of all members, each of them once.
 fn timeline(gathered: &Gathered, report: Option<&Report>) -> Vec<Event> {
-    let noted = gathered.members.iter().filter_map(|known| known.latest.as_ref());
+    let noted = gathered
+        .members
+        .iter()
+        .filter_map(|known| known.latest.as_ref());
     let decisions = report
         .into_iter()
         .flat_map(|report| report.decisions.iter().map(decided));

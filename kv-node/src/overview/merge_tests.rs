@@ -105,10 +105,19 @@ fn the_leader_says_how_the_members_are() {
     assert_eq!((&*n2.role, n2.lag), ("leader", Some(0)));
     // The leader has counted for 34 s, but this member remembers a longer silence.
     assert_eq!(
-        (&*n3.health, n3.silent_for_ms, n3.silent_for_at_least, n3.lag),
+        (
+            &*n3.health,
+            n3.silent_for_ms,
+            n3.silent_for_at_least,
+            n3.lag
+        ),
         ("silent", Some(60_000), false, None)
     );
-    let texts: Vec<&str> = merged.problems.iter().map(|problem| &*problem.text).collect();
+    let texts: Vec<&str> = merged
+        .problems
+        .iter()
+        .map(|problem| &*problem.text)
+        .collect();
     assert_eq!(texts, ["n3 has not responded for 60 s"]);
     assert_eq!(merged.problems[0].unreachable, ["3"]);
 }
@@ -137,7 +146,10 @@ fn a_stalled_member_is_a_problem_but_leaves_the_leader_in_office() {
             report.members[at].is_stalled = true;
         }
         let merged = merge(&gathered);
-        assert_eq!((merged.leader.as_deref(), &*merged.summary), (Some("2"), summary));
+        assert_eq!(
+            (merged.leader.as_deref(), &*merged.summary),
+            (Some("2"), summary)
+        );
         assert_eq!(merged.members[2].health, "stalled");
         let problem = merged.problems.last().unwrap();
         let text = "n3 responds, but has not stored new entries for 34 s";
@@ -190,8 +202,14 @@ fn a_silence_of_unknown_length_is_a_minimum() {
     gathered.members[2].age = Duration::from_secs(2);
     let merged = merge(&gathered);
     let n3 = &merged.members[2];
-    assert_eq!((n3.silent_for_ms, n3.silent_for_at_least), (Some(34_000), true));
-    assert_eq!(merged.problems[0].text, "n3 has not responded for at least 34 s");
+    assert_eq!(
+        (n3.silent_for_ms, n3.silent_for_at_least),
+        (Some(34_000), true)
+    );
+    assert_eq!(
+        merged.problems[0].text,
+        "n3 has not responded for at least 34 s"
+    );
 
     // The duration is known if an earlier leader has recorded the outage.
     gathered.members[0].latest.as_mut().unwrap().events = vec![Event {
@@ -256,7 +274,11 @@ fn a_member_in_a_minority_says_so() {
         ("error", 1)
     );
     assert_eq!(merged.problems[0].unreachable, ["2", "3"]);
-    let health: Vec<&str> = merged.members.iter().map(|member| &*member.health).collect();
+    let health: Vec<&str> = merged
+        .members
+        .iter()
+        .map(|member| &*member.health)
+        .collect();
     assert_eq!(health, ["no_leader", "silent", "silent"]);
     // Old figures are marked as old, not hidden.
     assert_eq!(merged.members[1].age_ms, Some(9_000));
@@ -271,7 +293,8 @@ fn a_leader_without_a_quorum_does_not_count() {
     assert_eq!(merge(&gathered).leader, None);
 }
 
-/// Three voters and a learner, each with the leader that it names, or `None` if it does not respond. The last one reports.
+/// Three voters and a learner, each with the leader that it names, or `None` if it does not
+/// respond. The last one reports.
 fn naming(leaders: [Option<Option<&str>>; 4]) -> Gathered {
     let member = |(id, named): (u64, Option<Option<&str>>)| {
         let mut member = known(id, 100);
@@ -308,7 +331,10 @@ fn a_paused_leader_leads_until_a_majority_has_given_it_up() {
     let leader = |named| merge(&naming(named)).leader;
     let follows = Some(Some("1"));
     let waits = Some(None);
-    assert_eq!(leader([None, follows, waits, follows]).as_deref(), Some("1"));
+    assert_eq!(
+        leader([None, follows, waits, follows]).as_deref(),
+        Some("1")
+    );
     assert_eq!(leader([None, waits, waits, follows]), None);
     // The other voter's view is unknown.
     assert_eq!(leader([None, None, waits, follows]), None);
@@ -340,7 +366,11 @@ fn in_an_asymmetric_partition_the_other_voters_say_who_leads() {
         merged.summary,
         "Reads and writes may fail. 3 voters: no report from the leader"
     );
-    let health: Vec<&str> = merged.members.iter().map(|member| &*member.health).collect();
+    let health: Vec<&str> = merged
+        .members
+        .iter()
+        .map(|member| &*member.health)
+        .collect();
     assert_eq!(health, ["no_leader", "silent", "healthy", "healthy"]);
 }
 
@@ -396,7 +426,12 @@ fn urgent_problems_come_with_a_command_if_one_helps() {
         .problems
         .iter()
         .filter(|problem| problem.severity == "error")
-        .map(|problem| (&*problem.text, problem.command.as_deref().unwrap_or_default()))
+        .map(|problem| {
+            (
+                &*problem.text,
+                problem.command.as_deref().unwrap_or_default(),
+            )
+        })
         .collect();
     assert_eq!(
         shown,
@@ -452,7 +487,11 @@ fn the_summary_begins_with_rejected_writes() {
             failing(0, "standby: not promoted"),
             "Reads and writes are rejected. ",
         ),
-        ("the leader's disk", failing(1, full), "Writes are rejected. "),
+        (
+            "the leader's disk",
+            failing(1, full),
+            "Writes are rejected. ",
+        ),
         (
             "the disk of a member that is down",
             failing(2, full),
@@ -467,7 +506,8 @@ fn the_summary_begins_with_rejected_writes() {
 #[test]
 fn a_damaged_store_is_a_problem() {
     let mut gathered = cluster();
-    gathered.members[1].latest.as_mut().unwrap().node.failing = vec!["damage: a wrong checksum".to_owned()];
+    gathered.members[1].latest.as_mut().unwrap().node.failing =
+        vec!["damage: a wrong checksum".to_owned()];
     let merged = merge(&gathered);
     assert_eq!(merged.members[1].health, "impaired");
     let problem = &merged.problems[0];
@@ -483,9 +523,17 @@ fn a_damaged_store_is_a_problem() {
 #[test]
 fn failing_backups_are_a_problem() {
     let mut gathered = cluster();
-    gathered.members[1].latest.as_mut().unwrap().node.backup_failure = Some("no space left".to_owned());
+    gathered.members[1]
+        .latest
+        .as_mut()
+        .unwrap()
+        .node
+        .backup_failure = Some("no space left".to_owned());
     let problem = &merge(&gathered).problems[0];
-    assert_eq!(problem.text, "n2 cannot save scheduled backups: no space left");
+    assert_eq!(
+        problem.text,
+        "n2 cannot save scheduled backups: no space left"
+    );
 }
 
 #[test]

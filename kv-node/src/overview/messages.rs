@@ -18,7 +18,8 @@ use crate::{
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Asker {
-    /// A member that keeps its log and metrics up to date. It needs no figures about requests, which cost time to measure.
+    /// A member that keeps its log and metrics up to date. It needs no figures about requests,
+    /// which cost time to measure.
     Routine,
     #[default]
     #[serde(other)]
@@ -41,7 +42,8 @@ pub(super) struct StateResponse {
     /// `--compatible-with`.
     pub(super) compatible_with: Option<String>,
     pub(super) ballot: Option<LastVote>,
-    /// Only from the leader: the members as it sees them, and how long they take to answer a heartbeat.
+    /// Only from the leader: the members as it sees them, and how long they take to answer a
+    /// heartbeat.
     pub(super) report: Option<Report>,
     pub(super) round_trips_us: BTreeMap<u64, u64>,
     pub(super) events: Vec<Event>,
@@ -49,7 +51,8 @@ pub(super) struct StateResponse {
     pub(super) evidence: Option<Evidence>,
 }
 
-/// The backups, elections and outages in the timeline of a member. The response contains those of the other one.
+/// The backups, elections and outages in the timeline of a member. The response contains those of
+/// the other one.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct SharedEvents {
     pub(super) cluster_id: u64,

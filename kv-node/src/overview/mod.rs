@@ -2,8 +2,9 @@
 //!
 //! May import `node` and the layers below it.
 //!
-//! While somebody watches, the node that they are connected to asks all members once a second how they are, and
-//! combines the responses. Otherwise, members probe their links, and ask each other only now and then.
+//! While somebody watches, the node that they are connected to asks all members once a second how
+//! they are, and combines the responses. Otherwise, members probe their links, and ask each other
+//! only now and then.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -107,7 +108,12 @@ struct OverviewInner {
 
 impl Overview {
     /// An overview for a running node.
-    pub(crate) fn new(node: Node, network: Network, client: ControlClient, machine: Machine) -> Overview {
+    pub(crate) fn new(
+        node: Node,
+        network: Network,
+        client: ControlClient,
+        machine: Machine,
+    ) -> Overview {
         Overview(Arc::new(OverviewInner {
             links: Links::new(
                 node.clone(),
@@ -150,7 +156,9 @@ async fn state(overview: Overview, asker: Option<Asker>) -> Result<StateResponse
 async fn load(overview: Overview, to: (u64, u64)) -> Result<Rates, Status> {
     let ids = overview.0.node.identity();
     let is_own = to == (ids.cluster_id, ids.member_id);
-    is_own.then(|| overview.own_load()).ok_or_else(for_another_member)
+    is_own
+        .then(|| overview.own_load())
+        .ok_or_else(for_another_member)
 }
 
 async fn stages(overview: Overview, index: u64) -> Result<Ago, Status> {

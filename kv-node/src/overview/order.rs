@@ -1,4 +1,5 @@
-//! Adjusts the estimated times in a write's trace so that no step precedes its causes. No I/O and no clock.
+//! Adjusts the estimated times in a write's trace so that no step precedes its causes. No I/O and
+//! no clock.
 
 use kv_proto::cluster::TraceStep;
 
@@ -18,7 +19,8 @@ const COMMITTED: usize = 4;
 
 /// The names of the members that have a part in a write.
 pub(super) struct Roles<'a> {
-    /// The member that received the request. Its times are measured, those of all others are estimated.
+    /// The member that received the request. Its times are measured, those of all others are
+    /// estimated.
     pub(super) receiver: &'a str,
     /// The leader; empty if it is not known.
     pub(super) leader: &'a str,
@@ -26,8 +28,8 @@ pub(super) struct Roles<'a> {
     pub(super) voters: Vec<&'a str>,
 }
 
-/// Moves each estimated time behind the causes of its step, and before measured consequences. Returns the steps by time; of
-/// several with the same time, causes come first.
+/// Moves each estimated time behind the causes of its step, and before measured consequences.
+/// Returns the steps by time; of several with the same time, causes come first.
 pub(super) fn correct(mut steps: Vec<TraceStep>, roles: &Roles<'_>) -> Vec<TraceStep> {
     let majority = majority(&steps, &roles.voters);
     steps.sort_by_key(|step| roles.place(step));
@@ -39,9 +41,9 @@ pub(super) fn correct(mut steps: Vec<TraceStep>, roles: &Roles<'_>) -> Vec<Trace
         let causes = steps[..at]
             .iter()
             .filter(|cause| roles.is_cause(cause, step, &majority));
-        let effects = steps[at..]
-            .iter()
-            .filter(|effect| effect.member == roles.receiver && roles.is_cause(step, effect, &majority));
+        let effects = steps[at..].iter().filter(|effect| {
+            effect.member == roles.receiver && roles.is_cause(step, effect, &majority)
+        });
         let earliest = causes.map(|cause| cause.at_us).max().unwrap_or(0);
         let latest = effects.map(|effect| effect.at_us).min().unwrap_or(u64::MAX);
         steps[at].at_us = step.at_us.min(latest).max(earliest);
@@ -58,7 +60,8 @@ fn majority<'a>(steps: &[TraceStep], voters: &[&'a str]) -> Vec<&'a str> {
     };
     let mut synced: Vec<(u64, &'a str)> = Vec::new();
     for voter in voters {
-        // If a member was told that the write is committed before its disk had it, the others did not need this disk.
+        // If a member was told that the write is committed before its disk had it, the others did
+        // not need this disk.
         let committed = reached(voter, "committed").unwrap_or(u64::MAX);
         let found = reached(voter, "synced").filter(|synced| *synced <= committed);
         synced.extend(found.map(|at_us| (at_us, *voter)));
@@ -88,7 +91,8 @@ impl Roles<'_> {
         let is_needed = majority.contains(&&*cause.member) && stage(step) >= COMMITTED;
         match &*cause.stage {
             "received" | "forwarded" => true,
-            // The others get the entry from the leader, and hear from it that the entry is committed.
+            // The others get the entry from the leader, and hear from it that the entry is
+            // committed.
             "appended" => is_leader || is_needed || cause.member == step.member,
             "committed" => is_leader || cause.member == step.member,
             "synced" => is_needed,

@@ -51,7 +51,10 @@ impl Overview {
                 .ok()
                 .filter(|free| *free < u64::MAX),
             compacted: node.store().compacted(),
-            rejected_connections: machine.clients.as_ref().map_or(0, Clients::connections_refused),
+            rejected_connections: machine
+                .clients
+                .as_ref()
+                .map_or(0, Clients::connections_refused),
             resources: (machine.resources)(),
         }
     }
@@ -178,7 +181,8 @@ impl Overview {
     }
 }
 
-/// The latest terms in a log from `first` to `last`, each with its first entry. `term_at` returns the term of an entry.
+/// The latest terms in a log from `first` to `last`, each with its first entry. `term_at` returns
+/// the term of an entry.
 fn terms(first: u64, last: Position, term_at: impl Fn(u64) -> Option<u64>) -> Vec<Term> {
     let mut terms = Vec::new();
     let mut index = last.index;

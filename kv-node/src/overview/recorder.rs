@@ -1,4 +1,5 @@
-//! Records cluster events in the timeline by comparing the cluster's state at intervals. Also samples the ages of revisions.
+//! Records cluster events in the timeline by comparing the cluster's state at intervals. Also
+//! samples the ages of revisions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +22,8 @@ use crate::{
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A leader that is missing for less time has only been replaced.
 const MISSING_MIN: Duration = Duration::from_secs(1);
-/// A node that has just found the leader still receives the changes that it missed, and must not note them as new.
+/// A node that has just found the leader still receives the changes that it missed, and must not
+/// note them as new.
 const CATCHING_UP: Duration = Duration::from_secs(5);
 
 /// What a node knows about its cluster at one moment.
@@ -59,8 +61,8 @@ pub(crate) async fn record(node: Node, name: String) {
         metrics.borrow_and_update();
         await_quorum(&node, &mut won).await;
         node.instruments().stop_if_unused();
-        // A node that is behind gets revisions late, which would make them look newer. So it must have
-        // applied what the cluster had committed at the previous sample.
+        // A node that is behind gets revisions late, which would make them look newer. So it must
+        // have applied what the cluster had committed at the previous sample.
         let is_ready = node.checks().iter().all(|check| check.failure.is_none());
         let (now_committed, applied) = progress(&node);
         if is_ready && committed.is_some() && applied >= committed {
@@ -82,11 +84,12 @@ pub(crate) async fn record(node: Node, name: String) {
             .leader
             .as_ref()
             .and(led_since.or_else(|| Some(Instant::now())));
-        let is_current =
-            after.responds.is_some() || led_since.is_some_and(|since| since.elapsed() >= CATCHING_UP);
+        let is_current = after.responds.is_some()
+            || led_since.is_some_and(|since| since.elapsed() >= CATCHING_UP);
         for (kind, text) in changes(&name, &before, &after) {
             if let Some(audit) = node.audit().filter(|_| is_current && kind == Kind::Member) {
-                // Audit all membership changes, including those that no client requested, such as a join or a replacement.
+                // Audit all membership changes, including those that no client requested, such as a
+                // join or a replacement.
                 let line = Line {
                     action: "membership",
                     detail: Some(text.clone()),
@@ -103,8 +106,9 @@ pub(crate) async fn record(node: Node, name: String) {
     }
 }
 
-/// If this node has won an election since the term in `won`, waits until a quorum has answered it. Only then does it count as the
-/// leader, but that changes none of the metrics that wake the callers.
+/// If this node has won an election since the term in `won`, waits until a quorum has answered it.
+/// Only then does it count as the leader, but that changes none of the metrics that wake the
+/// callers.
 pub(super) async fn await_quorum(node: &Node, won: &mut Option<u64>) {
     let term = node.inner.leadership.own_term();
     if std::mem::replace(won, term) != term && term.is_some() {
@@ -121,8 +125,8 @@ impl Observation {
     }
 }
 
-/// The last entry that the cluster has committed, as far as this node knows since its start, and the last one that it has
-/// applied.
+/// The last entry that the cluster has committed, as far as this node knows since its start, and
+/// the last one that it has applied.
 fn progress(node: &Node) -> (Option<u64>, Option<u64>) {
     let metrics = node.inner.raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -131,8 +135,10 @@ fn progress(node: &Node) -> (Option<u64>, Option<u64>) {
 }
 
 fn observe(node: &Node) -> Observation {
-    // These calls borrow the metrics too. They must precede the borrow below, or a writer that arrives in between would cause a deadlock.
-    let responds = (node.inner.leadership.current() == Leader::Here).then(|| node.membership().responds());
+    // These calls borrow the metrics too. They must precede the borrow below, or a writer that
+    // arrives in between would cause a deadlock.
+    let responds =
+        (node.inner.leadership.current() == Leader::Here).then(|| node.membership().responds());
     let leader = node.leader();
     let raised = node.alarms();
     let is_heard = |term| responds.is_some() || node.inner.leadership.has_heard(term);
@@ -155,7 +161,9 @@ fn observe(node: &Node) -> Observation {
         let name = name_of(alarm.member_id);
         match alarm.kind {
             AlarmKind::NoSpace => format!("{name} has no space left"),
-            AlarmKind::Corrupt => format!("the data of {name} differs from the other members' data"),
+            AlarmKind::Corrupt => {
+                format!("the data of {name} differs from the other members' data")
+            }
         }
     });
     let events = node.instruments().timeline().shared();
@@ -195,7 +203,10 @@ fn changes(own: &str, before: &Observation, after: &Observation) -> Vec<(Kind, S
         )),
         // Only the winner knows when the election was: others may have been paused or down.
         (old, Some(found @ (term, name))) if name == own && old.as_ref() != Some(found) => {
-            changes.push((Kind::Election, format!("{name} became the leader of term {term}")));
+            changes.push((
+                Kind::Election,
+                format!("{name} became the leader of term {term}"),
+            ));
         }
         _ => {}
     }
@@ -212,34 +223,41 @@ fn changes(own: &str, before: &Observation, after: &Observation) -> Vec<(Kind, S
 
 /// The outages that began or ended, if this node leads.
 fn outages(before: &Observation, after: &Observation) -> impl Iterator<Item = (Kind, String)> {
-    after.responds.iter().flatten().filter_map(|(id, responds)| {
-        let (name, _) = after.members.get(id)?;
-        let has_responded = before.responds.as_ref().and_then(|before| before.get(id)) == Some(&true);
-        match (after.silent.contains(id), responds) {
-            (false, false) if has_responded => {
-                Some((Kind::Outage(*id), format!("{name} stopped responding")))
+    after
+        .responds
+        .iter()
+        .flatten()
+        .filter_map(|(id, responds)| {
+            let (name, _) = after.members.get(id)?;
+            let has_responded =
+                before.responds.as_ref().and_then(|before| before.get(id)) == Some(&true);
+            match (after.silent.contains(id), responds) {
+                (false, false) if has_responded => {
+                    Some((Kind::Outage(*id), format!("{name} stopped responding")))
+                }
+                // The outage may have caused this leader's election, which is already in the
+                // timeline.
+                (false, false) => Some((Kind::Outage(*id), format!("{name} does not respond"))),
+                (true, true) => Some((Kind::Recovery(*id), format!("{name} responds again"))),
+                _ => None,
             }
-            // The outage may have caused this leader's election, which is already in the timeline.
-            (false, false) => Some((Kind::Outage(*id), format!("{name} does not respond"))),
-            (true, true) => Some((Kind::Recovery(*id), format!("{name} responds again"))),
-            _ => None,
-        }
-    })
+        })
 }
 
 fn of_members(before: &Observation, after: &Observation) -> impl Iterator<Item = String> {
-    let arrived = after
-        .members
-        .iter()
-        .filter_map(|(id, (name, votes))| match before.members.get(id) {
-            None => Some(format!("{name} joined")),
-            Some((_, voted)) if votes != voted => Some(if *votes {
-                format!("{name} became a voter")
-            } else {
-                format!("{name} is no longer a voter")
-            }),
-            Some(_) => None,
-        });
+    let arrived =
+        after
+            .members
+            .iter()
+            .filter_map(|(id, (name, votes))| match before.members.get(id) {
+                None => Some(format!("{name} joined")),
+                Some((_, voted)) if votes != voted => Some(if *votes {
+                    format!("{name} became a voter")
+                } else {
+                    format!("{name} is no longer a voter")
+                }),
+                Some(_) => None,
+            });
     let left = before
         .members
         .iter()
@@ -284,7 +302,11 @@ mod tests {
         lost.remember(&calm);
         assert_eq!(texts(&calm, &lost), ["n2 lost contact with the leader, n1"]);
         assert_eq!(texts(&lost, &calm), ["n2 is in contact with n1 again"]);
-        let elected = seen(Some((4, "n2")), &[(1, true), (2, true)], Some(&[(1, false)]));
+        let elected = seen(
+            Some((4, "n2")),
+            &[(1, true), (2, true)],
+            Some(&[(1, false)]),
+        );
         assert_eq!(
             texts(&lost, &elected),
             ["n2 became the leader of term 4", "n1 does not respond"]
@@ -306,7 +328,10 @@ mod tests {
         let joined = seen(Some((3, "n1")), &[(1, true), (2, true)], None);
         assert!(texts(&started, &joined).is_empty());
         let elected = seen(Some((1, "n2")), &[(1, true), (2, true)], None);
-        assert_eq!(texts(&started, &elected), ["n2 became the leader of term 1"]);
+        assert_eq!(
+            texts(&started, &elected),
+            ["n2 became the leader of term 1"]
+        );
     }
 
     #[test]
@@ -339,6 +364,9 @@ mod tests {
             ..calm.clone()
         };
         assert_eq!(texts(&calm, &alarmed), ["Alarm: n1 has no space left"]);
-        assert_eq!(texts(&alarmed, &calm), ["Alarm ended: n1 has no space left"]);
+        assert_eq!(
+            texts(&alarmed, &calm),
+            ["Alarm ended: n1 has no space left"]
+        );
     }
 }

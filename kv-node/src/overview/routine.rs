@@ -1,6 +1,8 @@
-//! Runs the diagnosis periodically, to keep the log and the metrics current while no client watches.
+//! Runs the diagnosis periodically, to keep the log and the metrics current while no client
+//! watches.
 //!
-//! Polling all members is the expensive part, so a node does it only once a minute, unless its own state shows a fault.
+//! Polling all members is the expensive part, so a node does it only once a minute, unless its own
+//! state shows a fault.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -67,7 +69,11 @@ impl Overview {
         let now = self.sample();
         let own = self.own_at(&now);
         self.0.trend.lock().record(now);
-        for certificate in own.evidence.iter().flat_map(|evidence| &evidence.certificates) {
+        for certificate in own
+            .evidence
+            .iter()
+            .flat_map(|evidence| &evidence.certificates)
+        {
             metrics::expiry(&certificate.flag, certificate.not_after);
         }
         own
@@ -83,7 +89,11 @@ impl Overview {
         for known in &mut gathered.members {
             known.age = Duration::ZERO;
         }
-        if let Some(known) = gathered.members.iter_mut().find(|known| known.id == gathered.own) {
+        if let Some(known) = gathered
+            .members
+            .iter_mut()
+            .find(|known| known.id == gathered.own)
+        {
             known.latest = Some(own);
         }
         !merge(&gathered).findings.is_empty()

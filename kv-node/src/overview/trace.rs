@@ -1,8 +1,9 @@
 //! Follows one write through the cluster: when its entry reached each stage on each member.
 //!
-//! Clocks of different machines cannot be compared. So each member says how long ago something happened, and half of the
-//! round trip is added. Of several responses, the fastest one is the most accurate. What remains wrong with these estimates is
-//! corrected as far as the order of the steps is known (`order`).
+//! Clocks of different machines cannot be compared. So each member says how long ago something
+//! happened, and half of the round trip is added. Of several responses, the fastest one is the most
+//! accurate. What remains wrong with these estimates is corrected as far as the order of the steps
+//! is known (`order`).
 
 use std::time::Duration;
 
@@ -105,7 +106,10 @@ impl Overview {
         let give_up = Instant::now() + RESPONSE_TIMEOUT;
         for _ in 0..TRIES {
             let asked = Instant::now();
-            let call = self.0.client.call::<Ago>(url, STAGES, &index, RESPONSE_TIMEOUT);
+            let call = self
+                .0
+                .client
+                .call::<Ago>(url, STAGES, &index, RESPONSE_TIMEOUT);
             let Ok(Ok(ago)) = tokio::time::timeout_at(give_up, call).await else {
                 break;
             };

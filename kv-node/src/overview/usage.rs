@@ -17,8 +17,8 @@ const PREFIX_BYTES_MAX: usize = 80;
 const KEYS_PER_SLICE: usize = 2048;
 /// Minimum time for which prefix sizes are cached.
 const KEPT_FOR_MIN: Duration = Duration::from_secs(2);
-/// Prefix sizes are cached for this many times as long as it took to compute them, so that an open console puts little load on a large
-/// store.
+/// Prefix sizes are cached for this many times as long as it took to compute them, so that an open
+/// console puts little load on a large store.
 const KEPT_FOR_FACTOR: u32 = 50;
 
 /// Adds up what the members have counted.
@@ -85,7 +85,8 @@ impl Largest {
     }
 }
 
-/// Adds up sizes by prefix. Keys come in order, so only the prefixes of the latest one can still grow.
+/// Adds up sizes by prefix. Keys come in order, so only the prefixes of the latest one can still
+/// grow.
 #[derive(Default)]
 struct Sums {
     /// Prefix, keys and bytes, the shortest prefix first.
@@ -96,11 +97,19 @@ struct Sums {
 impl Sums {
     fn add(&mut self, key: &[u8], bytes: u64) {
         let key = &key[..key.len().min(PREFIX_BYTES_MAX)];
-        let slashes = key.iter().enumerate().skip(1).filter(|(_, byte)| **byte == b'/');
+        let slashes = key
+            .iter()
+            .enumerate()
+            .skip(1)
+            .filter(|(_, byte)| **byte == b'/');
         let mut ends = slashes.map(|(at, _)| at + 1).take(PARTS).peekable();
         let whole = ends.peek().is_none().then_some(key.len());
         for (depth, end) in ends.chain(whole).enumerate() {
-            if self.open.get(depth).is_none_or(|(open, ..)| *open != key[..end]) {
+            if self
+                .open
+                .get(depth)
+                .is_none_or(|(open, ..)| *open != key[..end])
+            {
                 self.close(depth);
                 self.open.push((key[..end].to_vec(), 0, 0));
             }

@@ -1,25 +1,32 @@
 //! Batches requests that arrive together.
 //!
-//! Some work costs the same for one request as for many, such as a write to the log or a call to the leader. Such
-//! batches should include every request that has already arrived. But tokio runs the most recently woken task next: the
-//! first request wakes the task that makes the batch, which would then run before the other requests have been read
-//! from their connections. This module lets those tasks run first.
+//! Some work costs the same for one request as for many, such as a write to the log or a call to
+//! the leader. Such batches should include every request that has already arrived. But tokio runs
+//! the most recently woken task next: the first request wakes the task that makes the batch, which
+//! would then run before the other requests have been read from their connections. This module lets
+//! those tasks run first.
 //!
-//! Each turn polls the network, which is a system call. [`OverlapDetector`] saves them while requests come one at a time.
+//! Each turn polls the network, which is a system call. [`OverlapDetector`] saves them while
+//! requests come one at a time.
 
 use tokio::sync::mpsc;
 
-/// How often all ready tasks get a turn: first those of connections, which read requests, and then those of the
-/// requests, which put them into the queue. A third turn makes no measurable difference, and neither does waiting for a
-/// batch to fill.
+/// How often all ready tasks get a turn: first those of connections, which read requests, and then
+/// those of the requests, which put them into the queue. A third turn makes no measurable
+/// difference, and neither does waiting for a batch to fill.
 const TURNS: usize = 2;
-/// Number of consecutive single-request batches without overlap after which requests count as sequential.
+/// Number of consecutive single-request batches without overlap after which requests count as
+/// sequential.
 const CROWDED_BATCHES: u32 = 8;
 
-/// Waits for an item in a queue and adds it to `batch`, together with the items of all requests that have already
-/// arrived, up to `max` in total. Returns `false` if the queue is closed. Does not wait for further requests: on an
-/// idle node it takes a few microseconds.
-pub(crate) async fn gather<T>(queue: &mut mpsc::Receiver<T>, batch: &mut Vec<T>, max: usize) -> bool {
+/// Waits for an item in a queue and adds it to `batch`, together with the items of all requests
+/// that have already arrived, up to `max` in total. Returns `false` if the queue is closed. Does
+/// not wait for further requests: on an idle node it takes a few microseconds.
+pub(crate) async fn gather<T>(
+    queue: &mut mpsc::Receiver<T>,
+    batch: &mut Vec<T>,
+    max: usize,
+) -> bool {
     if queue.recv_many(batch, max).await == 0 {
         return false;
     }
@@ -37,7 +44,8 @@ pub(crate) fn fill<T>(queue: &mut mpsc::Receiver<T>, batch: &mut Vec<T>, max: us
     }
 }
 
-/// Remembers whether requests have overlapped lately, and so whether it pays to look for more of them.
+/// Remembers whether requests have overlapped lately, and so whether it pays to look for more of
+/// them.
 #[derive(Default)]
 pub(crate) struct OverlapDetector {
     /// Number of further batches for which senders get to run first.
@@ -45,8 +53,8 @@ pub(crate) struct OverlapDetector {
 }
 
 impl OverlapDetector {
-    /// Called with the first request of a batch. Lets the senders of others run, unless requests come one at a time.
-    /// `is_busy`: whether an earlier batch is still in progress.
+    /// Called with the first request of a batch. Lets the senders of others run, unless requests
+    /// come one at a time. `is_busy`: whether an earlier batch is still in progress.
     pub(crate) async fn let_senders_run(&mut self, is_busy: bool) {
         if is_busy {
             self.batches = CROWDED_BATCHES;

@@ -12,10 +12,12 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Number of worker threads for a node's runtime: half of the cores. The log and the store have threads of their own, and
-/// more workers only cause more wake-ups. With three nodes on two cores, one worker each serves a third more than two.
+/// Number of worker threads for a node's runtime: half of the cores. The log and the store have
+/// threads of their own, and more workers only cause more wake-ups. With three nodes on two cores,
+/// one worker each serves a third more than two.
 ///
-/// A number from 1 to 1024 in the variable `TOKIO_WORKER_THREADS` takes precedence. Any other value is ignored.
+/// A number from 1 to 1024 in the variable `TOKIO_WORKER_THREADS` takes precedence. Any other value
+/// is ignored.
 pub fn worker_threads() -> usize {
     if let Ok(Some(threads)) = configured_threads() {
         return threads;
@@ -29,9 +31,9 @@ pub(crate) fn is_alone() -> bool {
     Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread
 }
 
-/// Runs `work` that may block this thread, after another thread has taken over its other tasks, such as heartbeats.
-/// This costs a thread wake-up, so call work that rarely blocks directly. On a runtime with one thread, as in
-/// tests, the other tasks wait.
+/// Runs `work` that may block this thread, after another thread has taken over its other tasks,
+/// such as heartbeats. This costs a thread wake-up, so call work that rarely blocks directly. On a
+/// runtime with one thread, as in tests, the other tasks wait.
 pub(crate) fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     if is_alone() {
         work()
@@ -49,8 +51,9 @@ pub(crate) fn block_anywhere(work: &mut dyn FnMut()) {
     }
 }
 
-/// Runs `work` that may take long on a thread without other tasks. On a runtime with one thread, the other tasks
-/// wait, as in [`block_in_place`]: a simulation runs everything on that thread, in a reproducible order.
+/// Runs `work` that may take long on a thread without other tasks. On a runtime with one thread,
+/// the other tasks wait, as in [`block_in_place`]: a simulation runs everything on that thread, in
+/// a reproducible order.
 ///
 /// # Errors
 /// When `work` panics.
@@ -66,8 +69,9 @@ pub(crate) async fn spawn_blocking<T: Send + 'static>(
     Ok(*result.downcast().expect("the result of `work`"))
 }
 
-/// Runs a task that mixes waiting with long computations on a thread of its own, which uses the timers and sockets of this runtime.
-/// Dropping the result ends the task the next time it waits. On a runtime with one thread, it is an ordinary task.
+/// Runs a task that mixes waiting with long computations on a thread of its own, which uses the
+/// timers and sockets of this runtime. Dropping the result ends the task the next time it waits. On
+/// a runtime with one thread, it is an ordinary task.
 pub(crate) async fn on_own_thread(task: BoxFuture<'static, ()>) {
     if is_alone() {
         return task.await;
@@ -102,7 +106,8 @@ mod tests {
         runtime.spawn(on_own_thread(Box::pin(async move {
             tokio::spawn(async move { answered.send(()) });
             // Blocks until the only worker has run the other task.
-            done.send(answer.recv_timeout(Duration::from_secs(60))).unwrap();
+            done.send(answer.recv_timeout(Duration::from_secs(60)))
+                .unwrap();
             std::future::pending::<()>().await;
         })));
         assert_eq!(is_done.recv(), Ok(Ok(())));

@@ -1,4 +1,5 @@
-//! Reads the memory and CPU limits of this process, its usage of them, and TCP retransmission counts.
+//! Reads the memory and CPU limits of this process, its usage of them, and TCP retransmission
+//! counts.
 
 use std::{
     fs,
@@ -12,7 +13,8 @@ const CGROUPS: &str = "/sys/fs/cgroup";
 /// The files with a limit for memory, of cgroups v2 and v1.
 const MEMORY_LIMITS: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
 
-/// The files to read. They are located once, but read for each sample, because their values can change.
+/// The files to read. They are located once, but read for each sample, because their values can
+/// change.
 static SOURCES: LazyLock<Sources> = LazyLock::new(Sources::find);
 
 /// The figures at one moment.
@@ -100,7 +102,8 @@ pub(crate) fn free_inodes(dir: &Path) -> Option<u64> {
     (stat.f_files > 0).then_some(stat.f_favail)
 }
 
-/// The directories of the cgroups in `/proc/self/cgroup`, and of those above them. In a container, only the uppermost may exist.
+/// The directories of the cgroups in `/proc/self/cgroup`, and of those above them. In a container,
+/// only the uppermost may exist.
 fn groups(mount: &Path, listed: &str) -> Vec<PathBuf> {
     let mut dirs = Vec::new();
     for line in listed.lines() {
@@ -186,12 +189,18 @@ mod tests {
 
     #[test]
     fn both_versions_of_cgroups_are_read() {
-        let expected =
-            |dirs: &[&str]| -> Vec<_> { dirs.iter().map(|dir| Path::new(CGROUPS).join(dir)).collect() };
+        let expected = |dirs: &[&str]| -> Vec<_> {
+            dirs.iter()
+                .map(|dir| Path::new(CGROUPS).join(dir))
+                .collect()
+        };
         let groups = |listed| groups(Path::new(CGROUPS), listed);
         assert_eq!(groups("0::/a/b:c\n"), expected(&["a/b:c", "a", ""]));
         let first = "5:pids:/a\n4:memory:/a\n3:cpu,cpuacct:/\n";
-        assert_eq!(groups(first), expected(&["memory/a", "memory", "cpu,cpuacct"]));
+        assert_eq!(
+            groups(first),
+            expected(&["memory/a", "memory", "cpu,cpuacct"])
+        );
         assert_eq!(
             throttling("usage_usec 9\nnr_periods 40\nnr_throttled 7\n"),
             Some((7, 40))

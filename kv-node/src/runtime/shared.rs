@@ -4,8 +4,9 @@ use std::{borrow::Borrow, ops::Deref, sync::Arc};
 
 /// Like an `Arc`, for the large structs that most futures hold.
 ///
-/// To prove that a future is `Send`, the compiler visits every type inside it, and repeats that for each method of a gRPC service.
-/// Here it stops at the trait object. The price is an indirect call for each access.
+/// To prove that a future is `Send`, the compiler visits every type inside it, and repeats that for
+/// each method of a gRPC service. Here it stops at the trait object. The price is an indirect call
+/// for each access.
 pub(crate) struct Shared<T: 'static>(Arc<dyn Borrow<T> + Send + Sync>);
 
 impl<T: Send + Sync> Shared<T> {

@@ -60,7 +60,8 @@ impl Listen {
     }
 }
 
-/// The path in a URL of a Unix socket, and whether it uses TLS. As in etcd, what looks like a host belongs to the path.
+/// The path in a URL of a Unix socket, and whether it uses TLS. As in etcd, what looks like a host
+/// belongs to the path.
 fn socket(url: &str) -> Option<(&str, bool)> {
     let url = url.trim();
     let plain = url.strip_prefix("unix://").map(|path| (path, false));
@@ -73,7 +74,9 @@ fn socket(url: &str) -> Option<(&str, bool)> {
 /// # Errors
 /// When it is not such a URL; the message names the flag.
 pub(crate) fn parse(url: &str, flag: &'static str) -> Result<(&'static str, String), UrlError> {
-    let address: Address = url.parse().map_err(|error| UrlError::Address(flag, error))?;
+    let address: Address = url
+        .parse()
+        .map_err(|error| UrlError::Address(flag, error))?;
     let scheme = match address.tls {
         Some(false) => "http",
         Some(true) => "https",
@@ -138,7 +141,8 @@ pub fn listen(urls: &[String], flag: &'static str) -> Result<Vec<Listen>, UrlErr
     Ok(all)
 }
 
-/// The hosts in these addresses and URLs, and those under which a node can be reached on its own machine.
+/// The hosts in these addresses and URLs, and those under which a node can be reached on its own
+/// machine.
 pub(crate) fn hosts(listen: &[Listen], urls: &[String]) -> Vec<String> {
     // For Unix sockets, etcd's client expects a certificate for the name of the file.
     let names = listen
@@ -153,8 +157,9 @@ pub(crate) fn hosts(listen: &[Listen], urls: &[String]) -> Vec<String> {
         .collect()
 }
 
-/// The URLs to advertise: the given ones, or else those that this node listens on, with the host name instead of
-/// `0.0.0.0` and `[::]`. Unix sockets are only advertised if there is nothing else: clients on other machines cannot use them.
+/// The URLs to advertise: the given ones, or else those that this node listens on, with the host
+/// name instead of `0.0.0.0` and `[::]`. Unix sockets are only advertised if there is nothing else:
+/// clients on other machines cannot use them.
 ///
 /// # Errors
 /// See [`parse`].
@@ -172,7 +177,9 @@ pub(crate) fn advertised(
         return given.iter().map(url).collect();
     }
     let has_port = listen.iter().any(|listen| !listen.is_socket);
-    let reachable = listen.iter().filter(|listen| !listen.is_socket || !has_port);
+    let reachable = listen
+        .iter()
+        .filter(|listen| !listen.is_socket || !has_port);
     let urls = reachable.flat_map(|listen| {
         let address = match listen.address.rsplit_once(':') {
             Some(("0.0.0.0" | "[::]", port)) => format!("{host_name}:{port}"),

@@ -5,8 +5,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// Returns the time since 1970. Tokens contain the time of day at which they expire, so the clocks of all nodes
-/// must agree to within a small part of the TTL.
+/// Returns the time since 1970. Tokens contain the time of day at which they expire, so the clocks
+/// of all nodes must agree to within a small part of the TTL.
 pub(crate) type UnixClock = Arc<dyn Fn() -> Duration + Send + Sync>;
 
 /// The time of a clock in milliseconds since 1970.

@@ -1,7 +1,7 @@
 //! The audit log: a line of JSON for each request that matters. `api::accounting` decides which do.
 //!
-//! The audit log is not replicated. A separate thread writes it (`kv_process::line_log`), so a slow disk drops lines instead of delaying
-//! requests.
+//! The audit log is not replicated. A separate thread writes it (`kv_process::line_log`), so a slow
+//! disk drops lines instead of delaying requests.
 
 use std::{
     io,
@@ -110,7 +110,11 @@ pub(crate) struct Keys {
 
 impl Keys {
     pub(crate) fn new(key: &[u8], range_end: &[u8]) -> Keys {
-        let data = |bytes: &[u8]| Data(Bytes::copy_from_slice(&bytes[..bytes.len().min(TEXT_BYTES_MAX)]));
+        let data = |bytes: &[u8]| {
+            Data(Bytes::copy_from_slice(
+                &bytes[..bytes.len().min(TEXT_BYTES_MAX)],
+            ))
+        };
         Keys {
             key: data(key),
             range_end: (!range_end.is_empty()).then(|| data(range_end)),

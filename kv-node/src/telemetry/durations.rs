@@ -75,7 +75,8 @@ impl Requests {
     }
 
     pub(crate) fn record(&self, began: Instant, success: bool) {
-        let register = || histogram!(REQUEST, "type" => self.name.clone(), "success" => success.to_string());
+        let register =
+            || histogram!(REQUEST, "type" => self.name.clone(), "success" => success.to_string());
         let series = self.by_success[usize::from(success)].get_or_init(register);
         series.record(began.elapsed());
     }

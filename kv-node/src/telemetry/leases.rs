@@ -1,5 +1,6 @@
-//! Lease metrics with etcd's names. They are counted when commands are applied, so every member has them. The
-//! exception are renewals that do not go through the log, which only the leader counts, as in etcd.
+//! Lease metrics with etcd's names. They are counted when commands are applied, so every member has
+//! them. The exception are renewals that do not go through the log, which only the leader counts,
+//! as in etcd.
 
 use kv_core::{Outcome, Response};
 use metrics::{Counter, Histogram, counter, describe_counter, describe_histogram, histogram};
@@ -15,7 +16,10 @@ pub(crate) const TTL: &str = "etcd_debugging_lease_ttl_total";
 pub(crate) fn describe() {
     describe_counter!(GRANTED, "Leases granted.");
     describe_counter!(REVOKED, "Leases revoked, including expired ones.");
-    describe_counter!(RENEWED, "Lease renewals. Only the leader counts all of them.");
+    describe_counter!(
+        RENEWED,
+        "Lease renewals. Only the leader counts all of them."
+    );
     describe_counter!(EXPIRED, "Leases expired.");
     describe_histogram!(TTL, "TTLs of granted leases in seconds.");
 }
@@ -47,7 +51,10 @@ impl Counts {
 
     /// Counts the outcomes of applied commands.
     pub(crate) fn see(&self, outcomes: &[Outcome]) {
-        for response in outcomes.iter().filter_map(|outcome| outcome.result.as_ref().ok()) {
+        for response in outcomes
+            .iter()
+            .filter_map(|outcome| outcome.result.as_ref().ok())
+        {
             match response {
                 Response::LeaseGrant { ttl_s, .. } => {
                     self.granted.increment(1);

@@ -1,5 +1,5 @@
-//! Metrics that all nodes in this process share. Each node shows them on its `/metrics` page, where `crate::api` adds its
-//! own.
+//! Metrics that all nodes in this process share. Each node shows them on its `/metrics` page, where
+//! `crate::api` adds its own.
 
 use std::{
     collections::BTreeMap,
@@ -13,21 +13,23 @@ use std::{
 
 use kv_proto::Method;
 use metrics::{
-    Counter, Histogram, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
+    Counter, Histogram, counter, describe_counter, describe_gauge, describe_histogram, gauge,
+    histogram,
 };
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use parking_lot::Mutex;
 
 use super::{durations, leases, operations, scrub};
 
-/// How often samples are merged into the buckets of their histograms, so that they do not accumulate if the metrics
-/// are never scraped.
+/// How often samples are merged into the buckets of their histograms, so that they do not
+/// accumulate if the metrics are never scraped.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Upper bounds for durations, in seconds: etcd's (1 ms doubled up to 8.192 s) and three smaller ones for fast disks.
+/// Upper bounds for durations, in seconds: etcd's (1 ms doubled up to 8.192 s) and three smaller
+/// ones for fast disks.
 const DURATION_BUCKETS: [f64; 17] = [
-    0.000_125, 0.000_25, 0.000_5, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512,
-    1.024, 2.048, 4.096, 8.192,
+    0.000_125, 0.000_25, 0.000_5, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256,
+    0.512, 1.024, 2.048, 4.096, 8.192,
 ];
 
 /// Upper bounds for the TTLs of leases, in seconds: etcd's, up to 97 days.
@@ -38,8 +40,11 @@ const ROUND_TRIP_BUCKETS: [f64; 16] = doubled_from(0.000_1);
 /// Upper bounds for reads of the store, in seconds: etcd's, up to 52 s.
 const RANGE_BUCKETS: [f64; 20] = doubled_from(0.000_1);
 
-/// Upper bounds for the duration of gRPC calls, in seconds: etcd's, which are the defaults of Prometheus' library for Go.
-const CALL_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+/// Upper bounds for the duration of gRPC calls, in seconds: etcd's, which are the defaults of
+/// Prometheus' library for Go.
+const CALL_BUCKETS: [f64; 11] = [
+    0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
+];
 
 /// Bounds that are each twice the one before.
 const fn doubled_from<const COUNT: usize>(first: f64) -> [f64; COUNT] {
@@ -76,8 +81,9 @@ static PROCESS: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 
 /// Installs the process's recorder; further calls do nothing.
 ///
-/// Handles that the macros of `metrics` create before this call count nothing, so call it first. If the program has
-/// installed its own recorder, that one stays, and `/metrics` does not show its metrics.
+/// Handles that the macros of `metrics` create before this call count nothing, so call it first. If
+/// the program has installed its own recorder, that one stays, and `/metrics` does not show its
+/// metrics.
 pub(crate) fn install() {
     PROCESS.get_or_init(|| {
         let buckets: [(_, &[f64]); 6] = [
@@ -125,8 +131,14 @@ fn describe_process() {
         kv_store::COMMIT_DURATION,
         "Duration of writing a batch to the store."
     );
-    describe_histogram!(ROUND_TRIP, "Round-trip time of a heartbeat to another member.");
-    describe_counter!(SEND_FAILURES, "Heartbeats that another member did not answer.");
+    describe_histogram!(
+        ROUND_TRIP,
+        "Round-trip time of a heartbeat to another member."
+    );
+    describe_counter!(
+        SEND_FAILURES,
+        "Heartbeats that another member did not answer."
+    );
     describe_counter!(RECEIVED, "Bytes of gRPC messages received from clients.");
     describe_counter!(SENT, "Bytes of gRPC messages sent to clients.");
     describe_counter!(
@@ -171,7 +183,8 @@ fn describe_process() {
     }
 }
 
-/// Records a heartbeat from the leader `from` to another member: its round trip, if it was answered.
+/// Records a heartbeat from the leader `from` to another member: its round trip, if it was
+/// answered.
 pub(crate) fn heartbeat(from: u64, to: u64, round_trip: Option<Duration>) {
     let from = format!("{from:x}");
     let to = format!("{to:x}");
@@ -292,7 +305,8 @@ pub(crate) fn autopilot_actions(action: &'static str) -> Counter {
     counter!(AUTOPILOT_ACTIONS, "action" => action)
 }
 
-/// The recorded metrics in Prometheus' text format. Empty if the program has installed its own recorder.
+/// The recorded metrics in Prometheus' text format. Empty if the program has installed its own
+/// recorder.
 pub(crate) fn render() -> String {
     PROCESS
         .get()

@@ -1,4 +1,5 @@
-//! A node's metrics, instruments and audit log. The other layers report here, and `api::metrics` and `overview` show the results.
+//! A node's metrics, instruments and audit log. The other layers report here, and `api::metrics`
+//! and `overview` show the results.
 //!
 //! May import `runtime`.
 //!
@@ -12,8 +13,8 @@
 //! | `scrub`, `damage` | the progress of verifying and repairing the store |
 //! | `instruments` | what the console shows: durations of requests, stages of log entries, busy keys and clients, the timeline |
 //!
-//! Metrics that need the types of the API are in `api::metrics`: calls by gRPC code, and gauges that are read from the
-//! node when the page is requested.
+//! Metrics that need the types of the API are in `api::metrics`: calls by gRPC code, and gauges
+//! that are read from the node when the page is requested.
 
 pub(crate) mod archive_status;
 pub(crate) mod audit;

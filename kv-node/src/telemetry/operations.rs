@@ -1,5 +1,5 @@
-//! Counts the operations on the store, with etcd's names. Writes are counted when they are applied, so every member has
-//! them; reads on the member that serves them.
+//! Counts the operations on the store, with etcd's names. Writes are counted when they are applied,
+//! so every member has them; reads on the member that serves them.
 
 use std::sync::OnceLock;
 
@@ -56,7 +56,10 @@ impl Operations {
     /// Counts the outcomes of applied commands.
     pub(crate) fn see(&self, outcomes: &[Outcome]) {
         let mut all = Tally::default();
-        for response in outcomes.iter().filter_map(|outcome| outcome.result.as_ref().ok()) {
+        for response in outcomes
+            .iter()
+            .filter_map(|outcome| outcome.result.as_ref().ok())
+        {
             let mut own = Tally::default();
             tally(response, &mut own);
             self.txn.increment(u64::from(own.iter().sum::<u64>() > 1));
@@ -73,7 +76,9 @@ fn tally(response: &Response, counts: &mut Tally) {
         Response::Put { .. } => counts[0] += 1,
         Response::DeleteRange { .. } => counts[1] += 1,
         Response::Range(_) => counts[2] += 1,
-        Response::Txn { responses, .. } => responses.iter().for_each(|(_, response)| tally(response, counts)),
+        Response::Txn { responses, .. } => responses
+            .iter()
+            .for_each(|(_, response)| tally(response, counts)),
         _ => {}
     }
 }

@@ -70,8 +70,8 @@ impl Event {
         }
     }
 
-    /// The key-value pair before the revision of the event. `None` if the key did not exist, if that revision was
-    /// compacted, or if the watch does not request it.
+    /// The key-value pair before the revision of the event. `None` if the key did not exist, if
+    /// that revision was compacted, or if the watch does not request it.
     pub fn previous(&self) -> Option<&KeyValue> {
         self.previous.get()?.as_ref()
     }
@@ -91,7 +91,11 @@ impl Event {
     }
 
     /// The size of the event in a response. Only the first watch has to `measure` it.
-    pub(crate) fn encoded_len(&self, with_previous: bool, measure: impl FnOnce() -> usize) -> usize {
+    pub(crate) fn encoded_len(
+        &self,
+        with_previous: bool,
+        measure: impl FnOnce() -> usize,
+    ) -> usize {
         *self.encoded_len[usize::from(with_previous)].get_or_init(measure)
     }
 

@@ -17,8 +17,9 @@ use crate::runtime::blocking::block_in_place;
 
 /// How many watches are moved per lock of the board, because writers wait for that lock.
 const BOARD_BATCH: usize = 1024;
-/// Maximum number of events that are taken from the history at a time, for all watches together. Many watches of a client can want the same
-/// ones, and each gets a message of its own. Can be exceeded, because a revision is never split.
+/// Maximum number of events that are taken from the history at a time, for all watches together.
+/// Many watches of a client can want the same ones, and each gets a message of its own. Can be
+/// exceeded, because a revision is never split.
 const HISTORY_EVENTS_MAX: usize = 1 << 16;
 /// Maximum number of values that are looked up without `block_in_place`.
 const VALUES_INLINE_MAX: usize = 16;
@@ -164,12 +165,13 @@ impl Feed {
             self.behind.remove(&watch.spec.interest, watch.number);
             self.count_behind(0, 1);
         }
-        self.found.retain(|notification| notification.watch() != key);
+        self.found
+            .retain(|notification| notification.watch() != key);
         self.hub.release_watch();
     }
 
-    /// The latest published revision, if one watch, or all watches, have received everything up to it. `None` if
-    /// notifications are still pending.
+    /// The latest published revision, if one watch, or all watches, have received everything up to
+    /// it. `None` if notifications are still pending.
     pub fn progress(&self, of: Option<WatchKey>) -> Option<i64> {
         // Read the revision before the inbox: everything published by then is in the inbox.
         let published = self.hub.published();
@@ -190,11 +192,12 @@ impl Feed {
         self.is_late
     }
 
-    /// Waits for notifications, at most one for each watch. The result can be empty, for example when a watch has
-    /// just caught up. Nothing is lost if the call is cancelled.
+    /// Waits for notifications, at most one for each watch. The result can be empty, for example
+    /// when a watch has just caught up. Nothing is lost if the call is cancelled.
     ///
     /// # Errors
-    /// If the store cannot be read. The feed must then be dropped, but [`Feed::progress`] is still valid.
+    /// If the store cannot be read. The feed must then be dropped, but [`Feed::progress`] is still
+    /// valid.
     pub async fn next(&mut self) -> Result<Vec<Notification>, StoreFault> {
         loop {
             if self.found.is_empty()
@@ -203,7 +206,8 @@ impl Feed {
                 && self.found.is_empty()
                 && self.behind_count == 0
             {
-                // All events were for watches that have ended. Return, because the caller may be waiting to report progress.
+                // All events were for watches that have ended. Return, because the caller may be
+                // waiting to report progress.
                 return Ok(Vec::new());
             }
             if self.found.is_empty() && self.behind_count > 0 {
@@ -253,7 +257,10 @@ impl Feed {
                 .iter()
                 .take_while(|next| next.watch == watch)
                 .count();
-            let same = deliveries.by_ref().take(same).map(|delivery| delivery.event);
+            let same = deliveries
+                .by_ref()
+                .take(same)
+                .map(|delivery| delivery.event);
             events.entry(WatchKey(watch)).or_default().extend(same);
         }
         for (key, events) in events {
@@ -270,8 +277,8 @@ impl Feed {
         }
     }
 
-    /// Called when the inbox was closed: the live watches lack all events from a revision on, so they continue
-    /// from the history.
+    /// Called when the inbox was closed: the live watches lack all events from a revision on, so
+    /// they continue from the history.
     fn fall_behind(&mut self, from: i64) {
         let hub = self.hub.clone();
         let live = self.watches.iter().filter(|(_, watch)| watch.is_live);
@@ -371,7 +378,12 @@ impl Feed {
         let hub = self.hub.clone();
         let published = hub.published();
         let ready = |(_, watch): &(&WatchKey, &Watch)| !watch.is_live && watch.next > published;
-        let ready: Vec<WatchKey> = self.watches.iter().filter(ready).map(|(key, _)| *key).collect();
+        let ready: Vec<WatchKey> = self
+            .watches
+            .iter()
+            .filter(ready)
+            .map(|(key, _)| *key)
+            .collect();
         let mut gone_live = 0;
         for keys in ready.chunks(BOARD_BATCH) {
             let mut board = hub.board();
@@ -396,7 +408,12 @@ impl Feed {
     fn end_compacted(&mut self, compacted: i64) {
         planted!("watch-hides-compaction" => return self.skip_to(compacted));
         let lost = |(_, watch): &(&WatchKey, &Watch)| !watch.is_live && watch.next < compacted;
-        let lost: Vec<WatchKey> = self.watches.iter().filter(lost).map(|(key, _)| *key).collect();
+        let lost: Vec<WatchKey> = self
+            .watches
+            .iter()
+            .filter(lost)
+            .map(|(key, _)| *key)
+            .collect();
         for key in lost {
             let tag = self.watches[&key].spec.tag;
             self.remove(key);
@@ -410,10 +427,15 @@ impl Feed {
 
     /// Looks up the previous values for the watches that request them.
     async fn look_up_previous(&mut self) -> Result<(), StoreFault> {
-        let asked = self.found.iter().filter_map(|notification| match notification {
-            Notification::Events { watch, events, .. } if self.watches[watch].spec.previous => Some(events),
-            _ => None,
-        });
+        let asked = self
+            .found
+            .iter()
+            .filter_map(|notification| match notification {
+                Notification::Events { watch, events, .. } if self.watches[watch].spec.previous => {
+                    Some(events)
+                }
+                _ => None,
+            });
         let mut lacking: Vec<_> = asked
             .flatten()
             .filter(|event| event.lacks_previous())

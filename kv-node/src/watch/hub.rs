@@ -15,8 +15,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use super::{
-    AddError, Event, FEEDS_MAX, Feed, Filter, INBOXES_BYTES_MAX, Interest, Priority, READS_MAX, Subscription,
-    WATCHES_MAX, WatchSpec,
+    AddError, Event, FEEDS_MAX, Feed, Filter, INBOXES_BYTES_MAX, Interest, Priority, READS_MAX,
+    Subscription, WATCHES_MAX, WatchSpec,
     inbox::Inbox,
     index::Index,
     interned::Interned,
@@ -114,8 +114,8 @@ impl Hub {
         }
     }
 
-    /// Called by the applier with all records that were applied since the last call, before their writers get a
-    /// response.
+    /// Called by the applier with all records that were applied since the last call, before their
+    /// writers get a response.
     pub fn publish(&self, records: &[(Revision, Record)]) {
         let (Some((first, _)), Some((last, _))) = (records.first(), records.last()) else {
             return;
@@ -140,7 +140,8 @@ impl Hub {
         self.advance(&mut board, last.main);
     }
 
-    /// Called by the applier if the store has reached `revision` without all events, such as by a snapshot.
+    /// Called by the applier if the store has reached `revision` without all events, such as by a
+    /// snapshot.
     pub fn replaced(&self, revision: i64) {
         let mut board = self.shared.board.lock();
         let from = board.published + 1;
@@ -177,7 +178,11 @@ impl Hub {
     ///
     /// # Errors
     /// [`AddError`].
-    pub fn subscribe(&self, interest: Interest, start_revision: i64) -> Result<Subscription, AddError> {
+    pub fn subscribe(
+        &self,
+        interest: Interest,
+        start_revision: i64,
+    ) -> Result<Subscription, AddError> {
         let mut feed = self.feed().ok_or(AddError::TooMany)?;
         feed.add(WatchSpec {
             interest,
@@ -214,7 +219,8 @@ impl Hub {
 
     /// The next events from a revision on, of all keys, if they are in memory.
     pub(super) fn recent(&self, from: i64) -> Option<Past> {
-        // Only the store knows what a compaction has left, which includes the previous values at its own revision.
+        // Only the store knows what a compaction has left, which includes the previous values at
+        // its own revision.
         if from <= self.store().compacted() {
             return None;
         }
@@ -290,9 +296,16 @@ impl Board {
         self.next_number
     }
 
-    /// Makes a watch live: it receives the events that are published from now on, starting at revision `from`.
-    /// Revision `from` must not have been published yet. Returns the number with which the watch can be removed.
-    pub(super) fn insert(&mut self, inbox: &Arc<Inbox>, watch: u64, from: i64, spec: &WatchSpec) -> u64 {
+    /// Makes a watch live: it receives the events that are published from now on, starting at
+    /// revision `from`. Revision `from` must not have been published yet. Returns the number with
+    /// which the watch can be removed.
+    pub(super) fn insert(
+        &mut self,
+        inbox: &Arc<Inbox>,
+        watch: u64,
+        from: i64,
+        spec: &WatchSpec,
+    ) -> u64 {
         assert!(from > self.published, "{from} is already published");
         let number = self.number();
         let target = Target {
@@ -310,15 +323,16 @@ impl Board {
         assert!(removed.is_some(), "a live watch is on the board");
     }
 
-    /// Puts records into the inboxes of the matching watches, and their events into `delivered`. Returns how many inboxes
-    /// were full.
+    /// Puts records into the inboxes of the matching watches, and their events into `delivered`.
+    /// Returns how many inboxes were full.
     fn deliver(&mut self, records: &[(Revision, Record)], delivered: &mut Vec<Arc<Event>>) -> u64 {
         let Board { live, touched, .. } = self;
         for (at, record) in records {
             let mut event = None;
             live.each(record.key(), |target| {
                 if at.main >= target.from && target.filter.passes(record) {
-                    let event = event.get_or_insert_with(|| Arc::new(Event::new(*at, record.clone())));
+                    let event =
+                        event.get_or_insert_with(|| Arc::new(Event::new(*at, record.clone())));
                     if target.inbox.stage(target.watch, event) {
                         touched.push(target.inbox.clone());
                     }
@@ -326,11 +340,14 @@ impl Board {
             });
             delivered.extend(event);
         }
-        touched.drain(..).map(|inbox| u64::from(!inbox.commit())).sum()
+        touched
+            .drain(..)
+            .map(|inbox| u64::from(!inbox.commit()))
+            .sum()
     }
 
-    /// Empties the fullest inboxes until half of the space for all of them is free. Their clients are the slowest, so those
-    /// that keep up are not affected. Returns how many were emptied.
+    /// Empties the fullest inboxes until half of the space for all of them is free. Their clients
+    /// are the slowest, so those that keep up are not affected. Returns how many were emptied.
     fn make_room(&self, total_bytes: &AtomicUsize) -> u64 {
         let sized = |inbox: &Arc<Inbox>| (inbox.bytes(), inbox.clone());
         let mut inboxes: Vec<_> = self.feeds.values().map(sized).collect();

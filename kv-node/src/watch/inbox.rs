@@ -23,7 +23,10 @@ const DELIVERY_BYTES: usize = size_of::<Delivery>();
 /// The memory of deliveries, including those events that `counts`.
 fn memory_bytes(deliveries: &[Delivery], counts: impl Fn(&Event) -> bool) -> usize {
     let counted = deliveries.iter().filter(|delivery| counts(&delivery.event));
-    size_of_val(deliveries) + counted.map(|delivery| delivery.event.bytes()).sum::<usize>()
+    size_of_val(deliveries)
+        + counted
+            .map(|delivery| delivery.event.bytes())
+            .sum::<usize>()
 }
 
 /// The events that a feed has not taken yet.
@@ -31,14 +34,15 @@ fn memory_bytes(deliveries: &[Delivery], counts: impl Fn(&Event) -> bool) -> usi
 pub(super) struct Inbox {
     waiting: Mutex<Waiting>,
     arrived: Notify,
-    /// Size of the events in all inboxes of the node. Each counts once, however many watches wait for it.
+    /// Size of the events in all inboxes of the node. Each counts once, however many watches wait
+    /// for it.
     total_bytes: Arc<AtomicUsize>,
 }
 
 #[derive(Debug, Default)]
 struct Waiting {
-    /// Events of the current publication. They are not ready yet, because a feed must not see only part of a
-    /// revision.
+    /// Events of the current publication. They are not ready yet, because a feed must not see only
+    /// part of a revision.
     staged: Vec<Delivery>,
     staged_bytes: usize,
     ready: Vec<Delivery>,
@@ -75,7 +79,8 @@ impl Inbox {
             .last()
             .is_some_and(|last| Arc::ptr_eq(&last.event, event));
         waiting.staged_bytes += DELIVERY_BYTES + if is_repeated { 0 } else { event.bytes() };
-        // `commit` drops them all if they are too large, and then needs only the first one. A publication can have very many events.
+        // `commit` drops them all if they are too large, and then needs only the first one. A
+        // publication can have very many events.
         if waiting.staged_bytes > INBOX_BYTES_MAX && !waiting.staged.is_empty() {
             return false;
         }
@@ -86,8 +91,8 @@ impl Inbox {
         waiting.staged.len() == 1
     }
 
-    /// Called by the hub when a publication is complete. Returns `false` if its events did not fit; the inbox is
-    /// then closed.
+    /// Called by the hub when a publication is complete. Returns `false` if its events did not fit;
+    /// the inbox is then closed.
     pub(super) fn commit(&self) -> bool {
         let mut waiting = self.waiting.lock();
         let waiting = &mut *waiting;
@@ -111,8 +116,8 @@ impl Inbox {
         self.waiting.lock().ready_bytes
     }
 
-    /// Called by the hub, not during a publication: drops all events that the feed has not taken yet, and closes the inbox
-    /// from the first of them on.
+    /// Called by the hub, not during a publication: drops all events that the feed has not taken
+    /// yet, and closes the inbox from the first of them on.
     pub(super) fn clear(&self) {
         let mut waiting = self.waiting.lock();
         let Some(first) = waiting.ready.first().map(|first| first.event.at.main) else {

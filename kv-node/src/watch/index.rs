@@ -1,8 +1,9 @@
 //! Finds the watches that are interested in a key, without looking at the others.
 //!
-//! Watches on single keys are in a map. Watches on ranges are in an array sorted by the start of the range, with
-//! an interval tree on top: every node stores the greatest end below it, so a search can skip subtrees that end
-//! before the key. New ranges are collected in a short list until it pays off to merge them into the array.
+//! Watches on single keys are in a map. Watches on ranges are in an array sorted by the start of
+//! the range, with an interval tree on top: every node stores the greatest end below it, so a
+//! search can skip subtrees that end before the key. New ranges are collected in a short list until
+//! it pays off to merge them into the array.
 
 use std::{
     cmp::Ordering,
@@ -13,8 +14,9 @@ use std::{
 use bytes::Bytes;
 use kv_core::KeyRange;
 
-/// The list of new ranges can always have this length. If there are many sorted ranges, it can grow to four times
-/// the square root of their number, because merging a range then costs about as much as scanning the list.
+/// The list of new ranges can always have this length. If there are many sorted ranges, it can grow
+/// to four times the square root of their number, because merging a range then costs about as much
+/// as scanning the list.
 const RECENT_MIN: usize = 32;
 
 /// The keys of a watch. `key` and `range_end` have the same meaning as in etcd.
@@ -22,7 +24,8 @@ const RECENT_MIN: usize = 32;
 pub struct Interest {
     /// The key, or the first of the range.
     pub key: Bytes,
-    /// Empty for a single key, a zero byte for all keys from `key` on, otherwise the end of the range (exclusive).
+    /// Empty for a single key, a zero byte for all keys from `key` on, otherwise the end of the
+    /// range (exclusive).
     pub range_end: Bytes,
 }
 
@@ -41,7 +44,8 @@ pub(super) struct Index<T> {
     len: usize,
 }
 
-/// The watches of one key, by number. Usually there is only one, which then needs no allocation of its own.
+/// The watches of one key, by number. Usually there is only one, which then needs no allocation of
+/// its own.
 #[derive(Debug)]
 enum Watches<T> {
     One(u64, T),
@@ -54,7 +58,10 @@ impl<T> Watches<T> {
             Watches::One(first, of_first) => BTreeMap::from([(first, of_first)]),
             Watches::Many(watches) => watches,
         };
-        assert!(watches.insert(number, item).is_none(), "{number} is not unique");
+        assert!(
+            watches.insert(number, item).is_none(),
+            "{number} is not unique"
+        );
         Watches::Many(watches)
     }
 
@@ -183,7 +190,8 @@ impl<T> Span<T> {
 struct Ranges<T> {
     /// By start, then number.
     sorted: Vec<Span<T>>,
-    /// For the middle of each stretch of `sorted`, the index of the span in that stretch that ends last.
+    /// For the middle of each stretch of `sorted`, the index of the span in that stretch that ends
+    /// last.
     last_end: Vec<usize>,
     /// Number of removed spans in `sorted`.
     gone: usize,
@@ -349,7 +357,9 @@ mod tests {
         COMPARED.set(0);
         for number in (0..20_000).step_by(20) {
             let mut found = Vec::new();
-            index.each(format!("{number:06}/x").as_bytes(), |number| found.push(*number));
+            index.each(format!("{number:06}/x").as_bytes(), |number| {
+                found.push(*number)
+            });
             assert_eq!(found, [number]);
         }
         // Scanning the ranges would take ten million steps.

@@ -1,5 +1,5 @@
-//! Lets feeds share the events that they read from the store, so that many watches that stall in the same part of the
-//! history hold it only once.
+//! Lets feeds share the events that they read from the store, so that many watches that stall in
+//! the same part of the history hold it only once.
 
 use std::{
     collections::BTreeMap,
@@ -44,7 +44,12 @@ mod tests {
     #[test]
     fn events_in_use_are_shared_and_others_forgotten() {
         let mut interned = Interned::default();
-        let mut event = |main| interned.event(Revision { main, sub: 0 }, Record::Delete { key: "a".into() });
+        let mut event = |main| {
+            interned.event(
+                Revision { main, sub: 0 },
+                Record::Delete { key: "a".into() },
+            )
+        };
         let held = event(1);
         (2..5_000).for_each(|main| drop(event(main)));
         assert!(Arc::ptr_eq(&held, &event(1)));

@@ -1,9 +1,10 @@
 //! Prioritizes late watch events over new writes.
 //!
-//! A write is one request, but can cause thousands of responses. If the processor is the limit and all tasks took turns
-//! alike, watches would fall ever further behind. So a client's write first yields to the other tasks, for as long as they
-//! use their turns to send late events. It never sleeps: a watch that waits for its client sends nothing, and the write goes
-//! on at once. Raft does not come here, and neither do writes that other nodes have accepted.
+//! A write is one request, but can cause thousands of responses. If the processor is the limit and
+//! all tasks took turns alike, watches would fall ever further behind. So a client's write first
+//! yields to the other tasks, for as long as they use their turns to send late events. It never
+//! sleeps: a watch that waits for its client sends nothing, and the write goes on at once. Raft
+//! does not come here, and neither do writes that other nodes have accepted.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
@@ -14,7 +15,8 @@ use tokio::time::Instant;
 
 use crate::runtime::batch::let_senders_run;
 
-/// How often a write yields at most, so that a watch that reads a long history leaves writers their share.
+/// How often a write yields at most, so that a watch that reads a long history leaves writers their
+/// share.
 const YIELDS_MAX: usize = 16;
 /// A write does not yield again after this time. With many watches, each of their turns is long.
 const YIELDING_MAX: Duration = Duration::from_millis(50);
@@ -62,7 +64,8 @@ mod tests {
 
     use super::*;
 
-    /// How many times a watch has sent late events when a write proceeds, if its client accepts this many.
+    /// How many times a watch has sent late events when a write proceeds, if its client accepts
+    /// this many.
     async fn sent_before_a_write(accepted: u64) -> u64 {
         let priority = Arc::new(Priority::default());
         priority.sent_late();

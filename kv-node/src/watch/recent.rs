@@ -1,8 +1,8 @@
 //! The latest events, for watches that are behind.
 //!
-//! Watches often fall behind together, and each would read and decode the same part of the store. Keeping events costs
-//! memory and time too, so they are only kept while somebody needs them: from when an inbox overflows, until the
-//! whole space has been filled without a read.
+//! Watches often fall behind together, and each would read and decode the same part of the store.
+//! Keeping events costs memory and time too, so they are only kept while somebody needs them: from
+//! when an inbox overflows, until the whole space has been filled without a read.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -38,7 +38,8 @@ impl Recent {
         self.wanted_bytes = RECENT_BYTES_MAX;
     }
 
-    /// Adds a publication. `delivered` has the events that exist already for some of its records, in the same order.
+    /// Adds a publication. `delivered` has the events that exist already for some of its records,
+    /// in the same order.
     pub(super) fn add(&mut self, records: &[(Revision, Record)], delivered: Vec<Arc<Event>>) {
         let bytes = records.iter().map(|(_, record)| bytes_of(record)).sum();
         let Some(wanted_bytes) = self.wanted_bytes.checked_sub(bytes) else {

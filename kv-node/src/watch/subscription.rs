@@ -12,8 +12,8 @@ pub struct Subscription {
 /// Why a subscription has ended.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum SubscriptionError {
-    /// Events that were not delivered yet have been compacted: the reader was too slow, or the start revision too
-    /// old.
+    /// Events that were not delivered yet have been compacted: the reader was too slow, or the
+    /// start revision too old.
     #[error("compacted up to revision {0}")]
     Compacted(
         /// The oldest revision that can be read.
@@ -29,8 +29,8 @@ impl Subscription {
         Subscription { feed }
     }
 
-    /// Waits for the next events: one or more, in order, with all events of a revision together. If the call is
-    /// cancelled, the next one returns the events.
+    /// Waits for the next events: one or more, in order, with all events of a revision together. If
+    /// the call is cancelled, the next one returns the events.
     ///
     /// # Errors
     /// [`SubscriptionError`]. There are no more events after an error.

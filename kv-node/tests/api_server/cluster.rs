@@ -44,10 +44,16 @@ async fn members_are_changed_and_refused_as_etcd_does() {
         exists
     );
     let remove = |id| pb::MemberRemoveRequest { id };
-    assert_eq!(refusal(cluster.member_remove(remove(own.id)).await), not_enough);
+    assert_eq!(
+        refusal(cluster.member_remove(remove(own.id)).await),
+        not_enough
+    );
     assert_eq!(refusal(cluster.member_remove(remove(77)).await), not_found);
     let promote = |id| pb::MemberPromoteRequest { id };
-    assert_eq!(refusal(cluster.member_promote(promote(77)).await), not_found);
+    assert_eq!(
+        refusal(cluster.member_promote(promote(77)).await),
+        not_found
+    );
     assert_eq!(
         refusal(cluster.member_promote(promote(own.id)).await),
         failed("etcdserver: can only promote a learner member")
@@ -77,11 +83,19 @@ async fn members_are_changed_and_refused_as_etcd_does() {
         peer_ur_ls: vec![url.to_owned()],
     };
     assert_eq!(
-        refusal(cluster.member_update(update(77, "http://127.0.0.1:3")).await),
+        refusal(
+            cluster
+                .member_update(update(77, "http://127.0.0.1:3"))
+                .await
+        ),
         not_found
     );
     assert_eq!(
-        refusal(cluster.member_update(update(member.id, &own.peer_urls[0])).await),
+        refusal(
+            cluster
+                .member_update(update(member.id, &own.peer_urls[0]))
+                .await
+        ),
         exists
     );
     assert_eq!(
@@ -120,7 +134,11 @@ async fn members_are_changed_and_refused_as_etcd_does() {
     let target_id = voter.member.as_ref().unwrap().id;
     let mut maintenance = server.maintenance();
     assert_eq!(
-        refusal(maintenance.move_leader(pb::MoveLeaderRequest { target_id }).await),
+        refusal(
+            maintenance
+                .move_leader(pb::MoveLeaderRequest { target_id })
+                .await
+        ),
         failed("etcdserver: bad leader transferee"),
         "it has no vote yet, so it cannot take over"
     );
@@ -139,8 +157,16 @@ async fn members_are_changed_and_refused_as_etcd_does() {
 #[tokio::test]
 async fn without_a_quorum_nothing_changes() {
     let server = Server::start_without_quorum().await;
-    let refused = refusal(server.cluster().member_add(add("http://127.0.0.1:1", true)).await);
-    assert_eq!(refused, (Code::Unavailable, "etcdserver: no leader".to_owned()));
+    let refused = refusal(
+        server
+            .cluster()
+            .member_add(add("http://127.0.0.1:1", true))
+            .await,
+    );
+    assert_eq!(
+        refused,
+        (Code::Unavailable, "etcdserver: no leader".to_owned())
+    );
     server.stop().await;
 }
 
@@ -155,7 +181,10 @@ async fn upkeep() {
         refusal(maintenance.move_leader(to(77)).await),
         failed("etcdserver: bad leader transferee")
     );
-    maintenance.defragment(pb::DefragmentRequest {}).await.unwrap();
+    maintenance
+        .defragment(pb::DefragmentRequest {})
+        .await
+        .unwrap();
     let hash = maintenance
         .hash(pb::HashRequest {})
         .await
@@ -178,8 +207,15 @@ async fn upkeep() {
     let invalid = |text: &str| (Code::InvalidArgument, text.to_owned());
     for action in [DowngradeAction::Validate, DowngradeAction::Enable] {
         for version in ["3.4", "3.4.0", "9.9.9"] {
-            let refused = refusal(maintenance.downgrade(downgrade(action.into(), version)).await);
-            assert_eq!(refused, invalid("etcdserver: invalid downgrade target version"));
+            let refused = refusal(
+                maintenance
+                    .downgrade(downgrade(action.into(), version))
+                    .await,
+            );
+            assert_eq!(
+                refused,
+                invalid("etcdserver: invalid downgrade target version")
+            );
         }
         let refused = refusal(maintenance.downgrade(downgrade(action.into(), "bla")).await);
         assert_eq!(
@@ -194,7 +230,10 @@ async fn upkeep() {
     );
     assert_eq!(refused, failed("etcdserver: no inflight downgrade job"));
     let refused = refusal(maintenance.downgrade(downgrade(9, "")).await);
-    assert_eq!(refused, (Code::Unknown, "etcdserver: unknown method".to_owned()));
+    assert_eq!(
+        refused,
+        (Code::Unknown, "etcdserver: unknown method".to_owned())
+    );
     server.stop().await;
 }
 
@@ -207,7 +246,14 @@ async fn defragmenting_says_that_a_backup_keeps_space() {
         key: "started".into(),
         ..Default::default()
     };
-    let revision = kv.put(put).await.unwrap().into_inner().header.unwrap().revision;
+    let revision = kv
+        .put(put)
+        .await
+        .unwrap()
+        .into_inner()
+        .header
+        .unwrap()
+        .revision;
     let view = server.node.store().snapshot().unwrap();
     let compact = pb::CompactionRequest {
         revision,
@@ -218,7 +264,10 @@ async fn defragmenting_says_that_a_backup_keeps_space() {
     let words = "quorate: not all space is free yet: a backup or snapshot is being read";
     assert_eq!(refused, (Code::ResourceExhausted, words.to_owned()));
     drop(view);
-    maintenance.defragment(pb::DefragmentRequest {}).await.unwrap();
+    maintenance
+        .defragment(pb::DefragmentRequest {})
+        .await
+        .unwrap();
     server.stop().await;
 }
 
@@ -274,15 +323,23 @@ async fn alarms_refuse_what_etcds_do() {
         .await
         .unwrap()
         .into_inner();
-    assert_eq!(status.errors, [format!("memberID:{member_id} alarm:NOSPACE ")]);
-    assert_eq!(server.get("/health").await.json()["reason"], "ALARM NOSPACE");
+    assert_eq!(
+        status.errors,
+        [format!("memberID:{member_id} alarm:NOSPACE ")]
+    );
+    assert_eq!(
+        server.get("/health").await.json()["reason"],
+        "ALARM NOSPACE"
+    );
     assert_eq!(
         server.get("/health?exclude=NOSPACE").await.json()["health"],
         "true"
     );
     let metrics = server.get("/metrics").await;
     assert!(
-        metrics.text().contains("quorate_alarms{alarm=\"NOSPACE\"} 1\n"),
+        metrics
+            .text()
+            .contains("quorate_alarms{alarm=\"NOSPACE\"} 1\n"),
         "{}",
         metrics.text()
     );
@@ -316,14 +373,24 @@ async fn no_change_of_members_relies_on_one_that_is_silent() {
     let other = servers.pop().unwrap();
     // Both followers have to be started members, or the refusal has another reason.
     let is_started = |member: &kv_node::MemberInfo| !member.client_urls.is_empty();
-    until("all announced", || leader.node.members().iter().all(is_started)).await;
-    leader.node.read_barrier(Instant::now() + DEADLINE).await.unwrap();
+    until("all announced", || {
+        leader.node.members().iter().all(is_started)
+    })
+    .await;
+    leader
+        .node
+        .read_barrier(Instant::now() + DEADLINE)
+        .await
+        .unwrap();
     one.stop().await;
     let add = || pb::MemberAddRequest {
         peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
         is_learner: false,
     };
-    let unhealthy = (Code::Unavailable, "etcdserver: unhealthy cluster".to_owned());
+    let unhealthy = (
+        Code::Unavailable,
+        "etcdserver: unhealthy cluster".to_owned(),
+    );
     let mut cluster = leader.cluster();
     let refused = loop {
         // The leader accepts changes until its followers have been silent for some time.
@@ -361,13 +428,23 @@ async fn a_leader_that_is_being_left() {
     };
     // A new cluster may need longer than these requests wait.
     let is_started = |member: &kv_node::MemberInfo| !member.client_urls.is_empty();
-    until("all announced", || leader.node.members().iter().all(is_started)).await;
-    leader.node.read_barrier(Instant::now() + DEADLINE).await.unwrap();
+    until("all announced", || {
+        leader.node.members().iter().all(is_started)
+    })
+    .await;
+    leader
+        .node
+        .read_barrier(Instant::now() + DEADLINE)
+        .await
+        .unwrap();
     let gone = one.node.identity().member_id;
     tokio::join!(one.stop(), other.stop());
     assert!(leader.leads());
     // The write may have been executed; the client has to find out.
-    let timed_out = (Code::Unavailable, "etcdserver: request timed out".to_owned());
+    let timed_out = (
+        Code::Unavailable,
+        "etcdserver: request timed out".to_owned(),
+    );
     assert_eq!(refusal(leader.kv().put(put()).await), timed_out);
     let moved = leader
         .maintenance()
@@ -401,7 +478,10 @@ async fn there_is_an_end_to_alarms() {
     let beyond = refusal(raise(u64::MAX).await);
     assert_eq!(
         beyond,
-        (Code::ResourceExhausted, "quorate: too many alarms".to_owned())
+        (
+            Code::ResourceExhausted,
+            "quorate: too many alarms".to_owned()
+        )
     );
     server.stop().await;
 }

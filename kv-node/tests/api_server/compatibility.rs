@@ -22,7 +22,8 @@ fn is_etcds(package: &str) -> bool {
 #[test]
 fn every_field_and_method_is_in_the_document() {
     let pool = DescriptorPool::decode(kv_proto::FILE_DESCRIPTOR_SET).unwrap();
-    let tells = |message: &MessageDescriptor| message.fields().any(|field| field.name() != "header");
+    let tells =
+        |message: &MessageDescriptor| message.fields().any(|field| field.name() != "header");
     let messages = pool
         .all_messages()
         .filter(|message| is_etcds(message.package_name()) && tells(message));
@@ -31,12 +32,19 @@ fn every_field_and_method_is_in_the_document() {
         let row = row(message.name()).unwrap_or_else(|| panic!("no row for {}", message.name()));
         for field in message.fields() {
             let name = format!("`{}`", field.name());
-            assert!(row.contains(&name), "{} of {}", field.name(), message.name());
+            assert!(
+                row.contains(&name),
+                "{} of {}",
+                field.name(),
+                message.name()
+            );
             seen += 1;
         }
     }
     assert!(seen > 150, "{seen}");
-    let services = pool.services().filter(|service| is_etcds(service.package_name()));
+    let services = pool
+        .services()
+        .filter(|service| is_etcds(service.package_name()));
     for method in services.flat_map(|service| service.methods().collect::<Vec<_>>()) {
         let named = |cell: &str| cell.split([' ', ',']).any(|word| word == method.name());
         let mut rows = DOCUMENT.lines().filter_map(|line| line.split('|').nth(1));

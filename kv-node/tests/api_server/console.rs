@@ -1,4 +1,5 @@
-//! The console, and the public API from which it gets its data. tests/system/console.rs uses it in a browser.
+//! The console, and the public API from which it gets its data. tests/system/console.rs uses it in
+//! a browser.
 
 use std::time::Duration;
 
@@ -18,7 +19,9 @@ async fn the_page_loads_only_files_of_its_node() {
         let page = server.get(path).await;
         let policy = page.header("content-security-policy");
         assert!(
-            policy.starts_with("default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self';"),
+            policy.starts_with(
+                "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self';"
+            ),
             "{policy}"
         );
         assert!(
@@ -44,7 +47,8 @@ async fn scripts_get_what_the_console_shows() {
     assert_eq!(events.headers()["content-type"], "text/event-stream");
     // A report, and then a comment that shows that the node is alive.
     for expected in ["\"cluster_id\":", ":\n\n"] {
-        while !String::from_utf8_lossy(&events.chunk().await.unwrap().unwrap()).contains(expected) {}
+        while !String::from_utf8_lossy(&events.chunk().await.unwrap().unwrap()).contains(expected) {
+        }
     }
 
     let trace = server.ask("POST", "/v1/cluster/trace", &[], "").await;
@@ -83,7 +87,8 @@ async fn scripts_get_what_the_console_shows() {
     server.stop().await;
 }
 
-/// The history of a deleted key begins with its deletions. One request finds them, and says when it has found all of them.
+/// The history of a deleted key begins with its deletions. One request finds them, and says when it
+/// has found all of them.
 #[tokio::test]
 async fn deletions_can_be_listed() {
     let server = Server::start().await;
@@ -112,7 +117,10 @@ async fn deletions_can_be_listed() {
         }
     }
     let latest = server.node.store().revision();
-    assert_eq!(deleted, [(latest - 3).to_string(), (latest - 1).to_string()]);
+    assert_eq!(
+        deleted,
+        [(latest - 3).to_string(), (latest - 1).to_string()]
+    );
     drop(answers);
     server.stop().await;
 }

@@ -1,5 +1,5 @@
-//! Checks that each error text in the tables of the API is returned to a client in some test, or is listed here
-//! with the reason why not.
+//! Checks that each error text in the tables of the API is returned to a client in some test, or is
+//! listed here with the reason why not.
 
 use std::{fs, path::Path};
 
@@ -70,11 +70,14 @@ fn texts() -> Vec<&'static str> {
 
 /// The shared texts to which the tables refer.
 fn shared_texts() -> impl Iterator<Item = &'static str> {
-    MESSAGES.split("pub const ").skip(1).filter_map(|definition| {
-        let reference = format!("messages::{}", definition.split_once(':')?.0);
-        let is_used = ROWS.iter().any(|source| source.contains(&reference));
-        is_used.then(|| literals(definition)[0])
-    })
+    MESSAGES
+        .split("pub const ")
+        .skip(1)
+        .filter_map(|definition| {
+            let reference = format!("messages::{}", definition.split_once(':')?.0);
+            let is_used = ROWS.iter().any(|source| source.contains(&reference));
+            is_used.then(|| literals(definition)[0])
+        })
 }
 
 /// The lines of a source file above its unit tests.
@@ -98,15 +101,16 @@ fn literals(line: &str) -> Vec<&str> {
         .collect()
 }
 
-/// The sources of all tests in a directory, except this file and `side.rs`, which only replaces one of etcd's texts
-/// by another.
+/// The sources of all tests in a directory, except this file and `side.rs`, which only replaces one
+/// of etcd's texts by another.
 fn sources(dir: &Path) -> String {
     let mut found = String::new();
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             found += &sources(&path);
-        } else if !path.ends_with("api_server/errors.rs") && !path.ends_with("differential/side.rs") {
+        } else if !path.ends_with("api_server/errors.rs") && !path.ends_with("differential/side.rs")
+        {
             found += &fs::read_to_string(&path).unwrap();
         }
     }
@@ -116,7 +120,11 @@ fn sources(dir: &Path) -> String {
 #[test]
 fn every_error_message_is_covered_by_a_test() {
     let own = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let dirs = [".", "../../tests/sim/src/scenarios", "../../tests/system/space"];
+    let dirs = [
+        ".",
+        "../../tests/sim/src/scenarios",
+        "../../tests/system/space",
+    ];
     let tests = dirs.map(|dir| sources(&own.join(dir))).concat();
     let texts = texts();
     assert!(texts.len() > 60, "{texts:?}");
@@ -131,7 +139,9 @@ fn every_error_message_is_covered_by_a_test() {
         let reason = NOT_TESTED.iter().find(|(untested, _)| untested == text);
         match reason {
             None => assert!(is_tested, "no test receives {text:?}"),
-            Some((_, reason)) => assert!(!is_tested, "a test receives {text:?}, although: {reason}"),
+            Some((_, reason)) => {
+                assert!(!is_tested, "a test receives {text:?}, although: {reason}")
+            }
         }
     }
     for (text, _) in NOT_TESTED {

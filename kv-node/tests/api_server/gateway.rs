@@ -63,12 +63,17 @@ async fn key_values() {
         .post("/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#)
         .await;
     assert_eq!(masked(&put), (200, json!({"header": header("3")})));
-    let kv =
-        json!({"key": "Zm9v", "create_revision": "3", "mod_revision": "3", "version": "1", "value": "YmFy"});
-    let found = (200, json!({"header": header("3"), "kvs": [kv], "count": "1"}));
+    let kv = json!({"key": "Zm9v", "create_revision": "3", "mod_revision": "3", "version": "1", "value": "YmFy"});
+    let found = (
+        200,
+        json!({"header": header("3"), "kvs": [kv], "count": "1"}),
+    );
     for path in ["/v3/kv/range", "/v3beta/kv/range"] {
         let range = server
-            .post(path, r#"{"key":"Zm9v","sortOrder":"DESCEND","sort_target":2}"#)
+            .post(
+                path,
+                r#"{"key":"Zm9v","sortOrder":"DESCEND","sort_target":2}"#,
+            )
             .await;
         assert_eq!(masked(&range), found, "{path}");
     }
@@ -96,7 +101,10 @@ async fn key_values() {
             r#"{"key":"AA==","range_end":"AA==","prev_kv":true}"#,
         )
         .await;
-    assert_eq!((delete.status, &delete.json()["deleted"]), (200, &json!("2")));
+    assert_eq!(
+        (delete.status, &delete.json()["deleted"]),
+        (200, &json!("2"))
+    );
     let compaction = server.post("/v3/kv/compaction", r#"{"revision":4}"#).await;
     assert_eq!(masked(&compaction), (200, json!({"header": header("5")})));
     let past = server
@@ -110,7 +118,11 @@ async fn key_values() {
 #[tokio::test]
 async fn what_cannot_be_served_is_said_in_the_gateways_form() {
     let server = Server::start().await;
-    let no_key = refused(400, Code::InvalidArgument, "etcdserver: key is not provided");
+    let no_key = refused(
+        400,
+        Code::InvalidArgument,
+        "etcdserver: key is not provided",
+    );
     for nothing in ["", "{}", "null", r#"{"keyy":"Zm9v"}"#] {
         assert_eq!(
             masked(&server.post("/v3/kv/range", nothing).await),
@@ -142,14 +154,22 @@ async fn what_cannot_be_served_is_said_in_the_gateways_form() {
             (status, &answer["code"]),
             (400, &json!(Code::InvalidArgument as i32))
         );
-        assert!(answer["error"].as_str().unwrap().contains(reason), "{answer}");
+        assert!(
+            answer["error"].as_str().unwrap().contains(reason),
+            "{answer}"
+        );
         assert_eq!(answer["error"], answer["message"]);
     }
-    let value_of = |bytes: usize| format!(r#"{{"key":"Zm9v","value":"{}"}}"#, "AAAA".repeat(bytes / 3));
+    let value_of =
+        |bytes: usize| format!(r#"{{"key":"Zm9v","value":"{}"}}"#, "AAAA".repeat(bytes / 3));
     let large = server
         .post("/v3/kv/put", value_of(MAX_REQUEST_BYTES + 1000))
         .await;
-    let too_large = refused(400, Code::InvalidArgument, "etcdserver: request is too large");
+    let too_large = refused(
+        400,
+        Code::InvalidArgument,
+        "etcdserver: request is too large",
+    );
     assert_eq!(masked(&large), too_large);
     let larger_than_a_message = [2 * MAX_REQUEST_BYTES, 20 * MAX_REQUEST_BYTES];
     for bytes in larger_than_a_message {
@@ -180,7 +200,9 @@ async fn without_a_quorum_the_code_allows_failover() {
 #[tokio::test]
 async fn streams_of_requests() {
     let server = Server::start().await;
-    let grant = server.post("/v3/lease/grant", r#"{"TTL":60,"ID":"77"}"#).await;
+    let grant = server
+        .post("/v3/lease/grant", r#"{"TTL":60,"ID":"77"}"#)
+        .await;
     assert_eq!(grant.status, 200);
     // One response for each request, and the stream ends after the last one.
     let alive = server
@@ -209,13 +231,18 @@ async fn streams_of_requests() {
     );
     let url = server.url("/v3/watch");
     let (more, rest) = tokio::sync::mpsc::channel::<&'static str>(1);
-    more.send(r#"{"create_request":{"key":"YQ=="}}"#).await.unwrap();
-    let frames = ReceiverStream::new(rest).map(|text| Ok::<_, Infallible>(Frame::data(Bytes::from(text))));
+    more.send(r#"{"create_request":{"key":"YQ=="}}"#)
+        .await
+        .unwrap();
+    let frames =
+        ReceiverStream::new(rest).map(|text| Ok::<_, Infallible>(Frame::data(Bytes::from(text))));
     let body = reqwest::Body::wrap(StreamBody::new(frames));
     let mut stream = server.http.post(url).body(body).send().await.unwrap();
     let created: Value = serde_json::from_slice(&stream.chunk().await.unwrap().unwrap()).unwrap();
     assert_eq!(created["result"]["created"], true);
-    more.send(r#"{"create_request":{"key":"!!"}}"#).await.unwrap();
+    more.send(r#"{"create_request":{"key":"!!"}}"#)
+        .await
+        .unwrap();
     let error: Value = serde_json::from_slice(&stream.chunk().await.unwrap().unwrap()).unwrap();
     let error = &error["error"];
     assert_eq!(
@@ -232,25 +259,36 @@ const CASES: usize = 200;
 /// Requests that change nothing: reads, and transactions that only read or are rejected.
 fn requests() -> impl Strategy<Value = pb::TxnRequest> {
     let key = || prop_oneof![Just(""), Just("a"), Just("b"), Just("c"), Just("\0")];
-    let range = (key(), key(), any::<bool>(), 0i64..8, 0i64..3, -1i32..6, -1i32..6).prop_map(
-        |(key, end, serializable, revision, limit, order, target)| pb::RangeRequest {
-            key: key.into(),
-            range_end: end.into(),
-            serializable,
-            revision,
-            limit,
-            sort_order: order,
-            sort_target: target,
-            ..Default::default()
-        },
-    );
+    let range = (
+        key(),
+        key(),
+        any::<bool>(),
+        0i64..8,
+        0i64..3,
+        -1i32..6,
+        -1i32..6,
+    )
+        .prop_map(|(key, end, serializable, revision, limit, order, target)| {
+            pb::RangeRequest {
+                key: key.into(),
+                range_end: end.into(),
+                serializable,
+                revision,
+                limit,
+                sort_order: order,
+                sort_target: target,
+                ..Default::default()
+            }
+        });
     let compare =
-        (key(), -1i32..5, -1i32..6, 0i64..6).prop_map(|(key, result, target, operand)| pb::Compare {
-            key: key.into(),
-            result,
-            target,
-            target_union: Some(pb::compare::TargetUnion::ModRevision(operand)),
-            ..Default::default()
+        (key(), -1i32..5, -1i32..6, 0i64..6).prop_map(|(key, result, target, operand)| {
+            pb::Compare {
+                key: key.into(),
+                result,
+                target,
+                target_union: Some(pb::compare::TargetUnion::ModRevision(operand)),
+                ..Default::default()
+            }
         });
     let op = prop_oneof![
         9 => range.prop_map(pb::request_op::Request::RequestRange).prop_map(Some),
@@ -260,17 +298,19 @@ fn requests() -> impl Strategy<Value = pb::TxnRequest> {
         let op = op.clone().prop_map(|request| pb::RequestOp { request });
         proptest::collection::vec(op, 0..3)
     };
-    (proptest::collection::vec(compare, 0..2), ops(), ops()).prop_map(|(compare, success, failure)| {
-        pb::TxnRequest {
+    (proptest::collection::vec(compare, 0..2), ops(), ops()).prop_map(
+        |(compare, success, failure)| pb::TxnRequest {
             compare,
             success,
             failure,
-        }
-    })
+        },
+    )
 }
 
 fn json_of(pool: &DescriptorPool, name: &str, message: &impl Message) -> Value {
-    let desc = pool.get_message_by_name(&format!("etcdserverpb.{name}")).unwrap();
+    let desc = pool
+        .get_message_by_name(&format!("etcdserverpb.{name}"))
+        .unwrap();
     let mut dynamic = DynamicMessage::new(desc);
     dynamic.transcode_from(message).unwrap();
     let options = SerializeOptions::new().use_proto_field_name(true);
@@ -291,8 +331,12 @@ fn expected(answer: Result<Value, tonic::Status>) -> (bool, Value) {
 async fn json_and_grpc_give_the_same_answers() {
     let server = Server::start().await;
     for key in ["a", "b", "a", "c"] {
-        let request = json!({"key": key.replace('a', "YQ==").replace('b', "Yg==").replace('c', "Yw==")});
-        assert_eq!(server.post("/v3/kv/put", request.to_string()).await.status, 200);
+        let request =
+            json!({"key": key.replace('a', "YQ==").replace('b', "Yg==").replace('c', "Yw==")});
+        assert_eq!(
+            server.post("/v3/kv/put", request.to_string()).await.status,
+            200
+        );
     }
     let pool = DescriptorPool::decode(kv_proto::FILE_DESCRIPTOR_SET).unwrap();
     let mut runner = TestRunner::deterministic();
@@ -318,7 +362,11 @@ async fn json_and_grpc_give_the_same_answers() {
             let json = server.post("/v3/kv/range", text).await;
             let grpc = kv.range(range.clone()).await;
             let grpc = grpc.map(|answer| json_of(&pool, "RangeResponse", answer.get_ref()));
-            assert_eq!((json.status == 200, json.json()), expected(grpc), "{range:?}");
+            assert_eq!(
+                (json.status == 200, json.json()),
+                expected(grpc),
+                "{range:?}"
+            );
         }
     }
     assert!((20..CASES - 20).contains(&refusals), "{refusals}");

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use kv_proto::etcdserverpb::{
-    self as pb, CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp,
-    ResponseHeader, TxnRequest, compare::TargetUnion, request_op::Request, response_op::Response,
+    self as pb, CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest,
+    RequestOp, ResponseHeader, TxnRequest, compare::TargetUnion, request_op::Request,
+    response_op::Response,
 };
 use tonic::{Code, Status, codec::CompressionEncoding};
 
@@ -71,7 +72,10 @@ async fn writes_and_reads_with_full_headers() {
             .await
             .unwrap()
             .into_inner();
-        assert_eq!((read.header, read.count, read.more), (Some(header(4)), 1, false));
+        assert_eq!(
+            (read.header, read.count, read.more),
+            (Some(header(4)), 1, false)
+        );
         let record = &read.kvs[0];
         assert_eq!((&record.key[..], &record.value[..]), (&b"a"[..], &b"2"[..]));
         assert_eq!(
@@ -152,7 +156,10 @@ async fn transactions() {
     }
     let lost = kv.txn(take).await.unwrap().into_inner();
     assert!(!lost.succeeded);
-    assert_eq!((lost.header.unwrap().revision, lost.responses.len()), (3, 1));
+    assert_eq!(
+        (lost.header.unwrap().revision, lost.responses.len()),
+        (3, 1)
+    );
 
     // Transactions without a write do not grow the log.
     let before = server.node.status().last_log_index;
@@ -233,7 +240,10 @@ async fn refusals_are_etcds() {
             })
             .await
         ),
-        (Code::NotFound, "etcdserver: requested lease not found".to_owned())
+        (
+            Code::NotFound,
+            "etcdserver: requested lease not found".to_owned()
+        )
     );
     assert_eq!(
         refusal(
@@ -357,7 +367,10 @@ async fn compaction() {
         .unwrap()
         .into_inner();
     assert_eq!(&at.kvs[0].value[..], b"2");
-    assert_eq!(refusal(kv.compact(compact(99, false)).await).0, Code::OutOfRange);
+    assert_eq!(
+        refusal(kv.compact(compact(99, false)).await).0,
+        Code::OutOfRange
+    );
     let hash = |revision| pb::HashKvRequest { revision };
     let mut maintenance = server.maintenance();
     assert_eq!(refusal(maintenance.hash_kv(hash(3)).await), compacted);
@@ -371,7 +384,12 @@ async fn compaction() {
         (4, 5, 5)
     );
     assert_eq!(
-        maintenance.hash_kv(hash(5)).await.unwrap().into_inner().hash,
+        maintenance
+            .hash_kv(hash(5))
+            .await
+            .unwrap()
+            .into_inner()
+            .hash,
         now.hash
     );
     server.stop().await;
@@ -405,8 +423,16 @@ async fn status_and_members() {
     assert!(status.version.starts_with("3.7."));
     for linearizable in [true, false] {
         let request = pb::MemberListRequest { linearizable };
-        let list = server.cluster().member_list(request).await.unwrap().into_inner();
-        assert_eq!((list.header.unwrap().member_id, list.members.len()), (member, 1));
+        let list = server
+            .cluster()
+            .member_list(request)
+            .await
+            .unwrap()
+            .into_inner();
+        assert_eq!(
+            (list.header.unwrap().member_id, list.members.len()),
+            (member, 1)
+        );
         let only = &list.members[0];
         assert_eq!(
             (only.id, only.name.as_str(), only.is_learner),
@@ -511,7 +537,9 @@ async fn a_malformed_message_and_too_much_metadata_cost_one_request() {
     grpc.ready().await.unwrap();
     let codec = tonic_prost::ProstCodec::<pb::LeaseGrantRequest, pb::RangeResponse>::default();
     let range_path = "/etcdserverpb.KV/Range".parse().unwrap();
-    let malformed = grpc.unary(tonic::Request::new(grant), range_path, codec).await;
+    let malformed = grpc
+        .unary(tonic::Request::new(grant), range_path, codec)
+        .await;
     assert_eq!(refusal(malformed).0, Code::Internal);
 
     let mut kv = kv_proto::etcdserverpb::kv_client::KvClient::new(channel);

@@ -11,8 +11,8 @@ use serde_json::Value;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::common::{
-    DEADLINE, ELECTION_TIMEOUT_MS, HandClock, Launcher, SHORT_ELECTION_TIMEOUT_MS, Up, start_in, stop_all,
-    until, until_ready,
+    DEADLINE, ELECTION_TIMEOUT_MS, HandClock, Launcher, SHORT_ELECTION_TIMEOUT_MS, Up, start_in,
+    stop_all, until, until_ready,
 };
 
 /// Maximum size of a request to the nodes of the tests, the same as in etcd.
@@ -39,7 +39,8 @@ struct Times {
 }
 
 impl Times {
-    /// A single voter never loses its leadership, so it keeps etcd's election timeout, which determines the shortest TTL.
+    /// A single voter never loses its leadership, so it keeps etcd's election timeout, which
+    /// determines the shortest TTL.
     const SINGLE: Times = Times {
         request: DEADLINE,
         election_ms: 1000,
@@ -109,12 +110,14 @@ impl Server {
         Server::found(1, Times::SINGLE).await.remove(0)
     }
 
-    /// Starts two nodes and stops the follower. Returns the other one, once it has noticed that there is no leader.
+    /// Starts two nodes and stops the follower. Returns the other one, once it has noticed that
+    /// there is no leader.
     pub(crate) async fn start_without_quorum() -> Server {
         let mut servers = Server::found(2, Times::WITHOUT_QUORUM).await;
         let leader = servers.remove(usize::from(!servers[0].leads()));
         let follower = servers.remove(0);
-        // A node only serves serializable reads without a quorum if it has been ready since its start.
+        // A node only serves serializable reads without a quorum if it has been ready since its
+        // start.
         until_ready(&leader.address).await;
         follower.stop().await;
         until("no leader", || leader.node.status().leader.is_none()).await;
@@ -126,7 +129,8 @@ impl Server {
         Server::found(3, Times::CLUSTER).await
     }
 
-    /// Like [`Server::start_three`], but requests time out long before a leader that lost its followers steps down.
+    /// Like [`Server::start_three`], but requests time out long before a leader that lost its
+    /// followers steps down.
     pub(crate) async fn start_three_impatient() -> Vec<Server> {
         Server::found(3, Times::IMPATIENT).await
     }
@@ -135,7 +139,9 @@ impl Server {
     async fn found(count: usize, times: Times) -> Vec<Server> {
         let launcher = launcher(count, times);
         let nodes = launcher.found().await.into_iter().enumerate();
-        let servers: Vec<Server> = nodes.map(|(at, up)| Server::new(up, &launcher, at)).collect();
+        let servers: Vec<Server> = nodes
+            .map(|(at, up)| Server::new(up, &launcher, at))
+            .collect();
         until("a leader", || servers.iter().any(Server::leads)).await;
         servers
     }
@@ -238,7 +244,9 @@ pub(crate) struct Answer {
 impl Answer {
     /// The value of a header; empty if it is missing.
     pub(crate) fn header(&self, name: &str) -> &str {
-        self.headers.get(name).map_or("", |value| value.to_str().unwrap())
+        self.headers
+            .get(name)
+            .map_or("", |value| value.to_str().unwrap())
     }
 
     pub(crate) fn text(&self) -> &str {
@@ -252,6 +260,9 @@ impl Answer {
 
     /// The status and the name of the error.
     pub(crate) fn problem(&self) -> (u16, String) {
-        (self.status, self.json()["error"].as_str().unwrap().to_owned())
+        (
+            self.status,
+            self.json()["error"].as_str().unwrap().to_owned(),
+        )
     }
 }

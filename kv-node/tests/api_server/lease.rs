@@ -29,7 +29,11 @@ async fn grant(lease: &mut LeaseClient<Channel>, id: i64, ttl: i64) -> Result<(i
 
 async fn time_to_live(lease: &mut LeaseClient<Channel>, id: i64) -> pb::LeaseTimeToLiveResponse {
     let request = pb::LeaseTimeToLiveRequest { id, keys: true };
-    lease.lease_time_to_live(request).await.unwrap().into_inner()
+    lease
+        .lease_time_to_live(request)
+        .await
+        .unwrap()
+        .into_inner()
 }
 
 fn put(key: &'static str, lease: i64) -> pb::PutRequest {
@@ -64,7 +68,10 @@ async fn grants_as_etcd() {
     for id in [11, 7] {
         assert_eq!(
             refusal(grant(&mut lease, id, 9_000_000_001).await),
-            (Code::OutOfRange, "etcdserver: too large lease TTL".to_owned())
+            (
+                Code::OutOfRange,
+                "etcdserver: too large lease TTL".to_owned()
+            )
         );
     }
     let all = lease
@@ -88,7 +95,10 @@ async fn a_revoked_lease_takes_its_keys_along() {
     }
     assert_eq!(
         refusal(kv.put(put("c", 8)).await),
-        (Code::NotFound, "etcdserver: requested lease not found".to_owned())
+        (
+            Code::NotFound,
+            "etcdserver: requested lease not found".to_owned()
+        )
     );
     let alive = time_to_live(&mut lease, 7).await;
     assert_eq!((alive.id, alive.granted_ttl, alive.ttl), (7, 60, 60));
@@ -105,7 +115,10 @@ async fn a_revoked_lease_takes_its_keys_along() {
         assert!(gone.keys.is_empty());
         assert_eq!(
             refusal(lease.lease_revoke(pb::LeaseRevokeRequest { id }).await),
-            (Code::NotFound, "etcdserver: requested lease not found".to_owned())
+            (
+                Code::NotFound,
+                "etcdserver: requested lease not found".to_owned()
+            )
         );
     }
     let range = pb::RangeRequest {
@@ -156,12 +169,16 @@ async fn a_lease_expires_but_not_before_its_ttl() {
     server.stop().await;
 }
 
-/// An idle stream does not delay a node that stops. Its client gets an error that tells it to use another node.
+/// An idle stream does not delay a node that stops. Its client gets an error that tells it to use
+/// another node.
 #[tokio::test]
 async fn streams_end_with_the_node() {
     let server = Server::start().await;
     let mut lease = server.lease();
-    let idle = lease.lease_keep_alive(tokio_stream::pending()).await.unwrap();
+    let idle = lease
+        .lease_keep_alive(tokio_stream::pending())
+        .await
+        .unwrap();
     let ended = tokio::spawn(async move { idle.into_inner().message().await });
     server.stop().await;
     let ended = timeout(DEADLINE, ended).await.unwrap().unwrap();
@@ -242,7 +259,10 @@ async fn count_leases() {
         .unwrap();
     clock.advance(Duration::from_secs(2));
     until("the other is over", || {
-        server.node.store().with_state(|state| state.lease(2).is_none())
+        server
+            .node
+            .store()
+            .with_state(|state| state.lease(2).is_none())
     })
     .await;
     let mut counts = Vec::new();

@@ -1,6 +1,6 @@
-//! etcd's Lock and Election services. The expected responses were recorded from etcd 3.5.1, except the errors for a
-//! lease that ends while its client waits: etcd keeps waiting in that case, and then reports that the election was
-//! won.
+//! etcd's Lock and Election services. The expected responses were recorded from etcd 3.5.1, except
+//! the errors for a lease that ends while its client waits: etcd keeps waiting in that case, and
+//! then reports that the election was won.
 
 use std::time::Duration;
 
@@ -20,8 +20,8 @@ fn refusal<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
     (status.code(), status.message().to_owned())
 }
 
-/// The error of a call that ends with the node. If the node had waited for the call, it would have cut it off, without
-/// this message.
+/// The error of a call that ends with the node. If the node had waited for the call, it would have
+/// cut it off, without this message.
 fn stopped() -> (Code, String) {
     (Code::Unavailable, "etcdserver: server stopped".to_owned())
 }
@@ -76,7 +76,11 @@ impl Server {
         .await;
     }
 
-    fn campaign(&self, lease: i64, value: &'static str) -> JoinHandle<Result<epb::LeaderKey, Status>> {
+    fn campaign(
+        &self,
+        lease: i64,
+        value: &'static str,
+    ) -> JoinHandle<Result<epb::LeaderKey, Status>> {
         let mut elections = self.elections();
         tokio::spawn(async move {
             let request = epb::CampaignRequest {
@@ -166,7 +170,10 @@ async fn locks_as_etcd() {
     server.unlock(b"l/-14").await.unwrap();
     // Without a lease, the server creates one.
     let key = done(server.lock(0)).await.unwrap();
-    let leases: Vec<i64> = server.node.store().with_state(|state| state.leases().collect());
+    let leases: Vec<i64> = server
+        .node
+        .store()
+        .with_state(|state| state.leases().collect());
     assert_eq!(key, format!("l/{:x}", leases[1]).as_bytes());
     unknown(
         done(server.lock(9999)).await,
@@ -197,7 +204,13 @@ async fn elections_as_etcd() {
     let second = server.campaign(2, "two");
     server.places("e", 2).await;
     assert!(!second.is_finished());
-    let leads = elections.leader(ask()).await.unwrap().into_inner().kv.unwrap();
+    let leads = elections
+        .leader(ask())
+        .await
+        .unwrap()
+        .into_inner()
+        .kv
+        .unwrap();
     assert_eq!(
         (leads.create_revision, &leads.value[..]),
         (first.rev, &b"uno"[..])
@@ -230,7 +243,9 @@ async fn elections_as_etcd() {
         .await
         .unwrap();
     elections
-        .resign(epb::ResignRequest { leader: Some(first) })
+        .resign(epb::ResignRequest {
+            leader: Some(first),
+        })
         .await
         .unwrap();
     let second = done(second).await.unwrap();
@@ -240,10 +255,14 @@ async fn elections_as_etcd() {
         "etcdserver: requested lease not found",
     );
 
-    // A slow observer can miss values that were replaced, but it always sees the last one, and none twice.
+    // A slow observer can miss values that were replaced, but it always sees the last one, and none
+    // twice.
     let mut seen = Vec::new();
     while seen.last().is_none_or(|last| last != "two") {
-        let response = timeout(DEADLINE, observed.message()).await.unwrap().unwrap();
+        let response = timeout(DEADLINE, observed.message())
+            .await
+            .unwrap()
+            .unwrap();
         seen.push(String::from_utf8(response.unwrap().kv.unwrap().value.to_vec()).unwrap());
     }
     let all = ["one", "uno", "eins", "two"];

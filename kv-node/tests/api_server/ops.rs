@@ -37,7 +37,9 @@ async fn a_node_that_can_serve() {
         (&json!("3.7.1"), &json!("3.7.0"))
     );
     assert_eq!(version["storage"], version["etcdcluster"]);
-    let status = server.ask("POST", "/v3/maintenance/status", &[], "{}").await;
+    let status = server
+        .ask("POST", "/v3/maintenance/status", &[], "{}")
+        .await;
     assert_eq!(status.json()["downgradeInfo"], json!({}));
     assert_eq!(server.get("/readyz/non_learner").await.status, 200);
     assert_eq!(version["quorate"], env!("CARGO_PKG_VERSION"));
@@ -96,7 +98,11 @@ async fn what_is_not_there_is_said_clearly() {
     }
     for path in ["/health", "/livez", "/readyz", "/version", "/metrics"] {
         let answer = server.ask("POST", path, &[], "").await;
-        assert_eq!(answer.problem(), (405, "method_not_allowed".to_owned()), "{path}");
+        assert_eq!(
+            answer.problem(),
+            (405, "method_not_allowed".to_owned()),
+            "{path}"
+        );
         assert_eq!(answer.header("allow"), "GET, HEAD");
     }
     server.stop().await;
@@ -149,7 +155,9 @@ async fn metrics_count_requests() {
         );
     }
     let value = |name: &str| -> f64 {
-        let line = page.lines().find(|line| line.split(' ').next() == Some(name));
+        let line = page
+            .lines()
+            .find(|line| line.split(' ').next() == Some(name));
         line.unwrap_or_else(|| panic!("no {name} in\n{page}"))
             .rsplit(' ')
             .next()
@@ -162,7 +170,10 @@ async fn metrics_count_requests() {
     if cfg!(target_os = "linux") {
         assert!(value("process_resident_memory_bytes") > 1e6 && value("process_open_fds") > 3.0);
     }
-    assert!(value("etcd_server_proposals_committed_total") >= value("etcd_server_proposals_applied_total"));
+    assert!(
+        value("etcd_server_proposals_committed_total")
+            >= value("etcd_server_proposals_applied_total")
+    );
     assert!(value("etcd_mvcc_db_total_size_in_bytes") > 0.0);
     for name in [
         "etcd_mvcc_put_total",
@@ -203,14 +214,17 @@ async fn without_a_quorum() {
         ready.text()
     );
 
-    // A leader without followers keeps trying to reach them. The outcome of writes that it appends to its log
-    // meanwhile is unknown.
+    // A leader without followers keeps trying to reach them. The outcome of writes that it appends
+    // to its log meanwhile is unknown.
     let put = server.ask("PUT", "/v1/kv/a", &[], "1").await;
     let (status, error) = put.problem();
     let outcome = put.json()["outcome"].to_string();
     let retry_after = put.header("retry-after");
     match error.as_str() {
-        "no_leader" => assert_eq!((status, &*outcome, retry_after), (503, "\"not executed\"", "1")),
+        "no_leader" => assert_eq!(
+            (status, &*outcome, retry_after),
+            (503, "\"not executed\"", "1")
+        ),
         "timed_out" => assert_eq!((status, &*outcome, retry_after), (504, "\"unknown\"", "")),
         other => panic!("{other}"),
     }
@@ -250,7 +264,9 @@ async fn without_a_quorum() {
     );
     let members = server
         .cluster()
-        .member_list(MemberListRequest { linearizable: false })
+        .member_list(MemberListRequest {
+            linearizable: false,
+        })
         .await
         .unwrap();
     assert_eq!(members.into_inner().members.len(), 2);

@@ -1,4 +1,5 @@
-//! Requests that web pages of other origins make a browser send, to every port and in every protocol.
+//! Requests that web pages of other origins make a browser send, to every port and in every
+//! protocol.
 
 use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use prost::Message;
@@ -31,10 +32,18 @@ async fn a_page_from_elsewhere_changes_nothing() {
     let mut grpc = vec![0; 5];
     everything().encode(&mut grpc).unwrap();
     grpc[4] = u8::try_from(grpc.len() - 5).unwrap();
-    let rebound = [("host", "evil.example"), ("origin", "http://evil.example"), PLAIN];
+    let rebound = [
+        ("host", "evil.example"),
+        ("origin", "http://evil.example"),
+        PLAIN,
+    ];
     for (headers, status, error) in [
         (&[EVIL, PLAIN][..], 403, "another_origin"),
-        (&[("sec-fetch-site", "same-site"), PLAIN], 403, "another_origin"),
+        (
+            &[("sec-fetch-site", "same-site"), PLAIN],
+            403,
+            "another_origin",
+        ),
         (&rebound, 421, "unknown_host"),
     ] {
         for (path, body) in [
@@ -42,7 +51,11 @@ async fn a_page_from_elsewhere_changes_nothing() {
             ("/etcdserverpb.KV/DeleteRange", &grpc),
         ] {
             let answer = server.ask("POST", path, headers, body.to_vec()).await;
-            assert_eq!(answer.problem(), (status, error.into()), "{path} {headers:?}");
+            assert_eq!(
+                answer.problem(),
+                (status, error.into()),
+                "{path} {headers:?}"
+            );
         }
         let answer = server.ask("DELETE", "/v1/kv/precious", headers, "").await;
         assert_eq!(answer.status, status, "{headers:?}");
@@ -62,8 +75,11 @@ async fn a_page_from_elsewhere_changes_nothing() {
     let refused = asked.header(EVIL.0, EVIL.1).send().await.unwrap();
     assert_eq!(refused.status(), 403);
 
-    // Other clients send no such headers and are not restricted, whatever the content type of the body.
-    let answer = server.ask("POST", "/v3/kv/deleterange", &[PLAIN], all).await;
+    // Other clients send no such headers and are not restricted, whatever the content type of the
+    // body.
+    let answer = server
+        .ask("POST", "/v3/kv/deleterange", &[PLAIN], all)
+        .await;
     assert_eq!(answer.status, 200, "{answer:?}");
     server.stop().await;
 }

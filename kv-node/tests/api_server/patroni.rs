@@ -1,5 +1,5 @@
-//! Replays how Patroni uses etcd: one round of its leader election through the JSON gateway, on a node and, if it
-//! is installed, on etcd itself.
+//! Replays how Patroni uses etcd: one round of its leader election through the JSON gateway, on a
+//! node and, if it is installed, on etcd itself.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use quorate_oracle::Etcd;
@@ -70,9 +70,9 @@ impl Member {
 
     /// Takes the leader's key if there is none, or if it is this member's own.
     async fn acquire(&self, name: &str, lease: &Value) -> (u16, Value) {
-        let put = json!({"request_put": {"key": base64(LEADER), "value": base64(name), "lease": lease}});
-        let is_own =
-            json!({"key": base64(LEADER), "target": "VALUE", "result": "EQUAL", "value": base64(name)});
+        let put =
+            json!({"request_put": {"key": base64(LEADER), "value": base64(name), "lease": lease}});
+        let is_own = json!({"key": base64(LEADER), "target": "VALUE", "result": "EQUAL", "value": base64(name)});
         let request = json!({
             "compare": [{"key": base64(LEADER), "target": "CREATE", "result": "EQUAL", "create_revision": "0"}],
             "success": [put],
@@ -97,13 +97,21 @@ async fn a_round(address: &str) {
     let client_url = members["members"][0]["clientURLs"][0].as_str();
     assert_eq!((status, client_url), (200, Some(member.url.as_str())));
 
-    // Patroni reads the state of the cluster, which is new, and watches it from the next revision on.
-    let cluster = json!({"key": base64("/service/batman/"), "range_end": base64("/service/batman0")});
+    // Patroni reads the state of the cluster, which is new, and watches it from the next revision
+    // on.
+    let cluster =
+        json!({"key": base64("/service/batman/"), "range_end": base64("/service/batman0")});
     let (_, loaded) = member.ask("/v3/kv/range", cluster.clone()).await;
-    member.base = loaded["header"]["revision"].as_str().unwrap().parse().unwrap();
+    member.base = loaded["header"]["revision"]
+        .as_str()
+        .unwrap()
+        .parse()
+        .unwrap();
     let mut create = cluster.clone();
     create["start_revision"] = (member.base + 1).to_string().into();
-    let mut watch = member.post("/v3/watch", &json!({"create_request": create})).await;
+    let mut watch = member
+        .post("/v3/watch", &json!({"create_request": create}))
+        .await;
     let created = json!({"result": {"header": {"revision": "+0"}, "created": true}});
     assert_eq!(member.line(&mut watch).await, created);
 
@@ -115,7 +123,8 @@ async fn a_round(address: &str) {
     );
     let lease = &granted["ID"];
     let put = |revision: &str| json!({"response_put": {"header": {"revision": revision}}});
-    let acquired = json!({"header": {"revision": "+1"}, "succeeded": true, "responses": [put("+1")]});
+    let acquired =
+        json!({"header": {"revision": "+1"}, "succeeded": true, "responses": [put("+1")]});
     assert_eq!(member.acquire("pg1", lease).await, (200, acquired));
     let leader = json!({"key": base64(LEADER), "create_revision": "+1", "mod_revision": "+1",
         "version": "1", "value": base64("pg1"), "lease": lease});
@@ -123,24 +132,32 @@ async fn a_round(address: &str) {
     assert_eq!(member.line(&mut watch).await, seen);
 
     // Patroni stays the leader, and no other member can take over.
-    let alive = member.ask("/v3/lease/keepalive", json!({"ID": lease})).await;
+    let alive = member
+        .ask("/v3/lease/keepalive", json!({"ID": lease}))
+        .await;
     let expected = json!({"result": {"header": {"revision": "+1"}, "ID": lease, "TTL": "30"}});
     assert_eq!(alive, (200, expected));
-    let again = json!({"response_txn": {"header": {}, "succeeded": true, "responses": [put("+2")]}});
+    let again =
+        json!({"response_txn": {"header": {}, "succeeded": true, "responses": [put("+2")]}});
     let again = json!({"header": {"revision": "+2"}, "responses": [again]});
     assert_eq!(member.acquire("pg1", lease).await, (200, again));
-    let refused = json!({"header": {"revision": "+2"}, "responses": [{"response_txn": {"header": {}}}]});
+    let refused =
+        json!({"header": {"revision": "+2"}, "responses": [{"response_txn": {"header": {}}}]});
     assert_eq!(member.acquire("pg2", lease).await, (200, refused));
     let event = member.line(&mut watch).await;
     assert_eq!(event["result"]["events"][0]["kv"]["version"], "2");
 
     // Patroni's lease ends, and with it the leader's key.
-    let revoked = member.ask("/v3/kv/lease/revoke", json!({"ID": lease})).await;
+    let revoked = member
+        .ask("/v3/kv/lease/revoke", json!({"ID": lease}))
+        .await;
     assert_eq!(revoked, (200, json!({"header": {"revision": "+3"}})));
     let gone = json!({"type": "DELETE", "kv": {"key": base64(LEADER), "mod_revision": "+3"}});
     let gone = json!({"result": {"header": {"revision": "+3"}, "events": [gone]}});
     assert_eq!(member.line(&mut watch).await, gone);
-    let dead = member.ask("/v3/lease/keepalive", json!({"ID": lease})).await;
+    let dead = member
+        .ask("/v3/lease/keepalive", json!({"ID": lease}))
+        .await;
     assert_eq!(
         dead,
         (
@@ -178,6 +195,8 @@ async fn patroni_on_a_node() {
 
 #[tokio::test]
 async fn patroni_on_etcd() {
-    let Some(etcd) = Etcd::start().await else { return };
+    let Some(etcd) = Etcd::start().await else {
+        return;
+    };
     a_round(&etcd.address).await;
 }

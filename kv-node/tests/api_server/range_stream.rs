@@ -26,7 +26,10 @@ fn all() -> pb::RangeRequest {
 }
 
 /// Merges the pieces of a range, and returns how many there were.
-async fn merged(server: &Server, request: pb::RangeRequest) -> Result<(pb::RangeResponse, usize), Status> {
+async fn merged(
+    server: &Server,
+    request: pb::RangeRequest,
+) -> Result<(pb::RangeResponse, usize), Status> {
     let mut stream = server.kv().range_stream(request).await?.into_inner();
     let mut merged = pb::RangeResponse::default();
     let mut count = 0;
@@ -98,7 +101,12 @@ async fn the_pieces_make_up_the_range() {
         let (streamed, _) = merged(&server, request.clone()).await.unwrap();
         assert_eq!(
             streamed,
-            server.kv().range(request.clone()).await.unwrap().into_inner(),
+            server
+                .kv()
+                .range(request.clone())
+                .await
+                .unwrap()
+                .into_inner(),
             "{request:?}"
         );
     }
@@ -121,9 +129,18 @@ async fn refuses_what_is_not_known_before_the_end() {
         Code::Unimplemented,
         "RangeStream does not support custom sort orders".to_owned(),
     );
-    assert_eq!(refusal(by(SortOrder::Descend, SortTarget::Key)).await, unsorted);
-    assert_eq!(refusal(by(SortOrder::Ascend, SortTarget::Value)).await, unsorted);
-    assert_eq!(refusal(by(SortOrder::None, SortTarget::Value)).await, unsorted);
+    assert_eq!(
+        refusal(by(SortOrder::Descend, SortTarget::Key)).await,
+        unsorted
+    );
+    assert_eq!(
+        refusal(by(SortOrder::Ascend, SortTarget::Value)).await,
+        unsorted
+    );
+    assert_eq!(
+        refusal(by(SortOrder::None, SortTarget::Value)).await,
+        unsorted
+    );
     let empty = (
         Code::InvalidArgument,
         "etcdserver: key is not provided".to_owned(),

@@ -28,7 +28,10 @@ async fn any_bytes_in_and_out() {
         assert_eq!(get.header("content-type"), "application/octet-stream");
         assert_eq!(get.header("x-content-type-options"), "nosniff");
         assert_eq!(
-            (get.header("quorate-revision"), get.header("quorate-mod-revision")),
+            (
+                get.header("quorate-revision"),
+                get.header("quorate-mod-revision")
+            ),
             (&*revision, &*revision)
         );
         assert_eq!(
@@ -54,20 +57,32 @@ async fn reads() {
         server.ask("PUT", "/v1/kv/k", &[], value).await;
     }
     assert_eq!(server.get("/v1/kv/k?rev=3").await.text(), "one");
-    assert_eq!(server.get("/v1/kv/k?rev=3").await.header("quorate-revision"), "4");
+    assert_eq!(
+        server
+            .get("/v1/kv/k?rev=3")
+            .await
+            .header("quorate-revision"),
+        "4"
+    );
     assert_eq!(
         server.get("/v1/kv/k?consistency=serializable").await.text(),
         "two"
     );
     let header = [("quorate-consistency", "serializable")];
-    assert_eq!(server.ask("GET", "/v1/kv/k", &header, "").await.text(), "two");
+    assert_eq!(
+        server.ask("GET", "/v1/kv/k", &header, "").await.text(),
+        "two"
+    );
     let head = server.ask("HEAD", "/v1/kv/k", &[], "").await;
     assert_eq!(
         (head.status, head.body.len(), head.header("content-length")),
         (200, 0, "3")
     );
     assert_eq!(head.header("etag"), "\"4\"");
-    assert_eq!(server.ask("HEAD", "/v1/kv/nothing", &[], "").await.status, 404);
+    assert_eq!(
+        server.ask("HEAD", "/v1/kv/nothing", &[], "").await.status,
+        404
+    );
     let known = server
         .ask("GET", "/v1/kv/k", &[("if-none-match", "\"4\"")], "")
         .await;
@@ -83,10 +98,13 @@ async fn reads() {
         200
     );
     let missing = server.get("/v1/kv/nothing").await;
-    let expected =
-        json!({"error": "key_not_found", "message": "there is no such key", "outcome": "not executed"});
+    let expected = json!({"error": "key_not_found", "message": "there is no such key", "outcome": "not executed"});
     assert_eq!(
-        (missing.status, missing.json(), missing.header("quorate-revision")),
+        (
+            missing.status,
+            missing.json(),
+            missing.header("quorate-revision")
+        ),
         (404, expected, "4")
     );
     assert_eq!(
@@ -111,7 +129,10 @@ async fn conditional_writes() {
     let path = "/v1/kv/k";
     let absent = [("if-none-match", "*")];
     assert_eq!(
-        server.ask("PUT", path, &[("if-match", "*")], "0").await.status,
+        server
+            .ask("PUT", path, &[("if-match", "*")], "0")
+            .await
+            .status,
         412
     );
     let created = server.ask("PUT", path, &absent, "1").await;
@@ -140,13 +161,18 @@ async fn conditional_writes() {
         412
     );
     assert_eq!(server.get(path).await.text(), "2");
-    let deleted = server.ask("DELETE", path, &[("if-match", "\"4\"")], "").await;
+    let deleted = server
+        .ask("DELETE", path, &[("if-match", "\"4\"")], "")
+        .await;
     assert_eq!(
         (deleted.status, deleted.json()),
         (200, json!({"revision": 5, "deleted": 1}))
     );
     let gone = server.ask("DELETE", path, &[("if-match", "*")], "").await;
-    assert_eq!((gone.status, &gone.json()["mod_revision"]), (412, &Value::Null));
+    assert_eq!(
+        (gone.status, &gone.json()["mod_revision"]),
+        (412, &Value::Null)
+    );
     server.stop().await;
 }
 
@@ -156,9 +182,13 @@ async fn writes_return_the_previous_state() {
     let first = server.ask("PUT", "/v1/kv/k?prev", &[], "1").await.json();
     assert_eq!(first, json!({"revision": 3, "prev": null}));
     let second = server.ask("PUT", "/v1/kv/k?prev", &[], "2").await.json();
-    let prev = json!({"key": "k", "value": "1", "create_revision": 3, "mod_revision": 3, "version": 1});
+    let prev =
+        json!({"key": "k", "value": "1", "create_revision": 3, "mod_revision": 3, "version": 1});
     assert_eq!(second, json!({"revision": 4, "prev": prev}));
-    let gone = server.ask("DELETE", "/v1/kv/k?prev=true", &[], "").await.json();
+    let gone = server
+        .ask("DELETE", "/v1/kv/k?prev=true", &[], "")
+        .await
+        .json();
     assert_eq!(
         (&gone["deleted"], &gone["prev"]["value"]),
         (&json!(1), &json!("2"))
@@ -178,10 +208,17 @@ async fn keys_of_pages(server: &Server, first: &str) -> Vec<String> {
         assert_eq!(page.status, 200, "{page:?}");
         let page = page.json();
         let items = page["items"].as_array().unwrap();
-        keys.extend(items.iter().map(|item| item["key"].as_str().unwrap().to_owned()));
+        keys.extend(
+            items
+                .iter()
+                .map(|item| item["key"].as_str().unwrap().to_owned()),
+        );
         match page["cursor"].as_str() {
             None => {
-                assert_eq!((&page["more"], &page["remaining"]), (&json!(false), &json!(0)));
+                assert_eq!(
+                    (&page["more"], &page["remaining"]),
+                    (&json!(false), &json!(0))
+                );
                 return keys;
             }
             Some(cursor) => {
@@ -208,9 +245,15 @@ async fn listings_show_one_revision() {
         (&first["items"][0]["value"], &first["remaining"]),
         (&json!("v"), &json!(143))
     );
-    assert_eq!(keys_of_pages(&server, "/v1/kv/?prefix=app/&limit=7").await, names);
+    assert_eq!(
+        keys_of_pages(&server, "/v1/kv/?prefix=app/&limit=7").await,
+        names
+    );
     // This page needs more than one read of the store.
-    let whole = server.get("/v1/kv/?prefix=app/&limit=140&rev=153").await.json();
+    let whole = server
+        .get("/v1/kv/?prefix=app/&limit=140&rev=153")
+        .await
+        .json();
     assert_eq!(
         (whole["items"].as_array().unwrap().len(), &whole["revision"]),
         (140, &json!(153))
@@ -256,7 +299,10 @@ async fn a_page_of_large_values_ends_early() {
     );
     assert!(bytes < 5 << 20, "{bytes}");
     let next = server
-        .get(&format!("/v1/kv/?cursor={}", page["cursor"].as_str().unwrap()))
+        .get(&format!(
+            "/v1/kv/?cursor={}",
+            page["cursor"].as_str().unwrap()
+        ))
         .await
         .json();
     assert_eq!(
@@ -289,11 +335,18 @@ async fn bad_input_gets_a_clear_error() {
         ("POST", "/v1/kv/", 405, "method_not_allowed"),
     ] {
         let answer = server.ask(method, path, &[], "").await;
-        assert_eq!(answer.problem(), (status, error.to_owned()), "{method} {path}");
+        assert_eq!(
+            answer.problem(),
+            (status, error.to_owned()),
+            "{method} {path}"
+        );
         assert_eq!(answer.json()["outcome"], "not executed");
     }
     assert_eq!(
-        server.ask("POST", "/v1/kv/a", &[], "").await.header("allow"),
+        server
+            .ask("POST", "/v1/kv/a", &[], "")
+            .await
+            .header("allow"),
         "GET, HEAD, PUT, DELETE"
     );
     assert_eq!(
@@ -311,7 +364,10 @@ async fn bad_input_gets_a_clear_error() {
         );
     }
     let header = [("quorate-consistency", "none")];
-    assert_eq!(server.ask("GET", "/v1/kv/a", &header, "").await.problem().0, 400);
+    assert_eq!(
+        server.ask("GET", "/v1/kv/a", &header, "").await.problem().0,
+        400
+    );
     assert_eq!(
         server.get("/v1/kv/a").await.header("quorate-revision"),
         "2",
@@ -339,7 +395,8 @@ async fn bodies_are_bounded() {
         too_large
     );
     // Without a Content-Length, the server only notices the size while it reads the body.
-    let chunks = (0..20).map(|_| Ok::<_, std::io::Error>(Frame::data(Bytes::from(vec![7; 100 << 10]))));
+    let chunks =
+        (0..20).map(|_| Ok::<_, std::io::Error>(Frame::data(Bytes::from(vec![7; 100 << 10]))));
     let endless = reqwest::Body::wrap(StreamBody::new(stream::iter(chunks)));
     let sent = server
         .http
@@ -349,6 +406,9 @@ async fn bodies_are_bounded() {
         .await
         .unwrap();
     assert_eq!(sent.status(), 413);
-    assert_eq!(server.get("/v1/kv/k").await.body.len(), MAX_REQUEST_BYTES - 1);
+    assert_eq!(
+        server.get("/v1/kv/k").await.body.len(),
+        MAX_REQUEST_BYTES - 1
+    );
     server.stop().await;
 }

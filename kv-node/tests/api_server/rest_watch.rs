@@ -61,10 +61,20 @@ async fn a_watch_continues_after_any_of_its_events() {
     assert_eq!(events.message().await, ("1".to_owned(), Value::Null));
     let keys = ["app/a", "app/b", "app/c", "other"].map(|key| json!({"key": key, "value": "1"}));
     server
-        .ask("POST", "/v1/import", &[], json!({ "keys": keys }).to_string())
+        .ask(
+            "POST",
+            "/v1/import",
+            &[],
+            json!({ "keys": keys }).to_string(),
+        )
         .await;
     server.ask("DELETE", "/v1/kv/app/b", &[], "").await;
-    let all = ["2.0 put app/a", "2.1 put app/b", "2 put app/c", "3 delete app/b"];
+    let all = [
+        "2.0 put app/a",
+        "2.1 put app/b",
+        "2 put app/c",
+        "3 delete app/b",
+    ];
     for expected in all {
         assert_eq!(events.change().await, expected);
     }

@@ -1,15 +1,19 @@
 //! Undo, revert and import over HTTP, and puts with a TTL.
 
 use kv_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
-    lease_client::LeaseClient,
+    CompactionRequest, DeleteRangeRequest, LeaseLeasesRequest, LeaseRevokeRequest,
+    LeaseTimeToLiveRequest, lease_client::LeaseClient,
 };
 use serde_json::{Value, json};
 
 use crate::api_server::harness::{Answer, Server};
 
 async fn put(server: &Server, target: &str, value: &'static str) -> i64 {
-    revision(&server.ask("PUT", &format!("/v1/kv/{target}"), &[], value).await)
+    revision(
+        &server
+            .ask("PUT", &format!("/v1/kv/{target}"), &[], value)
+            .await,
+    )
 }
 
 async fn post(server: &Server, target: &str, body: Value) -> Answer {
@@ -74,7 +78,9 @@ async fn ten_thousand_keys_return_in_one_revision_through_a_follower() {
     let deleted = delete_app(follower).await;
     assert_eq!(deleted, imported + 1);
 
-    let report = call(follower, format!("undo?revision={deleted}")).await.json();
+    let report = call(follower, format!("undo?revision={deleted}"))
+        .await
+        .json();
     assert_eq!(
         (&report["revision"], &report["created"]),
         (&json!(deleted + 1), &json!(10_000))
@@ -122,7 +128,11 @@ async fn later_changes_stop_an_undo_and_a_preview() {
         (&changes, &json!(false))
     );
     let newest = put(&server, "app/c", "4").await;
-    let refused = call(&server, format!("revert?prefix=app/&to={both}&previewed={later}")).await;
+    let refused = call(
+        &server,
+        format!("revert?prefix=app/&to={both}&previewed={later}"),
+    )
+    .await;
     assert_eq!(
         refusal(&refused),
         format!(r#"409 key "app/c" has changed since the preview, at revision {newest}"#)
@@ -172,11 +182,16 @@ async fn compacted_history_is_named() {
         "revert?key=&to=3",
         "undo",
     ] {
-        assert_eq!(call(&server, target.to_owned()).await.status, 400, "{target}");
+        assert_eq!(
+            call(&server, target.to_owned()).await.status,
+            400,
+            "{target}"
+        );
     }
     revision(&call(&server, format!("undo?revision={newest}")).await);
     assert!(
-        refusal(&call(&server, format!("undo?revision={newest}")).await).ends_with("which is the same undo")
+        refusal(&call(&server, format!("undo?revision={newest}")).await)
+            .ends_with("which is the same undo")
     );
     assert_eq!(app(&server).await, ["app/a=2"]);
     server.stop().await;
@@ -187,7 +202,9 @@ async fn keys_with_a_ttl_are_neither_pruned_nor_restored_after_it() {
     let server = Server::start().await;
     let mut leases = LeaseClient::new(server.channel());
     put(&server, "app/old", "1").await;
-    let written = server.ask("PUT", "/v1/kv/app/lock?ttl=1m0.5s", &[], "me").await;
+    let written = server
+        .ask("PUT", "/v1/kv/app/lock?ttl=1m0.5s", &[], "me")
+        .await;
     let id = written.header("quorate-lease").parse().unwrap();
     let lease = leases
         .lease_time_to_live(LeaseTimeToLiveRequest { id, keys: true })
@@ -196,7 +213,12 @@ async fn keys_with_a_ttl_are_neither_pruned_nor_restored_after_it() {
         .into_inner();
     assert_eq!((lease.granted_ttl, lease.keys.len()), (61, 1));
     let taken = server
-        .ask("PUT", "/v1/kv/app/lock?ttl=1h", &[("if-none-match", "*")], "you")
+        .ask(
+            "PUT",
+            "/v1/kv/app/lock?ttl=1h",
+            &[("if-none-match", "*")],
+            "you",
+        )
         .await;
     assert_eq!(taken.status, 412);
     assert_eq!(
@@ -213,10 +235,16 @@ async fn keys_with_a_ttl_are_neither_pruned_nor_restored_after_it() {
     let dump = json!({"prefix": "app/", "keys": [{"key": "app/new", "value": "2"}]});
     revision(&post(&server, "import?prune", dump).await);
     assert_eq!(app(&server).await, ["app/lock=me", "app/new=2"]);
-    leases.lease_revoke(LeaseRevokeRequest { id }).await.unwrap();
-    let report = call(&server, format!("revert?prefix=app/&to={}", revision(&written)))
+    leases
+        .lease_revoke(LeaseRevokeRequest { id })
         .await
-        .json();
+        .unwrap();
+    let report = call(
+        &server,
+        format!("revert?prefix=app/&to={}", revision(&written)),
+    )
+    .await
+    .json();
     assert_eq!(
         report["changes"][0],
         json!({"action": "leave_out", "key": "app/lock"})
@@ -254,11 +282,21 @@ async fn a_bad_import_changes_nothing() {
 #[tokio::test]
 async fn a_pattern_reverts_only_its_keys_and_the_history_says_so() {
     let server = Server::start().await;
-    for key in ["app/pods/shop/a", "app/services/specs/shop/b", "app/pods/other/c"] {
+    for key in [
+        "app/pods/shop/a",
+        "app/services/specs/shop/b",
+        "app/pods/other/c",
+    ] {
         put(&server, key, "1").await;
     }
     let before = delete_app(&server).await - 1;
-    revision(&call(&server, format!("revert?prefix=app/*/shop/&glob&to={before}")).await);
+    revision(
+        &call(
+            &server,
+            format!("revert?prefix=app/*/shop/&glob&to={before}"),
+        )
+        .await,
+    );
     assert_eq!(
         app(&server).await,
         ["app/pods/shop/a=1", "app/services/specs/shop/b=1"]
@@ -267,7 +305,10 @@ async fn a_pattern_reverts_only_its_keys_and_the_history_says_so() {
     let [reverted, deleted] = [0, 1].map(|at| &history["revisions"][at]);
     assert_eq!(
         (&reverted["rewrite"], &deleted["rewrite"]),
-        (&json!({"action": "revert", "revision": before}), &Value::Null)
+        (
+            &json!({"action": "revert", "revision": before}),
+            &Value::Null
+        )
     );
     assert_eq!(reverted["author"], deleted["author"]);
     server.stop().await;
@@ -289,7 +330,12 @@ async fn a_write_ignores_nothing_that_limits_it() {
             &[],
             r#"{"prefix": "app/", "keys": [], "dry_run": true}"#,
         ),
-        ("PUT", "/v1/kv/app/a", &[("content-range", "bytes 2-4/5")], "ole"),
+        (
+            "PUT",
+            "/v1/kv/app/a",
+            &[("content-range", "bytes 2-4/5")],
+            "ole",
+        ),
         ("DELETE", "/v1/kv/app/a", &[], "dry_run=true"),
         (
             "DELETE",
@@ -298,7 +344,12 @@ async fn a_write_ignores_nothing_that_limits_it() {
             "",
         ),
         ("POST", "/v3/kv/deleterange?dryRun=All", &[], deletion),
-        ("POST", "/v3/kv/deleterange", &[("if-match", "\"1\"")], deletion),
+        (
+            "POST",
+            "/v3/kv/deleterange",
+            &[("if-match", "\"1\"")],
+            deletion,
+        ),
         (
             "POST",
             "/v3/kv/deleterange",
@@ -308,7 +359,12 @@ async fn a_write_ignores_nothing_that_limits_it() {
         ("POST", "/v1/cluster/trace?dry_run", &[], ""),
     ] {
         let answer = server.ask(method, target, headers, body).await;
-        assert_eq!(answer.status, 400, "{method} {target} {body}: {}", answer.text());
+        assert_eq!(
+            answer.status,
+            400,
+            "{method} {target} {body}: {}",
+            answer.text()
+        );
     }
     assert_eq!(revision(&server.get("/v1/revision").await), written);
     server.stop().await;
@@ -318,7 +374,11 @@ async fn a_write_ignores_nothing_that_limits_it() {
 async fn numbers_from_the_future_are_explained() {
     let server = Server::start().await;
     for bound in ["until", "since"] {
-        let refused = refusal(&server.get(&format!("/v1/history?key=a&{bound}=1772375400")).await);
+        let refused = refusal(
+            &server
+                .get(&format!("/v1/history?key=a&{bound}=1772375400"))
+                .await,
+        );
         assert!(
             refused.starts_with("400") && refused.ends_with("write @1772375400"),
             "{refused}"

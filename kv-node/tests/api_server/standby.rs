@@ -15,8 +15,13 @@ const SOURCE: Source = Source {
 impl Server {
     /// The status, and the message if the change was rejected.
     async fn change_standby(&self, change: StandbyChange) -> (u16, String) {
-        let answer = self.ask("POST", PATH, &[], change.to_bytes().unwrap()).await;
-        let message = answer.json()["message"].as_str().unwrap_or_default().to_owned();
+        let answer = self
+            .ask("POST", PATH, &[], change.to_bytes().unwrap())
+            .await;
+        let message = answer.json()["message"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
         (answer.status, message)
     }
 }
@@ -53,7 +58,10 @@ async fn a_cluster_is_copied_and_promoted() {
         server.change_standby(copied(2, "a")).await,
         conflict("quorate: this cluster is not a standby")
     );
-    assert_eq!(server.change_standby(StandbyChange::Begin(SOURCE)).await, done());
+    assert_eq!(
+        server.change_standby(StandbyChange::Begin(SOURCE)).await,
+        done()
+    );
     assert_eq!(server.change_standby(copied(7, "a")).await, done());
     assert_eq!(
         server.change_standby(copied(8, "")).await,
@@ -77,7 +85,9 @@ async fn a_cluster_is_copied_and_promoted() {
     assert_eq!(server.get("/readyz").await.status, 503);
 
     assert_eq!(
-        server.change_standby(StandbyChange::Cutover { id: 5 }).await,
+        server
+            .change_standby(StandbyChange::Cutover { id: 5 })
+            .await,
         done()
     );
     assert_eq!(

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_proto::etcdserverpb::{
-    CompactionRequest, PutRequest, WatchCreateRequest, WatchRequest, WatchResponse, kv_client::KvClient,
-    watch_request::RequestUnion,
+    CompactionRequest, PutRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+    kv_client::KvClient, watch_request::RequestUnion,
 };
 use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_stream::wrappers::ReceiverStream;
@@ -108,7 +108,10 @@ async fn watches_on_all_nodes_agree_while_the_leader_changes() {
 
     let mut received = Vec::new();
     for follower in followers {
-        let (events, error) = tokio::time::timeout(DEADLINE, follower).await.unwrap().unwrap();
+        let (events, error) = tokio::time::timeout(DEADLINE, follower)
+            .await
+            .unwrap()
+            .unwrap();
         assert!(error.is_none(), "{error:?}");
         received.push(events);
     }
@@ -124,7 +127,11 @@ async fn watches_on_all_nodes_agree_while_the_leader_changes() {
             assert_eq!(*value, acknowledged);
         }
     }
-    assert_eq!(acknowledged, BTreeMap::new(), "all acknowledged writes were seen");
+    assert_eq!(
+        acknowledged,
+        BTreeMap::new(),
+        "all acknowledged writes were seen"
+    );
     let (until_it_stopped, error) = leaders.await.unwrap();
     assert_eq!(error.unwrap().message(), "etcdserver: server stopped");
     assert_eq!(until_it_stopped, first[..until_it_stopped.len()]);

@@ -19,8 +19,14 @@ struct Socket(WebSocketStream<TcpStream>);
 
 impl Socket {
     /// Opens a socket, or returns the status of the refusal.
-    async fn try_open(address: &str, path: &str, headers: &[(&'static str, &str)]) -> Result<Socket, u16> {
-        let mut request = format!("ws://{address}{path}").into_client_request().unwrap();
+    async fn try_open(
+        address: &str,
+        path: &str,
+        headers: &[(&'static str, &str)],
+    ) -> Result<Socket, u16> {
+        let mut request = format!("ws://{address}{path}")
+            .into_client_request()
+            .unwrap();
         for (name, value) in headers {
             request.headers_mut().insert(*name, value.parse().unwrap());
         }
@@ -84,9 +90,11 @@ async fn streams(address: &str) {
     let value = BASE64_STANDARD.encode([b'v'; 40_000]);
     let put = post(address, "kv/put", json!({"key": "YQ==", "value": value})).await;
     let at = &put["header"]["revision"];
-    let kv =
-        json!({"key": "YQ==", "create_revision": at, "mod_revision": at, "version": "1", "value": value});
-    assert_eq!(watch.hear().await, json!({"result": {"events": [{"kv": kv}]}}));
+    let kv = json!({"key": "YQ==", "create_revision": at, "mod_revision": at, "version": "1", "value": value});
+    assert_eq!(
+        watch.hear().await,
+        json!({"result": {"events": [{"kv": kv}]}})
+    );
 
     assert_eq!(watch.ask(WATCH.repeat(2).into_bytes()).await, created("1"));
     assert_eq!(watch.hear().await, created("2"));
@@ -109,7 +117,10 @@ async fn streams(address: &str) {
         lease.ask(r#"{"ID": 7}"#).await,
         json!({"result": {"ID": "7", "TTL": "600"}})
     );
-    assert_eq!(lease.ask(r#"{"ID": 8}"#).await, json!({"result": {"ID": "8"}}));
+    assert_eq!(
+        lease.ask(r#"{"ID": 8}"#).await,
+        json!({"result": {"ID": "8"}})
+    );
 }
 
 #[tokio::test]
@@ -167,8 +178,14 @@ async fn the_token_is_in_the_subprotocols_or_a_cookie() {
             .unwrap();
         let response = watch.ask(WATCH).await;
         assert_eq!(response["result"]["created"], true);
-        let reason = response["result"]["cancel_reason"].as_str().unwrap_or_default();
-        assert_eq!(reason.rsplit(": ").next(), Some(expected), "{name}: {value}");
+        let reason = response["result"]["cancel_reason"]
+            .as_str()
+            .unwrap_or_default();
+        assert_eq!(
+            reason.rsplit(": ").next(),
+            Some(expected),
+            "{name}: {value}"
+        );
     }
     server.stop().await;
 }
@@ -194,7 +211,9 @@ async fn the_rules_of_other_requests_apply() {
     }
 
     let mut large = Socket::open(address, "/v3/kv/put").await;
-    large.send(" ".repeat(2 * MAX_REQUEST_BYTES + (2 << 20))).await;
+    large
+        .send(" ".repeat(2 * MAX_REQUEST_BYTES + (2 << 20)))
+        .await;
     assert_eq!(large.closed().await, CloseCode::Size);
     let mut incomplete = Socket::open(address, "/v3/watch").await;
     let refusal = incomplete.ask(format!("{{{}", " ".repeat(40_000))).await;

@@ -1,9 +1,10 @@
 //! Users and tokens on several nodes.
 
 use kv_proto::etcdserverpb::{
-    AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest,
-    AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGrantRoleRequest, AuthenticateRequest,
-    PutRequest, RangeRequest, auth_client::AuthClient, kv_client::KvClient,
+    AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest,
+    AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
+    AuthUserGrantRoleRequest, AuthenticateRequest, PutRequest, RangeRequest,
+    auth_client::AuthClient, kv_client::KvClient,
 };
 use tonic::{
     Code, Request, Status,
@@ -63,7 +64,9 @@ impl Client {
             key: "app".into(),
             ..PutRequest::default()
         };
-        let answer = KvClient::new(self.channel.clone()).put(self.request(put)).await;
+        let answer = KvClient::new(self.channel.clone())
+            .put(self.request(put))
+            .await;
         answer.map(drop).map_err(|status| status.code())
     }
 
@@ -96,7 +99,10 @@ impl Client {
             user: user.into(),
             role: role.into(),
         };
-        self.auth().user_grant_role(self.request(request)).await.map(drop)
+        self.auth()
+            .user_grant_role(self.request(request))
+            .await
+            .map(drop)
     }
 
     pub(super) async fn grant(&self) {
@@ -109,7 +115,9 @@ impl Client {
             }),
         };
         let mut auth = self.auth();
-        auth.role_grant_permission(self.request(request)).await.unwrap();
+        auth.role_grant_permission(self.request(request))
+            .await
+            .unwrap();
     }
 
     async fn revoke(&self) {
@@ -119,7 +127,9 @@ impl Client {
             ..Default::default()
         };
         let mut auth = self.auth();
-        auth.role_revoke_permission(self.request(request)).await.unwrap();
+        auth.role_revoke_permission(self.request(request))
+            .await
+            .unwrap();
     }
 }
 
@@ -130,7 +140,11 @@ pub(super) async fn enable(client: &Client) {
     let role = AuthRoleAddRequest { name: "app".into() };
     client.auth().role_add(role).await.unwrap();
     client.user_grant_role("alice", "app").await.unwrap();
-    client.auth().auth_enable(AuthEnableRequest {}).await.unwrap();
+    client
+        .auth()
+        .auth_enable(AuthEnableRequest {})
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -167,7 +181,10 @@ async fn a_token_of_one_node_counts_on_all_and_changes_take_effect_in_order() {
         ..Default::default()
     };
     let admin = clients[0].with(&root);
-    let changed = admin.auth().user_change_password(admin.request(change)).await;
+    let changed = admin
+        .auth()
+        .user_change_password(admin.request(change))
+        .await;
     changed.unwrap();
     for client in &clients {
         let old = client.with(&alice);
@@ -204,7 +221,8 @@ async fn a_node_that_comes_later_knows_the_users() {
     let root = client.login("root", "root's").await;
     client.with(&root).grant().await;
     let alice = client.login("alice", "alice's").await;
-    // Write far more than `snapshot_count` entries, so that the log no longer reaches back to the beginning.
+    // Write far more than `snapshot_count` entries, so that the log no longer reaches back to the
+    // beginning.
     first.put_keys(400, "v").await;
     until("a purged log", || first.node.wal().purged().is_some()).await;
     let join = Bootstrap::Dynamic {
@@ -243,7 +261,10 @@ async fn only_our_client_is_told_that_a_user_cannot_have_a_password() {
         .metadata_mut()
         .insert("quorate-client", "1".parse().unwrap());
     assert_eq!(
-        auth.user_change_password(request).await.unwrap_err().message(),
+        auth.user_change_password(request)
+            .await
+            .unwrap_err()
+            .message(),
         "quorate: the user was created with --no-password, and cannot have a password"
     );
     stop_all(nodes).await;

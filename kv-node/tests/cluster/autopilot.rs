@@ -4,12 +4,18 @@
 
 use super::{membership::existing, *};
 
-/// Short enough for a test. Running voters are not at risk, because no voter is removed without a replacement.
+/// Short enough for a test. Running voters are not at risk, because no voter is removed without a
+/// replacement.
 const REAP_AFTER: Duration = Duration::from_secs(3);
 
 /// The names of the members, sorted.
 fn names(up: &Up) -> Vec<String> {
-    let mut names: Vec<String> = up.node.members().into_iter().map(|member| member.name).collect();
+    let mut names: Vec<String> = up
+        .node
+        .members()
+        .into_iter()
+        .map(|member| member.name)
+        .collect();
     names.sort();
     names
 }

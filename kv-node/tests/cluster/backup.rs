@@ -22,7 +22,11 @@ async fn backup(machine: &Machine) -> Vec<u8> {
         .await
         .unwrap();
     let mut client = client.max_decoding_message_size(usize::MAX);
-    let mut parts = client.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
+    let mut parts = client
+        .snapshot(SnapshotRequest {})
+        .await
+        .unwrap()
+        .into_inner();
     let mut file = Vec::new();
     let mut remaining = Vec::new();
     while let Some(part) = parts.message().await.unwrap() {
@@ -80,7 +84,8 @@ async fn a_cluster_is_made_of_a_backup_taken_under_writes() {
     let written: i64 = writing.await.unwrap();
     let made = summary(&file);
     assert_eq!(made.compacted, -1);
-    // Every revision adds one key here, so the backup is from a single revision, somewhere among the writes.
+    // Every revision adds one key here, so the backup is from a single revision, somewhere among
+    // the writes.
     let keys = Database::open(&file[..]).unwrap().records().count();
     assert_eq!(keys as i64, made.revision - 1);
     assert!((201..=201 + written).contains(&made.revision));
@@ -130,14 +135,18 @@ async fn members_that_do_not_have_the_same_backup_refuse_each_other() {
     let new = machines(&root.path().join("new"), 3);
     restore(&file, &new[0]);
     restore(&file, &new[1]);
-    let nodes =
-        futures::future::join_all((0..2).map(|i| start(new[i].config(&format!("n{i}"), static_list(&new)))))
-            .await;
+    let nodes = futures::future::join_all(
+        (0..2).map(|i| start(new[i].config(&format!("n{i}"), static_list(&new)))),
+    )
+    .await;
     assert_eq!(nodes[0].get("a").await.unwrap(), "1");
     // The third node starts without a backup, and then with a different one.
     let hash = summary(&file).hash;
     let refused = refusal(new[2].config("n2", static_list(&new))).await;
-    assert!(refused.contains("this node starts without a backup"), "{refused}");
+    assert!(
+        refused.contains("this node starts without a backup"),
+        "{refused}"
+    );
     assert!(
         refused.contains(&format!("starts with the backup {hash}")),
         "{refused}"
@@ -196,7 +205,10 @@ async fn a_backup_in_the_wrong_place_is_refused() {
     // On a node that does not create a cluster from a static list.
     restore(&file, &new[0]);
     let refused = refusal(new[0].config("n0", dynamic(&new, 2))).await;
-    assert!(refused.contains("start them with --initial-cluster"), "{refused}");
+    assert!(
+        refused.contains("start them with --initial-cluster"),
+        "{refused}"
+    );
     // In a data directory that is already in use.
     start(new[1].config(
         "n1",
@@ -220,7 +232,8 @@ async fn a_backup_in_the_wrong_place_is_refused() {
     assert!(refused.contains("cannot be restored"), "{refused}");
 }
 
-/// A member that starts with a wrong flag waits for the others. It must not keep the ID that it had meanwhile.
+/// A member that starts with a wrong flag waits for the others. It must not keep the ID that it had
+/// meanwhile.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_flag_can_be_corrected_while_a_founder_waits() {
     let root = tempfile::tempdir().unwrap();
@@ -228,7 +241,8 @@ async fn a_wrong_flag_can_be_corrected_while_a_founder_waits() {
     let new = machines(&root.path().join("new"), 3);
     new.iter().for_each(|machine| restore(&file, machine));
     let config = |i: usize, list| new[i].config(&format!("n{i}"), list);
-    let mut nodes = futures::future::join_all((0..2).map(|i| start(config(i, static_list(&new))))).await;
+    let mut nodes =
+        futures::future::join_all((0..2).map(|i| start(config(i, static_list(&new))))).await;
     let Bootstrap::Static { members, .. } = static_list(&new) else {
         unreachable!("the list is static")
     };
@@ -245,7 +259,8 @@ async fn a_wrong_flag_can_be_corrected_while_a_founder_waits() {
     stop_all(nodes).await;
 }
 
-/// Clients may have seen revisions that the backup does not contain. They must not wait until those are reached again.
+/// Clients may have seen revisions that the backup does not contain. They must not wait until those
+/// are reached again.
 #[tokio::test(flavor = "multi_thread")]
 async fn skipped_revisions_count_as_compacted() {
     let root = tempfile::tempdir().unwrap();
@@ -266,7 +281,8 @@ async fn skipped_revisions_count_as_compacted() {
     up.stop().await;
 }
 
-/// Waits until a node has a backup in its own timeline. It does not ask the others for this response, unlike for `/v1/cluster`.
+/// Waits until a node has a backup in its own timeline. It does not ask the others for this
+/// response, unlike for `/v1/cluster`.
 async fn until_noted(machine: &Machine) {
     let peer = format!("http://{}", machine.peer);
     let mut peer = ControlClient::connect(peer).await.unwrap();
@@ -281,7 +297,10 @@ async fn until_noted(machine: &Machine) {
         if state.contains(TAKEN) {
             return;
         }
-        assert!(Instant::now() < deadline, "it does not know the backup: {state}");
+        assert!(
+            Instant::now() < deadline,
+            "it does not know the backup: {state}"
+        );
         tokio::time::sleep(POLL).await;
     }
 }

@@ -45,6 +45,10 @@ async fn the_leader_corrects_the_time_of_a_follower() {
     let mut changes = store.changes(from, 1 << 20).unwrap();
     assert_eq!(changes.time_of(from.revision + 1), Some(LEADER_MS));
     changes.end_at(i64::MAX, LEADER_MS);
-    assert_eq!(changes.metadata.len(), 1, "a restore to that time has the lease");
+    assert_eq!(
+        changes.metadata.len(),
+        1,
+        "a restore to that time has the lease"
+    );
     stop_all(vec![leader, follower]).await;
 }

@@ -1,4 +1,5 @@
-//! A member with different data is detected: by the member itself when it starts, and by the leader at regular intervals.
+//! A member with different data is detected: by the member itself when it starts, and by the leader
+//! at regular intervals.
 
 use std::sync::Arc;
 
@@ -22,7 +23,8 @@ fn values(mib: usize) -> Vec<String> {
     values
 }
 
-/// Replaces the store with one that has applied the same number of entries, but whose last value differs.
+/// Replaces the store with one that has applied the same number of entries, but whose last value
+/// differs.
 fn forged(mib: usize) -> Env {
     let open = move |dir: &Path, cluster_id: u64| {
         let honest = open_store(dir, cluster_id)?;
@@ -30,10 +32,14 @@ fn forged(mib: usize) -> Env {
         drop(honest);
         std::fs::remove_dir_all(dir).unwrap();
         let forged = open_store(dir, cluster_id)?;
-        let mut entries: Vec<kv_store::Entry> = (0..=point.index).map(|index| (index, None)).collect();
+        let mut entries: Vec<kv_store::Entry> =
+            (0..=point.index).map(|index| (index, None)).collect();
         let puts = values(mib).into_iter().map(|value| put("a", &value));
         let at = entries.len() - mib - 2;
-        for (entry, put) in entries[at..].iter_mut().zip(puts.chain([put("b", "forged")])) {
+        for (entry, put) in entries[at..]
+            .iter_mut()
+            .zip(puts.chain([put("b", "forged")]))
+        {
             entry.1 = Some(put);
         }
         forged.apply(&entries, point.raft).unwrap();
@@ -46,9 +52,14 @@ fn forged(mib: usize) -> Env {
     }
 }
 
-/// Starts three nodes with two keys, and forges the data of the last one. `own` are the checks of that node,
-/// `others` those of the other two. `mib` MiB of history come before the difference.
-async fn with_forged(root: &Path, mib: usize, others: CorruptionChecks, own: CorruptionChecks) -> Vec<Up> {
+/// Starts three nodes with two keys, and forges the data of the last one. `own` are the checks of
+/// that node, `others` those of the other two. `mib` MiB of history come before the difference.
+async fn with_forged(
+    root: &Path,
+    mib: usize,
+    others: CorruptionChecks,
+    own: CorruptionChecks,
+) -> Vec<Up> {
     let machines = machines(root, 3);
     let config = |i: usize, checks| Config {
         corruption_checks: checks,
@@ -73,7 +84,10 @@ async fn is_found(nodes: Vec<Up>) {
     for up in &nodes {
         until("the alarm is raised", || !up.node.alarms().is_empty()).await;
         let alarms = up.node.alarms();
-        let named: Vec<_> = alarms.iter().map(|alarm| (alarm.member_id, alarm.kind)).collect();
+        let named: Vec<_> = alarms
+            .iter()
+            .map(|alarm| (alarm.member_id, alarm.kind))
+            .collect();
         assert_eq!(named, [(culprit, AlarmKind::Corrupt)]);
     }
     let refused = nodes[0]

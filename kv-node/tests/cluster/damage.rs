@@ -30,7 +30,9 @@ fn value_files(path: &Path) -> Vec<PathBuf> {
             .flat_map(|entry| value_files(&entry.unwrap().path()))
             .collect();
     }
-    let has_values = path.extension().is_some_and(|extension| extension == "values");
+    let has_values = path
+        .extension()
+        .is_some_and(|extension| extension == "values");
     Vec::from_iter(has_values.then(|| path.to_owned()))
 }
 
@@ -79,7 +81,8 @@ async fn filled(launcher: &Launcher) -> Vec<Up> {
 }
 
 async fn until_whole(nodes: &[Up]) {
-    let is_whole = |up: &Up| up.node.store().hash_kv(0).is_ok() && up.node.store().damage().is_none();
+    let is_whole =
+        |up: &Up| up.node.store().hash_kv(0).is_ok() && up.node.store().damage().is_none();
     until("all stores are whole", || nodes.iter().all(is_whole)).await;
     until_equal(nodes).await;
 }
@@ -88,10 +91,21 @@ async fn until_whole(nodes: &[Up]) {
 async fn run_until_it_serves(launcher: &Launcher, at: usize, key: &str, expected: Bytes) {
     let url = format!("http://{}/v1/kv/{key}", launcher.machines[at].client);
     let http = reqwest::Client::new();
-    let get = || async { http.get(&url).send().await?.error_for_status()?.bytes().await };
+    let get = || async {
+        http.get(&url)
+            .send()
+            .await?
+            .error_for_status()?
+            .bytes()
+            .await
+    };
     let serves = async {
         let deadline = Instant::now() + DEADLINE;
-        while get().await.inspect(|value| assert_eq!(*value, expected)).is_err() {
+        while get()
+            .await
+            .inspect(|value| assert_eq!(*value, expected))
+            .is_err()
+        {
             assert!(Instant::now() < deadline, "{key} is not served");
             tokio::time::sleep(common::POLL).await;
         }
@@ -141,7 +155,10 @@ async fn members_that_all_start_without_knowing_their_keys_repair_each_other() {
     for path in value_files(&launcher.machines[0].dir) {
         fs::remove_file(path).unwrap();
     }
-    let first = value_files(&launcher.machines[1].dir).into_iter().min().unwrap();
+    let first = value_files(&launcher.machines[1].dir)
+        .into_iter()
+        .min()
+        .unwrap();
     let file = File::options().write(true).open(first).unwrap();
     file.set_len(LARGE_BYTES as u64 * 3 / 2).unwrap();
     flip(&launcher.machines[2], 0);
@@ -188,7 +205,12 @@ async fn a_single_node_starts_with_damage_and_gets_rid_of_it() {
     until("the scrub has found it", is_reported).await;
     assert_eq!(up.get("intact").await.unwrap(), "v");
     let url = format!("http://{}/v1/kv/large0?prev=true", machine.client);
-    let refused = reqwest::Client::new().put(url).body("new").send().await.unwrap();
+    let refused = reqwest::Client::new()
+        .put(url)
+        .body("new")
+        .send()
+        .await
+        .unwrap();
     let text = refused.text().await.unwrap();
     assert!(text.contains("store_failed"), "{text}");
     let delete = DeleteRange {
@@ -214,7 +236,10 @@ async fn a_single_node_that_does_not_know_its_keys_leaves_its_store_alone() {
     };
     let before = contents();
     let error = refusal(launcher.settings(0)).await;
-    assert!(error.contains("quorate salvage DATA_DIR --to FILE"), "{error}");
+    assert!(
+        error.contains("quorate salvage DATA_DIR --to FILE"),
+        "{error}"
+    );
     assert!(contents() == before && !is_set_aside(machine));
 }
 
@@ -229,7 +254,8 @@ async fn a_single_node_whose_log_has_everything_rebuilds_its_store() {
     assert!(is_set_aside(&launcher.machines[0]));
 }
 
-/// Without its progress, the idle watch would resume on another member at a revision that may be compacted.
+/// Without its progress, the idle watch would resume on another member at a revision that may be
+/// compacted.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_watch_gets_its_progress_when_damage_ends_its_stream() {
     let launcher = Launcher::new(1);
@@ -248,7 +274,8 @@ async fn an_idle_watch_gets_its_progress_when_damage_ends_its_stream() {
                 request_union: Some(RequestUnion::CreateRequest(create)),
             }
         });
-    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", launcher.machines[0].client));
+    let endpoint =
+        tonic::transport::Endpoint::from_shared(format!("http://{}", launcher.machines[0].client));
     let mut client = WatchClient::new(endpoint.unwrap().connect().await.unwrap());
     let responses = client
         .watch(stream::iter(requests).chain(stream::pending()))

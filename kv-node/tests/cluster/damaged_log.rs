@@ -13,7 +13,8 @@ const KEYS: usize = 30;
 
 /// Logs that are never purged by themselves, and have three segments after [`fill`].
 fn launcher(count: usize) -> Launcher {
-    let launcher = Launcher::new(count).with_settings(|_, settings| settings.snapshot_count = 100_000);
+    let launcher =
+        Launcher::new(count).with_settings(|_, settings| settings.snapshot_count = 100_000);
     launcher.with_env(|_, env| {
         env.log = Arc::new(|dir, options| {
             let options = kv_wal::Options {
@@ -162,11 +163,19 @@ async fn a_member_that_may_have_lost_its_vote_is_replaced_once_the_others_have_a
     nodes[0].put("with", "a quorum").await;
     let replaced = until("a new member has replaced the old one", || {
         let members = nodes[0].node.members();
-        members.len() == 3 && members.iter().all(|member| member.id != id && !member.is_learner)
+        members.len() == 3
+            && members
+                .iter()
+                .all(|member| member.id != id && !member.is_learner)
     });
     let run = kv_node::internals::run(launcher.settings(2), launcher.env(2), replaced);
     Box::pin(run).await.unwrap();
-    assert!(launcher.machines[2].dir.join("store.damaged-1/CURRENT").exists());
+    assert!(
+        launcher.machines[2]
+            .dir
+            .join("store.damaged-1/CURRENT")
+            .exists()
+    );
     stop_all(nodes).await;
 }
 

@@ -32,7 +32,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// No request times out, so each error comes from the fault that the test causes, and not from a slow machine.
+    /// No request times out, so each error comes from the fault that the test causes, and not from
+    /// a slow machine.
     async fn start(election_timeout_ms: u64) -> Cluster {
         Cluster::with_timeouts(election_timeout_ms, DEADLINE).await
     }
@@ -96,8 +97,8 @@ fn unavailable(message: &str) -> (Code, String) {
     (Code::Unavailable, message.to_owned())
 }
 
-/// A follower that has not received the new password accepts the old token, and forwards a command that the leader
-/// receives after the change.
+/// A follower that has not received the new password accepts the old token, and forwards a command
+/// that the leader receives after the change.
 #[tokio::test(flavor = "multi_thread")]
 async fn credentials_that_change_while_a_command_is_on_its_way() {
     // The timeout is long enough to prevent an election, although the follower receives nothing.
@@ -139,7 +140,8 @@ async fn credentials_that_change_while_a_command_is_on_its_way() {
     cluster.stop().await;
 }
 
-/// Repeats a write until the response is the expected one, which is the case once the node has caught up.
+/// Repeats a write until the response is the expected one, which is the case once the node has
+/// caught up.
 async fn until_error(client: &Client, expected: (Code, String)) {
     let deadline = Instant::now() + DEADLINE;
     while error_of(put(client.clone()).await) != expected {
@@ -148,15 +150,19 @@ async fn until_error(client: &Client, expected: (Code, String)) {
 }
 
 impl Cluster {
-    /// Breaks the leader's connections once it has appended another entry, and heals them when another node leads.
-    /// `change` must cause that entry.
+    /// Breaks the leader's connections once it has appended another entry, and heals them when
+    /// another node leads. `change` must cause that entry.
     async fn replace_leader_during<T>(&self, change: impl Future<Output = T>) -> T {
         let wal = self.nodes[self.leader].node.wal().clone();
         let leader = self.port(self.leader);
         let last = wal.last();
         self.switches.set(move |from, to| {
             let is_cut = (from == leader || to == leader) && wal.last() > last;
-            if is_cut { Passage::Broken } else { Passage::Open }
+            if is_cut {
+                Passage::Broken
+            } else {
+                Passage::Open
+            }
         });
         let heal = async {
             let others = || leader_of(&self.nodes, Some(self.leader)).is_some();
@@ -166,8 +172,8 @@ impl Cluster {
         tokio::join!(change, heal).0
     }
 
-    /// Returns the response to a change whose entry is only in the log of the old leader when another node takes
-    /// over.
+    /// Returns the response to a change whose entry is only in the log of the old leader when
+    /// another node takes over.
     async fn error_from_a_replaced_leader(
         self,
         change: impl Future<Output = Result<(), Status>>,
@@ -189,7 +195,8 @@ async fn a_leader_that_was_replaced_does_not_know_what_became_of_a_write() {
     );
 }
 
-/// The other tests rely on [`Up::put`] to resolve an unknown outcome, and some of them count revisions.
+/// The other tests rely on [`Up::put`] to resolve an unknown outcome, and some of them count
+/// revisions.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_conditional_write_that_is_repeated_after_a_lost_leader_takes_one_revision() {
     let cluster = Cluster::start(ELECTION_TIMEOUT_MS).await;
@@ -265,8 +272,8 @@ fn write() -> Command {
     })
 }
 
-/// A follower has at most two calls to the leader in progress. A write that still waits for its turn when another node takes
-/// over was certainly not executed.
+/// A follower has at most two calls to the leader in progress. A write that still waits for its
+/// turn when another node takes over was certainly not executed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_was_not_yet_forwarded_goes_to_the_next_leader() {
     // The timeout is long enough to prevent an election before all three writes wait.
@@ -295,7 +302,10 @@ async fn a_write_that_was_not_yet_forwarded_goes_to_the_next_leader() {
         .await;
     }
     let waiting = propose();
-    until("the third write waits", || follower.pending_proposals() >= 3).await;
+    until("the third write waits", || {
+        follower.pending_proposals() >= 3
+    })
+    .await;
     // The others elect a new leader at once, and the old one no longer answers.
     cluster
         .switches
@@ -326,7 +336,12 @@ async fn a_leader_that_stops_executes_or_refuses_what_others_forward() {
         peer_urls: vec![format!("http://{}", machine.peer)],
         ..Member::default()
     };
-    let network = Network::new(identity.cluster_id, identity.member_id, Arc::new(dial), None);
+    let network = Network::new(
+        identity.cluster_id,
+        identity.member_id,
+        Arc::new(dial),
+        None,
+    );
     let forwarded = ProposeRequest {
         commands: vec![Proposal::new(&write()).unwrap().encoded],
     };
@@ -351,7 +366,8 @@ async fn a_leader_that_stops_executes_or_refuses_what_others_forward() {
     }
 }
 
-/// A follower that has not learned that authentication was enabled must not let strangers change the members: the leader trusts it.
+/// A follower that has not learned that authentication was enabled must not let strangers change
+/// the members: the leader trusts it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lagging_follower_rejects_membership_changes() {
     // The follower refuses only when the request times out.
@@ -382,14 +398,17 @@ async fn a_lagging_follower_rejects_membership_changes() {
     cluster.stop().await;
 }
 
-/// Not with an error of etcd, at which its client libraries would end the watch for which they log in.
+/// Not with an error of etcd, at which its client libraries would end the watch for which they log
+/// in.
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_fail_without_a_leader() {
     let cluster = Cluster::start(SHORT_ELECTION_TIMEOUT_MS).await;
     cluster.switches.set(|_, _| Passage::Broken);
     let mut login = tonic::Request::new(AuthenticateRequest::default());
     // Otherwise, the call would wait for a leader for the whole request timeout.
-    login.metadata_mut().insert("hasleader", "true".parse().unwrap());
+    login
+        .metadata_mut()
+        .insert("hasleader", "true".parse().unwrap());
     let client = cluster.client(cluster.follower());
     let refused = client.auth().authenticate(login).await.map(drop);
     assert_eq!(
@@ -431,6 +450,9 @@ async fn a_node_that_only_verifies_tokens_makes_none() {
     };
     let refused = client.auth().authenticate(login).await.map(drop);
     let text = "quorate: this node cannot issue tokens: its --auth-token has no priv-key";
-    assert_eq!(error_of(refused), (Code::FailedPrecondition, text.to_owned()));
+    assert_eq!(
+        error_of(refused),
+        (Code::FailedPrecondition, text.to_owned())
+    );
     up.stop().await;
 }

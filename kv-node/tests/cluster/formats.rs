@@ -25,8 +25,8 @@ fn noted(machine: &Machine, id: &Value) -> Value {
     identity["members"][id.to_string()].clone()
 }
 
-/// A node of a later release announces itself with a field that this release does not know. The field must survive
-/// in the logs, stores and snapshots of this release.
+/// A node of a later release announces itself with a field that this release does not know. The
+/// field must survive in the logs, stores and snapshots of this release.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_field_of_a_member_is_passed_on() {
     let root = tempfile::tempdir().unwrap();
@@ -56,7 +56,14 @@ async fn a_new_field_of_a_member_is_passed_on() {
         "join": false,
     });
     let post = http.post(format!("http://{}/quorate/members", machines[leader].peer));
-    let answer: Value = post.json(&request).send().await.unwrap().json().await.unwrap();
+    let answer: Value = post
+        .json(&request)
+        .send()
+        .await
+        .unwrap()
+        .json()
+        .await
+        .unwrap();
     assert_eq!(answer, json!("Done"));
     let everywhere = || {
         machines
@@ -70,7 +77,12 @@ async fn a_new_field_of_a_member_is_passed_on() {
     up.stop().await;
     nodes[0].put_keys(400, "v").await;
     until("the log is purged past where the node was", || {
-        let purged = |up: &Up| up.node.wal().purged().is_some_and(|purged| purged.index > was);
+        let purged = |up: &Up| {
+            up.node
+                .wal()
+                .purged()
+                .is_some_and(|purged| purged.index > was)
+        };
         nodes.iter().all(purged)
     })
     .await;
@@ -100,7 +112,10 @@ pub(crate) async fn former_release(address: &str, router: Router) -> JoinHandle<
 #[tokio::test(flavor = "multi_thread")]
 async fn control_calls_work_with_the_former_release() {
     let root = tempfile::tempdir().unwrap();
-    let machines = [Machine::new(root.path(), "n0"), Machine::new(root.path(), "n1")];
+    let machines = [
+        Machine::new(root.path(), "n0"),
+        Machine::new(root.path(), "n1"),
+    ];
     let up = start(machines[0].config("n0", static_list(&machines[..1]))).await;
     let hello = reqwest::get(format!("http://{}/quorate/hello", machines[0].peer)).await;
     let hello = hello.unwrap().bytes().await.unwrap();
@@ -136,7 +151,12 @@ async fn a_leader_says_that_it_does_not_understand() {
         peer_urls: vec![format!("http://{}", machine.peer)],
         ..Member::default()
     };
-    let network = Network::new(identity.cluster_id, identity.member_id, Arc::new(dial), None);
+    let network = Network::new(
+        identity.cluster_id,
+        identity.member_id,
+        Arc::new(dial),
+        None,
+    );
     let mut leader = network.forwarding(identity.member_id, &member).unwrap();
     let body = [99];
     let frame = [&[1], &crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
@@ -246,7 +266,10 @@ async fn a_store_keeps_its_format_until_all_members_can_open_the_new_one() {
     let undo = format!("http://{}/v1/undo?revision=2&dry_run", machines[1].client);
     let undo = async || reqwest::Client::new().post(&undo).send().await.unwrap();
     let refusal: Value = undo().await.json().await.unwrap();
-    assert_eq!(refusal["message"], "a member runs an older release", "{refusal}");
+    assert_eq!(
+        refusal["message"], "a member runs an older release",
+        "{refusal}"
+    );
 
     hello.lock().unwrap()["protocol"] = json!(2);
     until("the store is upgraded", || {

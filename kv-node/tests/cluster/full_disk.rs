@@ -26,7 +26,11 @@ impl Rest {
                 .http
                 .put(format!("{}/v1/kv/{key}", self.url))
                 .body(key.to_owned());
-            match sent.send().await.and_then(reqwest::Response::error_for_status) {
+            match sent
+                .send()
+                .await
+                .and_then(reqwest::Response::error_for_status)
+            {
                 Ok(_) => return,
                 Err(error) => assert!(Instant::now() < deadline, "cannot write {key}: {error}"),
             }
@@ -35,7 +39,11 @@ impl Rest {
     }
 
     async fn get(&self, key: &str) -> String {
-        let answer = self.http.get(format!("{}/v1/kv/{key}", self.url)).send().await;
+        let answer = self
+            .http
+            .get(format!("{}/v1/kv/{key}", self.url))
+            .send()
+            .await;
         answer.unwrap().text().await.unwrap()
     }
 }
@@ -88,7 +96,10 @@ impl Filling {
         self.disk.set_full(true);
         // This succeeds because the log is on another disk.
         self.rest.put("meanwhile").await;
-        until("the store has noticed the full disk", || self.disk.has_run_full()).await;
+        until("the store has noticed the full disk", || {
+            self.disk.has_run_full()
+        })
+        .await;
     }
 
     /// Checks that nothing is lost and that writes succeed again, and stops the node.
@@ -106,7 +117,11 @@ impl Filling {
 async fn a_store_that_ran_out_of_room_is_opened_again_when_there_is_some() {
     let node = Filling::start(|_| {});
     node.run_full().await;
-    assert_eq!(node.rest.get("meanwhile").await, "meanwhile", "reads still work");
+    assert_eq!(
+        node.rest.get("meanwhile").await,
+        "meanwhile",
+        "reads still work"
+    );
     node.disk.set_full(false);
     until("the store is reopened", || !node.disk.has_run_full()).await;
     node.has_recovered().await;

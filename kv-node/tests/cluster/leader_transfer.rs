@@ -1,6 +1,7 @@
 //! Priorities decide which member leads.
 //!
-//! The simulation has the tests about the order of events: `tests/sim/src/scenarios/leader_transfer.rs`.
+//! The simulation has the tests about the order of events:
+//! `tests/sim/src/scenarios/leader_transfer.rs`.
 
 use crate::common::{Launcher, Up, stop_all, until, until_ready};
 

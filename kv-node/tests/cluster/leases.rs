@@ -13,12 +13,16 @@ async fn a_lease_lasts_longer_than_an_election() {
     });
     let up = launcher.start(0).await;
     let granted = reqwest::Client::new()
-        .post(format!("http://{}/v3/lease/grant", launcher.machines[0].client))
+        .post(format!(
+            "http://{}/v3/lease/grant",
+            launcher.machines[0].client
+        ))
         .body(r#"{"TTL": 1}"#)
         .send()
         .await
         .unwrap();
-    let granted: serde_json::Value = serde_json::from_slice(&granted.bytes().await.unwrap()).unwrap();
+    let granted: serde_json::Value =
+        serde_json::from_slice(&granted.bytes().await.unwrap()).unwrap();
     assert_eq!(granted["TTL"], "8", "{granted}");
     up.stop().await;
 }

@@ -21,7 +21,9 @@ pub(super) fn existing(machines: &[Machine]) -> Bootstrap {
 
 impl Up {
     async fn change(&self, change: Change) -> Result<Changed, ChangeError> {
-        self.node.change_members(change, Instant::now() + DEADLINE).await
+        self.node
+            .change_members(change, Instant::now() + DEADLINE)
+            .await
     }
 
     async fn add(&self, machine: &Machine, is_learner: bool) -> Result<Changed, ChangeError> {
@@ -37,10 +39,13 @@ impl Up {
         self.node.identity().member_id
     }
 
-    /// Waits for this number of voters in Raft. The member list for clients also shows members as voters that are
-    /// still catching up.
+    /// Waits for this number of voters in Raft. The member list for clients also shows members as
+    /// voters that are still catching up.
     async fn until_voters(&self, count: usize) {
-        until("the expected number of voters", || self.node.voters() == count).await;
+        until("the expected number of voters", || {
+            self.node.voters() == count
+        })
+        .await;
     }
 }
 
@@ -94,7 +99,8 @@ async fn learners_stay_learners_until_they_are_promoted() {
     // Only the leader accepts a request to transfer its leadership.
     let leader = nodes.iter().position(Up::leads).unwrap();
     let target_id = nodes[1 - leader].id();
-    let maintenance = |at: usize| MaintenanceClient::connect(format!("http://{}", machines[at].client));
+    let maintenance =
+        |at: usize| MaintenanceClient::connect(format!("http://{}", machines[at].client));
     let request = MoveLeaderRequest { target_id };
     let refused = maintenance(1 - leader)
         .await

@@ -16,7 +16,8 @@ fn stale_flags(machines: &[Machine], i: usize, listen: &str) -> Config {
     }
 }
 
-/// Gives every member an address at which nothing listens, the leader first. Each request goes to another member.
+/// Gives every member an address at which nothing listens, the leader first. Each request goes to
+/// another member.
 async fn update_all(nodes: &[Up]) -> Vec<String> {
     nodes[0].put("a", "1").await;
     let addresses: Vec<String> = nodes.iter().map(|_| free_address()).collect();
@@ -50,7 +51,10 @@ async fn all_serve(nodes: &[Up], addresses: &[String], value: &str) {
         let listed: Vec<_> = members.into_iter().map(|member| member.peer_urls).collect();
         assert_eq!(
             listed,
-            addresses.iter().map(|address| url(address)).collect::<Vec<_>>()
+            addresses
+                .iter()
+                .map(|address| url(address))
+                .collect::<Vec<_>>()
         );
     }
 }
@@ -74,7 +78,10 @@ fn identity(dir: &Path) -> String {
 
 async fn until_all_have_arrived(machines: &[Machine]) {
     let has_arrived = |machine: &Machine| !identity(&machine.dir).contains("former_peer_urls");
-    until("no former address is left", || machines.iter().all(has_arrived)).await;
+    until("no former address is left", || {
+        machines.iter().all(has_arrived)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

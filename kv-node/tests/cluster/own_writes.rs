@@ -46,7 +46,11 @@ async fn what_a_node_acknowledged_it_has_applied() {
 
             let revision = store.revision() - 1;
             up.ask(Command::Compact(Compact { revision })).await;
-            assert_eq!(store.with_state(|state| state.compacted()), revision, "on n{i}");
+            assert_eq!(
+                store.with_state(|state| state.compacted()),
+                revision,
+                "on n{i}"
+            );
         }
     }
     stop_all(nodes).await;

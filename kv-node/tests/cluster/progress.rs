@@ -20,7 +20,9 @@ async fn the_first_list_of_members_has_the_urls_of_the_node_that_makes_it() {
         let listed = cluster.member_list(MemberListRequest::default()).await;
         let members = listed.unwrap().into_inner().members;
         assert!(
-            members.iter().any(|member| member.client_ur_ls == [url.clone()]),
+            members
+                .iter()
+                .any(|member| member.client_ur_ls == [url.clone()]),
             "{members:?}"
         );
         up

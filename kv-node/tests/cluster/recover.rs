@@ -6,7 +6,10 @@ use super::*;
 
 fn args(survivors: &[&Machine], lost: &[&str], into: Option<&Machine>) -> Args {
     Args {
-        survivors: survivors.iter().map(|machine| machine.dir.clone()).collect(),
+        survivors: survivors
+            .iter()
+            .map(|machine| machine.dir.clone())
+            .collect(),
         lost: lost.iter().map(|name| (*name).to_owned()).collect(),
         into: into.map(|machine| machine.dir.clone()),
         yes: true,
@@ -31,14 +34,18 @@ async fn a_new_cluster_is_made_of_the_best_survivor() {
     until_equal(&nodes).await;
     let revision = nodes[0].node.store().revision();
     let running = refused(&args(&[&machines[1]], &["n2"], None));
-    assert!(running.contains("is in use by another process"), "{running}");
+    assert!(
+        running.contains("is in use by another process"),
+        "{running}"
+    );
     stop_all(nodes).await;
 
     let new = Machine::new(root.path(), "new");
     let both = [&machines[0], &machines[1]];
     // The last task of a stopped node may hold its store a little longer.
-    let is_closed =
-        || !refused(&args(&both, &["n2", "n3"], Some(&new))).contains("is in use by another process");
+    let is_closed = || {
+        !refused(&args(&both, &["n2", "n3"], Some(&new))).contains("is in use by another process")
+    };
     until("the stores are closed", is_closed).await;
     let possible = refused(&args(&both, &["n2", "n3"], Some(&new)));
     assert!(
@@ -81,15 +88,24 @@ async fn a_new_cluster_is_made_of_the_best_survivor() {
         .map(|(i, machine)| start(machine.config(&format!("o{i}"), join.clone())));
     let mut nodes = futures::future::join_all(joining).await;
     nodes.push(up);
-    until("three voters", || nodes.iter().all(|up| up.node.voters() == 3)).await;
+    until("three voters", || {
+        nodes.iter().all(|up| up.node.voters() == 3)
+    })
+    .await;
     until_equal(&nodes).await;
     let stranger = refusal(machines[3].config("n3", join.clone())).await;
     assert!(stranger.contains("cluster was replaced"), "{stranger}");
     stop_all(nodes).await;
 
-    // A return to the fenced data, at the address of a member of the successor, fences that in turn.
+    // A return to the fenced data, at the address of a member of the successor, fences that in
+    // turn.
     std::fs::rename(&new.dir, root.path().join("aside")).unwrap();
-    run(&args(&[&machines[3]], &["n0", "n1", "n2", "n4"], Some(&new))).unwrap();
+    run(&args(
+        &[&machines[3]],
+        &["n0", "n1", "n2", "n4"],
+        Some(&new),
+    ))
+    .unwrap();
     let up = start(new.config("n3", static_list(&machines))).await;
     assert_eq!(up.get("after").await, None);
     let abandoned = refusal(others[0].config("o0", join)).await;
@@ -114,13 +130,18 @@ async fn what_was_never_acknowledged_is_kept_too() {
     });
     let node = leader_up.node.clone();
     let before = node.status().last_log_index;
-    let unknown =
-        tokio::spawn(async move { node.propose(put, Instant::now() + Duration::from_secs(1)).await });
+    let unknown = tokio::spawn(async move {
+        node.propose(put, Instant::now() + Duration::from_secs(1))
+            .await
+    });
     let outcome = unknown.await.unwrap();
     let kept = leader_up.node.status().last_log_index > before;
     leader_up.stop().await;
     let new = Machine::new(root.path(), "new");
-    let lost: Vec<String> = (0..3).filter(|i| *i != leader).map(|i| format!("n{i}")).collect();
+    let lost: Vec<String> = (0..3)
+        .filter(|i| *i != leader)
+        .map(|i| format!("n{i}"))
+        .collect();
     let lost: Vec<&str> = lost.iter().map(String::as_str).collect();
     run(&args(&[&machines[leader]], &lost, Some(&new))).unwrap();
     let up = start(new.config(&format!("n{leader}"), static_list(&machines))).await;

@@ -37,13 +37,16 @@ async fn undo(launcher: &Launcher, nodes: &[Up], at: usize) -> u16 {
 
 /// Three nodes, of which the leader and one more are a version ahead of this build.
 async fn half_upgraded(flags: &[String]) -> (Launcher, Vec<Up>) {
-    let mut launcher =
-        Launcher::new(3).with_settings(|at, settings| settings.formats.protocol += u32::from(at > 0));
+    let mut launcher = Launcher::new(3)
+        .with_settings(|at, settings| settings.formats.protocol += u32::from(at > 0));
     launcher.flags.fill(flags.to_vec());
     let mut nodes = launcher.found().await;
     until_ready(&launcher.machines[0].client).await;
     nodes.remove(0).stop().await;
-    until("an upgraded node leads", || leader_of(&nodes, None).is_some()).await;
+    until("an upgraded node leads", || {
+        leader_of(&nodes, None).is_some()
+    })
+    .await;
     nodes.insert(0, start(&launcher, 0).await);
     until("all know each other's version", || {
         nodes.iter().all(|up| up.node.members_are_upgraded())
@@ -121,6 +124,9 @@ async fn one_member_with_the_flag_holds_back_the_format_of_all() {
     let settings = launcher.settings(2);
     let too_late = internals::run(settings.clone(), settings.env(), std::future::pending()).await;
     let message = with_causes(&too_late.unwrap_err());
-    assert!(message.contains("which release 0.1.1 cannot open"), "{message}");
+    assert!(
+        message.contains("which release 0.1.1 cannot open"),
+        "{message}"
+    );
     stop_all(nodes).await;
 }

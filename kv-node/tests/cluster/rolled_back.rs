@@ -1,6 +1,7 @@
 //! A member that returns with an older copy of its data directory.
 //!
-//! The simulation has the tests about the order of events: `tests/sim/src/scenarios/rolled_back.rs`.
+//! The simulation has the tests about the order of events:
+//! `tests/sim/src/scenarios/rolled_back.rs`.
 
 use kv_node::RunError;
 
@@ -14,7 +15,8 @@ fn copy_dir(from: &Path, to: &Path) {
     assert!(copied.unwrap().success());
 }
 
-/// Takes the last node out of `nodes`, and leaves its directory as it was before its latest writes. Returns its ID.
+/// Takes the last node out of `nodes`, and leaves its directory as it was before its latest writes.
+/// Returns its ID.
 async fn roll_back(nodes: &mut Vec<Up>, config: &Config) -> u64 {
     let dir = &config.data_dir;
     let copy = config.data_dir.with_extension("copy");
@@ -42,8 +44,14 @@ async fn roll_back(nodes: &mut Vec<Up>, config: &Config) -> u64 {
 
 /// Runs a node that must exit because the data of the member with this ID is an older copy.
 async fn assert_exits(config: Config, id: u64) {
-    let run = Box::pin(kv_node::run_node(config, Env::real(), std::future::pending()));
-    let ended = tokio::time::timeout(DEADLINE, run).await.expect("the node stops");
+    let run = Box::pin(kv_node::run_node(
+        config,
+        Env::real(),
+        std::future::pending(),
+    ));
+    let ended = tokio::time::timeout(DEADLINE, run)
+        .await
+        .expect("the node stops");
     assert!(
         matches!(ended, Err(RunError::RolledBack(same)) if same == id),
         "{ended:?}"
@@ -58,13 +66,15 @@ async fn a_member_that_found_its_cluster_replaces_itself_once_the_others_have_a_
     let mut nodes = futures::future::join_all((0..3).map(|i| start(config(i)))).await;
     let id = roll_back(&mut nodes, &config(2)).await;
 
-    // The node waits half an election timeout for its peers to report the rollback, so this timeout only ends a hung test.
+    // The node waits half an election timeout for its peers to report the rollback, so this timeout
+    // only ends a hung test.
     let listed = Config {
         election_timeout_ms: 2 * DEADLINE.as_millis() as u64,
         ..machines[2].config("n2", existing(&machines))
     };
     assert_exits(listed.clone(), id).await;
-    // The node waits ten election timeouts for a quorum of the others, which cannot exist while the second node is down.
+    // The node waits ten election timeouts for a quorum of the others, which cannot exist while the
+    // second node is down.
     let without_quorum = Config {
         heartbeat_interval_ms: 25,
         election_timeout_ms: 100,
@@ -83,7 +93,10 @@ async fn a_member_that_found_its_cluster_replaces_itself_once_the_others_have_a_
 
     let replaced = until("a new member has replaced the old one", || {
         let members = nodes[0].node.members();
-        members.len() == 3 && members.iter().all(|member| member.id != id && !member.is_learner)
+        members.len() == 3
+            && members
+                .iter()
+                .all(|member| member.id != id && !member.is_learner)
     });
     Box::pin(kv_node::run_node(config(2), Env::real(), replaced))
         .await

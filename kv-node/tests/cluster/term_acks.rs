@@ -1,4 +1,5 @@
-//! A follower that asks for a read index confirms the leader itself, but only if the two are a quorum.
+//! A follower that asks for a read index confirms the leader itself, but only if the two are a
+//! quorum.
 //!
 //! The simulation has the tests about the order of events: `tests/sim/src/scenarios/term_acks.rs`.
 
@@ -23,7 +24,10 @@ async fn two_of_five_voters_serve_no_read() {
             Passage::Still
         }
     });
-    let read = nodes[follower].node.read_barrier(Instant::now() + DEADLINE).await;
+    let read = nodes[follower]
+        .node
+        .read_barrier(Instant::now() + DEADLINE)
+        .await;
     assert_eq!(read, Err(kv_node::ReadBarrierError::NoLeader));
     switches.heal();
     stop_all(nodes).await;

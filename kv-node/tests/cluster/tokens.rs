@@ -46,7 +46,10 @@ impl Cluster {
         enable(&client).await;
         let token = client.login("root", "root's").await;
         for up in &nodes {
-            up.node.read_barrier(Instant::now() + DEADLINE).await.unwrap();
+            up.node
+                .read_barrier(Instant::now() + DEADLINE)
+                .await
+                .unwrap();
         }
         Cluster {
             nodes,
@@ -104,7 +107,10 @@ async fn a_token_in_use_is_valid_on_other_members_and_on_new_ones() {
     cluster.nodes.pop().unwrap().stop().await;
     assert_eq!(cluster.read_after(PAUSE, 0).await, Ok(()));
 
-    assert_eq!(cluster.read_after(2 * PAUSE, 1).await, Err(Code::Unauthenticated));
+    assert_eq!(
+        cluster.read_after(2 * PAUSE, 1).await,
+        Err(Code::Unauthenticated)
+    );
     stop_all(cluster.nodes).await;
 }
 
@@ -134,7 +140,9 @@ async fn requests_on_a_stream_keep_its_token_valid() {
 
     for _ in 0..3 {
         cluster.clock.advance(PAUSE);
-        requests.unbounded_send(LeaseKeepAliveRequest { id: 1 }).unwrap();
+        requests
+            .unbounded_send(LeaseKeepAliveRequest { id: 1 })
+            .unwrap();
         responses.message().await.unwrap();
     }
 

@@ -65,8 +65,8 @@ async fn start_with_log(
     start_in(env, config).await
 }
 
-/// A failed disk may never respond again. A quorum does not need the leader's own log, but waiting entries would
-/// fill the leader's memory.
+/// A failed disk may never respond again. A quorum does not need the leader's own log, but waiting
+/// entries would fill the leader's memory.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_disk_stands_still_hands_over() {
     let root = tempfile::tempdir().unwrap();
@@ -79,8 +79,8 @@ async fn a_leader_whose_disk_stands_still_hands_over() {
         .enumerate()
         .map(|(i, (machine, stuck))| {
             let stuck = stuck.clone();
-            // The leader transfers leadership after three election timeouts. Values below a second do not
-            // shorten that.
+            // The leader transfers leadership after three election timeouts. Values below a second
+            // do not shorten that.
             let config = Config {
                 election_timeout_ms: 1000,
                 ..machine.config(&format!("n{i}"), list.clone())
@@ -106,7 +106,10 @@ async fn a_leader_whose_disk_stands_still_hands_over() {
     let standstill = Standstill::of(&stuck[leader]);
     follower.put("k", "the others have it").await;
     until("another node leads", || {
-        nodes.iter().enumerate().any(|(i, up)| i != leader && up.leads())
+        nodes
+            .iter()
+            .enumerate()
+            .any(|(i, up)| i != leader && up.leads())
     })
     .await;
     follower.put("k", "and go on").await;
@@ -213,7 +216,11 @@ async fn a_full_quota_raises_an_alarm_that_clears_automatically() {
         }),
         Command::Compact(kv_core::Compact { revision: 4 }),
     ] {
-        let outcome = up.node.propose(command, Instant::now() + DEADLINE).await.unwrap();
+        let outcome = up
+            .node
+            .propose(command, Instant::now() + DEADLINE)
+            .await
+            .unwrap();
         outcome.result.unwrap();
     }
     until("the alarm is cleared", || up.node.alarms().is_empty()).await;

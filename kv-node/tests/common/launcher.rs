@@ -1,4 +1,5 @@
-//! Starts the nodes of a cluster, each from flags, settings and an environment that the test can change.
+//! Starts the nodes of a cluster, each from flags, settings and an environment that the test can
+//! change.
 
 use clap::{Args as _, FromArgMatches as _};
 use futures::future::{BoxFuture, join_all};
@@ -19,7 +20,8 @@ use super::{
 /// Changes something of the node with this index, before each of its starts.
 type Adjustment<T> = Box<dyn Fn(usize, &mut T) + Send + Sync>;
 
-/// The machines `n0`, `n1`, … and what their nodes start with. It owns their data, so it must outlive the nodes.
+/// The machines `n0`, `n1`, … and what their nodes start with. It owns their data, so it must
+/// outlive the nodes.
 ///
 /// ```ignore
 /// let mut launcher = Launcher::new(3).with_settings(|_, settings| settings.quota_bytes = 100_000);
@@ -29,7 +31,8 @@ type Adjustment<T> = Box<dyn Fn(usize, &mut T) + Send + Sync>;
 /// nodes.push(launcher.start(2).await);
 /// ```
 ///
-/// For a change to one start only, pass [`Launcher::env`] and [`Launcher::settings`] to [`start_in`].
+/// For a change to one start only, pass [`Launcher::env`] and [`Launcher::settings`] to
+/// [`start_in`].
 pub(crate) struct Launcher {
     pub(crate) machines: Vec<Machine>,
     /// Further flags for each node. They win over those of the launcher.
@@ -70,7 +73,10 @@ impl Launcher {
     }
 
     /// Replaces the disk, the network or the clocks of nodes.
-    pub(crate) fn with_env(mut self, adjust: impl Fn(usize, &mut Env) + Send + Sync + 'static) -> Launcher {
+    pub(crate) fn with_env(
+        mut self,
+        adjust: impl Fn(usize, &mut Env) + Send + Sync + 'static,
+    ) -> Launcher {
         self.env.push(Box::new(adjust));
         self
     }
@@ -117,17 +123,25 @@ impl Launcher {
                 format!("--bootstrap-expect={founders}"),
             ];
         }
-        let members = peers.enumerate().map(|(at, peer)| format!("n{at}=http://{peer}"));
+        let members = peers
+            .enumerate()
+            .map(|(at, peer)| format!("n{at}=http://{peer}"));
         [
-            format!("--initial-cluster={}", members.collect::<Vec<_>>().join(",")),
+            format!(
+                "--initial-cluster={}",
+                members.collect::<Vec<_>>().join(",")
+            ),
             format!("--initial-cluster-token={TOKEN}"),
         ]
     }
 
-    /// The settings for the next start of a node. They also depend on what its data directory remembers.
+    /// The settings for the next start of a node. They also depend on what its data directory
+    /// remembers.
     pub(crate) fn settings(&self, at: usize) -> Settings {
         let mut settings = internals::settings(self.args(at)).unwrap();
-        self.settings.iter().for_each(|adjust| adjust(at, &mut settings));
+        self.settings
+            .iter()
+            .for_each(|adjust| adjust(at, &mut settings));
         settings
     }
 

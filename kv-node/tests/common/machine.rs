@@ -10,12 +10,13 @@ use kv_node::{AuthOptions, Bootstrap, Browsers, Config, CorruptionChecks, Limits
 
 use super::free_address;
 
-/// A leader whose connections close is replaced after about two heartbeat intervals, whatever the election timeout is.
+/// A leader whose connections close is replaced after about two heartbeat intervals, whatever the
+/// election timeout is.
 pub(super) const HEARTBEAT_INTERVAL_MS: u64 = 75;
 /// Long enough that a busy machine causes no election.
 pub(crate) const ELECTION_TIMEOUT_MS: u64 = 2000;
-/// For tests that wait for several election timeouts, as until a lost quorum is noticed. They must tolerate an election at
-/// any time.
+/// For tests that wait for several election timeouts, as until a lost quorum is noticed. They must
+/// tolerate an election at any time.
 pub(crate) const SHORT_ELECTION_TIMEOUT_MS: u64 = 300;
 /// Far below the default, so that a few hundred writes purge the log.
 pub(super) const SNAPSHOT_COUNT: u64 = 50;
@@ -37,8 +38,9 @@ impl Machine {
         }
     }
 
-    /// A node as a program describes it, without flags. It is for tests in which a machine starts under other names or
-    /// with other lists of members than [`Launcher`](super::Launcher) would give it.
+    /// A node as a program describes it, without flags. It is for tests in which a machine starts
+    /// under other names or with other lists of members than [`Launcher`](super::Launcher) would
+    /// give it.
     pub(crate) fn config(&self, name: &str, bootstrap: Bootstrap) -> Config {
         Config {
             name: name.to_owned(),
@@ -96,5 +98,7 @@ pub(crate) fn dynamic(machines: &[Machine], expect: usize) -> Bootstrap {
 
 /// Machines with the directories `n0`, `n1`, …
 pub(crate) fn machines(root: &Path, count: usize) -> Vec<Machine> {
-    (0..count).map(|i| Machine::new(root, &format!("n{i}"))).collect()
+    (0..count)
+        .map(|i| Machine::new(root, &format!("n{i}")))
+        .collect()
 }

@@ -31,15 +31,19 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 /// Pause between two checks of a condition.
 pub(crate) const POLL: Duration = Duration::from_millis(10);
 
-/// Runs a test in a child process, for tests of process-wide state: `cargo test` runs all tests of a binary in one
-/// process. `name` is the full name of the calling test, with its module.
+/// Runs a test in a child process, for tests of process-wide state: `cargo test` runs all tests of
+/// a binary in one process. `name` is the full name of the calling test, with its module.
 pub(crate) async fn in_own_process(name: &str, test: impl AsyncFnOnce()) {
     const IS_CHILD: &str = "QUORATE_TEST_OWN_PROCESS";
     if env::var_os(IS_CHILD).is_some() {
         return test().await;
     }
     let mut child = Command::new(env::current_exe().unwrap());
-    let output = child.args(["--exact", name]).env(IS_CHILD, "1").output().unwrap();
+    let output = child
+        .args(["--exact", name])
+        .env(IS_CHILD, "1")
+        .output()
+        .unwrap();
     let printed = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
     // With a wrong name, the child would succeed without running a test.
@@ -63,7 +67,8 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Waits until a node that is starting reports on its port for clients or metrics that it waits for `what`.
+/// Waits until a node that is starting reports on its port for clients or metrics that it waits for
+/// `what`.
 pub(crate) async fn until_waiting_for(what: &str, address: &str) {
     let url = format!("http://{address}/readyz");
     let deadline = Instant::now() + DEADLINE;
@@ -75,7 +80,10 @@ pub(crate) async fn until_waiting_for(what: &str, address: &str) {
         if said.contains(what) {
             return;
         }
-        assert!(Instant::now() < deadline, "it does not wait for {what:?}: {said}");
+        assert!(
+            Instant::now() < deadline,
+            "it does not wait for {what:?}: {said}"
+        );
         tokio::time::sleep(POLL).await;
     }
 }
@@ -88,7 +96,10 @@ pub(crate) async fn until_ready(address: &str) {
         .await
         .and_then(reqwest::Response::error_for_status)
     {
-        assert!(Instant::now() < deadline, "it does not become ready: {error}");
+        assert!(
+            Instant::now() < deadline,
+            "it does not become ready: {error}"
+        );
         tokio::time::sleep(POLL).await;
     }
 }

@@ -43,7 +43,8 @@ struct Board {
     waiting: Vec<Waker>,
     /// By the peer port of the receiver.
     sent_bytes: BTreeMap<u16, usize>,
-    /// Until the rule is replaced, nothing more reaches this peer port once it has been sent so many bytes.
+    /// Until the rule is replaced, nothing more reaches this peer port once it has been sent so
+    /// many bytes.
     allowance: Option<(u16, usize)>,
     /// The bytes sent over each open connection, by the peer port that it leads to.
     lines: BTreeMap<u16, Vec<Weak<AtomicUsize>>>,
@@ -93,12 +94,19 @@ impl Switches {
 
     /// Number of bytes sent to a node. Some may not have arrived.
     pub(crate) fn sent_bytes(&self, to: u16) -> usize {
-        self.0.lock().unwrap().sent_bytes.get(&to).copied().unwrap_or(0)
+        self.0
+            .lock()
+            .unwrap()
+            .sent_bytes
+            .get(&to)
+            .copied()
+            .unwrap_or(0)
     }
 
     /// Waits until the connections that have sent more than `bytes` to a node are closed.
     ///
-    /// A connection that opens while data is held back may never close: unlike a socket, it cannot even buffer its first bytes.
+    /// A connection that opens while data is held back may never close: unlike a socket, it cannot
+    /// even buffer its first bytes.
     pub(crate) async fn until_closed(&self, to: u16, bytes: usize) {
         let lines = self.0.lock().unwrap().lines.remove(&to).unwrap_or_default();
         until("the connections are closed", || {
@@ -130,28 +138,30 @@ impl Switches {
         Arc::new(move |endpoint: Endpoint, _| {
             let to = endpoint.uri().port_u16().unwrap();
             let switches = switches.clone();
-            over_http2(endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
-                let switches = switches.clone();
-                async move {
-                    let stream = TcpStream::connect(("127.0.0.1", to)).await?;
-                    stream.set_nodelay(true)?;
-                    let sent_bytes = Arc::default();
-                    let mut board = switches.0.lock().unwrap();
-                    board
-                        .lines
-                        .entry(to)
-                        .or_default()
-                        .push(Arc::downgrade(&sent_bytes));
-                    drop(board);
-                    Ok::<_, io::Error>(TokioIo::new(Line {
-                        stream,
-                        switches,
-                        from,
-                        to,
-                        sent_bytes,
-                    }))
-                }
-            })))
+            over_http2(
+                endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
+                    let switches = switches.clone();
+                    async move {
+                        let stream = TcpStream::connect(("127.0.0.1", to)).await?;
+                        stream.set_nodelay(true)?;
+                        let sent_bytes = Arc::default();
+                        let mut board = switches.0.lock().unwrap();
+                        board
+                            .lines
+                            .entry(to)
+                            .or_default()
+                            .push(Arc::downgrade(&sent_bytes));
+                        drop(board);
+                        Ok::<_, io::Error>(TokioIo::new(Line {
+                            stream,
+                            switches,
+                            from,
+                            to,
+                            sent_bytes,
+                        }))
+                    }
+                })),
+            )
         })
     }
 }
@@ -167,7 +177,10 @@ struct Line {
 }
 
 impl Line {
-    fn open(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut TcpStream>>> {
+    fn open(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<Pin<&mut TcpStream>>> {
         let line = self.get_mut();
         match line.switches.passage(line.from, line.to, context) {
             Passage::Open => Poll::Ready(Ok(Pin::new(&mut line.stream))),

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, maybe_done};
-use kv_core::{Command, Compare, CompareResult, CompareTarget, KeyValue, Op, Put, Range, Response, Txn};
+use kv_core::{
+    Command, Compare, CompareResult, CompareTarget, KeyValue, Op, Put, Range, Response, Txn,
+};
 use kv_node::{
     Env, Node, ProposeError, ReadBarrierError, Running,
     internals::{self, Settings},
@@ -12,7 +14,8 @@ use tokio::time::Instant;
 
 use super::{DEADLINE, Machine, POLL, static_list, until};
 
-/// How many writes [`Up::put_keys`] has in progress. It is below the snapshot count, so that snapshots are taken meanwhile.
+/// How many writes [`Up::put_keys`] has in progress. It is below the snapshot count, so that
+/// snapshots are taken meanwhile.
 const CONCURRENT_PUTS: usize = 25;
 
 /// A running node.
@@ -47,8 +50,9 @@ impl Up {
 
     /// Writes a key in exactly one revision, even if the leader changes meanwhile.
     ///
-    /// A proposal with an unknown outcome can still be applied after a read has missed it. Each attempt therefore requires
-    /// that the key is unchanged, so at most one of them takes effect. Nobody else may write the key at the same time.
+    /// A proposal with an unknown outcome can still be applied after a read has missed it. Each
+    /// attempt therefore requires that the key is unchanged, so at most one of them takes effect.
+    /// Nobody else may write the key at the same time.
     pub(crate) async fn put(&self, key: &str, value: &(impl AsRef<[u8]> + ?Sized)) {
         let give_up = Instant::now() + DEADLINE;
         let value = value.as_ref();
@@ -57,7 +61,10 @@ impl Up {
         loop {
             match self.node.propose(put.clone(), give_up).await {
                 Ok(outcome) => {
-                    if let Response::Txn { succeeded: true, .. } = outcome.result.unwrap() {
+                    if let Response::Txn {
+                        succeeded: true, ..
+                    } = outcome.result.unwrap()
+                    {
                         return;
                     }
                 }
@@ -66,7 +73,11 @@ impl Up {
                     "{key}: {error}"
                 ),
             }
-            if let Some(written) = self.read(key).await.filter(|kv| kv.mod_revision != mod_revision) {
+            if let Some(written) = self
+                .read(key)
+                .await
+                .filter(|kv| kv.mod_revision != mod_revision)
+            {
                 assert!(written.value == value, "{key} has another writer");
                 return;
             }
@@ -83,13 +94,16 @@ impl Up {
         }
     }
 
-    /// Executes a command once there is a leader. Unlike [`Up::put`], it panics if the outcome is unknown.
+    /// Executes a command once there is a leader. Unlike [`Up::put`], it panics if the outcome is
+    /// unknown.
     pub(crate) async fn ask(&self, command: Command) -> Response {
         let give_up = Instant::now() + DEADLINE;
         loop {
             match self.node.propose(command.clone(), give_up).await {
                 // The command was not executed, so it can be proposed again.
-                Err(ProposeError::NoLeader) if Instant::now() < give_up => tokio::time::sleep(POLL).await,
+                Err(ProposeError::NoLeader) if Instant::now() < give_up => {
+                    tokio::time::sleep(POLL).await
+                }
                 outcome => return outcome.unwrap().result.unwrap(),
             }
         }
@@ -122,7 +136,8 @@ impl Up {
     }
 }
 
-/// A put that has no effect unless the key was last changed at `mod_revision`, which is 0 for a missing key.
+/// A put that has no effect unless the key was last changed at `mod_revision`, which is 0 for a
+/// missing key.
 fn put_if_unchanged(key: &str, value: &[u8], mod_revision: i64) -> Command {
     let key = Bytes::copy_from_slice(key.as_bytes());
     let unchanged = Compare {
@@ -172,9 +187,10 @@ pub(crate) async fn until_equal(nodes: &[Up]) {
 
 /// Stops nodes without waiting for a timeout.
 ///
-/// A leader that stops waits up to an election timeout for a follower to take over. If nodes stopped one after another,
-/// the last one would always wait that long. So the followers begin to stop, which they do without a leader transfer,
-/// and are not polled again until the leader has transferred its leadership to one of them.
+/// A leader that stops waits up to an election timeout for a follower to take over. If nodes
+/// stopped one after another, the last one would always wait that long. So the followers begin to
+/// stop, which they do without a leader transfer, and are not polled again until the leader has
+/// transferred its leadership to one of them.
 pub(crate) async fn stop_all(nodes: Vec<Up>) {
     let (leaders, followers): (Vec<Up>, Vec<Up>) = nodes.into_iter().partition(Up::leads);
     let mut stopping: Vec<_> = followers

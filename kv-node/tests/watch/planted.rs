@@ -1,5 +1,5 @@
-//! Checks that the property test of watches finds the known mistakes in watches (tests/planted). Each mistake is
-//! enabled in a separate process.
+//! Checks that the property test of watches finds the known mistakes in watches (tests/planted).
+//! Each mistake is enabled in a separate process.
 
 use std::{env, process::Command};
 
@@ -16,7 +16,12 @@ const MISTAKE: &str = "QUORATE_TEST_MISTAKE";
 #[ignore = "enables a mistake for the rest of the process"]
 fn make_a_mistake() {
     let name = env::var(MISTAKE).unwrap();
-    plant(*MISTAKES.iter().find(|mistake| mistake.name == name).unwrap());
+    plant(
+        *MISTAKES
+            .iter()
+            .find(|mistake| mistake.name == name)
+            .unwrap(),
+    );
     let config = ProptestConfig {
         cases: 96,
         failure_persistence: None,

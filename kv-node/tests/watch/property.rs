@@ -1,9 +1,9 @@
-//! The guarantees of watches, for any order of writes, compactions, replaced stores and reads: every event is
-//! delivered exactly once and in order, revisions are complete, previous values are correct, and progress
-//! notifications are never ahead.
+//! The guarantees of watches, for any order of writes, compactions, replaced stores and reads:
+//! every event is delivered exactly once and in order, revisions are complete, previous values are
+//! correct, and progress notifications are never ahead.
 //!
-//! There is one log, and two nodes that have applied different parts of it. Watches move from one node to the
-//! other, as after the loss of a node or a leader, and continue where they were.
+//! There is one log, and two nodes that have applied different parts of it. Watches move from one
+//! node to the other, as after the loss of a node or a leader, and continue where they were.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -23,7 +23,9 @@ use proptest::{
 /// The steps that violate a guarantee.
 pub(crate) fn check(config: ProptestConfig) -> Result<(), TestError<Vec<Step>>> {
     TestRunner::new(config).run(&prop::collection::vec(step(), 1..60), |steps| {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .unwrap();
         runtime.block_on(async {
             let mut world = World::new();
             steps.into_iter().for_each(|step| world.take(step));
@@ -65,8 +67,8 @@ fn key() -> impl Strategy<Value = Bytes> {
 
 fn put() -> impl Strategy<Value = Put> {
     // Large values fill an inbox quickly.
-    let value =
-        prop_oneof![4 => 1..40_usize, 1 => Just(300_000)].prop_map(|bytes| Bytes::from(vec![b'v'; bytes]));
+    let value = prop_oneof![4 => 1..40_usize, 1 => Just(300_000)]
+        .prop_map(|bytes| Bytes::from(vec![b'v'; bytes]));
     (key(), value).prop_map(|(key, value)| Put {
         key,
         value,
@@ -202,7 +204,9 @@ impl World {
             }
             Step::Follow(node, entries) => self.nodes[node].follow(&self.log, entries),
             Step::Replace(node) => self.nodes[node].replace(&self.all, self.log.len()),
-            Step::Sweep(node) => while self.nodes[node].store.sweep_step().unwrap() == SweepStep::Removed {},
+            Step::Sweep(node) => {
+                while self.nodes[node].store.sweep_step().unwrap() == SweepStep::Removed {}
+            }
             Step::Watch {
                 feed,
                 mut spec,
@@ -210,7 +214,8 @@ impl World {
             } => {
                 let node = self.node(feed);
                 // 0 would mean now.
-                spec.start_revision = start.map_or(0, |start| (node.hub.published() + start).max(1));
+                spec.start_revision =
+                    start.map_or(0, |start| (node.hub.published() + start).max(1));
                 let through = match spec.start_revision {
                     0 => node.store.revision(),
                     start => start - 1,
@@ -298,11 +303,15 @@ impl World {
                     self.wanted(&watched.spec, watched.through + 1..=through)
                 );
                 if watched.spec.previous {
-                    events.iter().for_each(|event| self.check_previous(feed, event));
+                    events
+                        .iter()
+                        .for_each(|event| self.check_previous(feed, event));
                 }
                 self.watched.get_mut(&(feed, watch)).unwrap().through = through;
             }
-            Notification::Compacted { watch, compacted, .. } => {
+            Notification::Compacted {
+                watch, compacted, ..
+            } => {
                 let watched = self.watched.remove(&(feed, watch)).unwrap();
                 assert_eq!(compacted, self.node(feed).store.compacted());
                 assert!(
@@ -322,12 +331,14 @@ impl World {
             Some((_, Record::Put(kv))) => Some(kv),
             _ => None,
         };
-        let created = matches!(&event.record, Record::Put(kv) if kv.create_revision == event.at.main);
+        let created =
+            matches!(&event.record, Record::Put(kv) if kv.create_revision == event.at.main);
         let may_be_none = created || self.node(feed).store.compacted() >= event.at.main;
         assert!(event.previous() == expected || (may_be_none && event.previous().is_none()));
     }
 
-    /// Checks that every event has been delivered, once all nodes have applied the whole log and all feeds are read.
+    /// Checks that every event has been delivered, once all nodes have applied the whole log and
+    /// all feeds are read.
     fn end(mut self) {
         for node in &mut self.nodes {
             node.follow(&self.log, self.log.len());

@@ -1,7 +1,8 @@
-//! Keeps responses of web apps and services for a moment, if they allow it with `Cache-Control: s-maxage=SECONDS` (RFC 9111).
+//! Keeps responses of web apps and services for a moment, if they allow it with
+//! `Cache-Control: s-maxage=SECONDS` (RFC 9111).
 //!
-//! Caching takes most of the load of a popular page off its service. Nothing is revalidated, and nothing
-//! stale is sent.
+//! Caching takes most of the load of a popular page off its service. Nothing is revalidated, and
+//! nothing stale is sent.
 
 mod page;
 mod recording;
@@ -40,7 +41,8 @@ pub(crate) struct Slot<'a> {
     asked: Asked<'a>,
     address: Address<'a>,
     requested: Version,
-    /// Whether the pages of the address are removed when this is dropped. That includes a write whose client has left.
+    /// Whether the pages of the address are removed when this is dropped. That includes a write
+    /// whose client has left.
     invalidates: bool,
     /// Whether the client has refused a page that others still get.
     is_reload: bool,
@@ -104,7 +106,8 @@ impl Slot<'_> {
         response
     }
 
-    /// Passes on the response of the service. It is kept if it allows that, and removes the pages that it makes invalid.
+    /// Passes on the response of the service. It is kept if it allows that, and removes the pages
+    /// that it makes invalid.
     pub(crate) fn answered<B: Body>(mut self, response: Response<B>) -> Response<Recorded<B>> {
         let status = response.status();
         if !self.asked.request.method.is_safe() {
@@ -119,7 +122,8 @@ impl Slot<'_> {
         } else if let Some(recording) = self.record(&response) {
             return response.map(|body| Recorded::new(body, recording));
         } else if self.is_reload && self.asked.request.method == Method::GET {
-            // The client must not get the older page again after it has seen that it is gone or no longer shared.
+            // The client must not get the older page again after it has seen that it is gone or no
+            // longer shared.
             self.invalidates = matches!(status.as_u16(), 200..=303 | 307 | 308 | 404 | 410);
         }
         response.map(Recorded::not)
@@ -150,11 +154,14 @@ impl Slot<'_> {
             requested: self.requested,
             page,
             body: Vec::new(),
-            memory: Arc::clone(&self.cache.memory).try_acquire_many_owned(0).ok()?,
+            memory: Arc::clone(&self.cache.memory)
+                .try_acquire_many_owned(0)
+                .ok()?,
         })
     }
 
-    /// The address that a link in the response leads to, unless it is on another host (RFC 9111, 4.4).
+    /// The address that a link in the response leads to, unless it is on another host (RFC 9111,
+    /// 4.4).
     fn linked(&self, link: &HeaderValue) -> Option<Address<'_>> {
         let link = link.to_str().ok()?.split('#').next()?;
         let own = self.asked.request.uri.path();
@@ -176,7 +183,10 @@ impl Slot<'_> {
             let mut own = [&*self.address.host].into_iter().chain(forwarded);
             own.any(|own| own.eq_ignore_ascii_case(host))
         };
-        let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+        let query = uri
+            .query()
+            .map(|query| format!("?{query}"))
+            .unwrap_or_default();
         uri.authority()
             .is_none_or(|host| is_own(host.as_str()))
             .then(|| Address {

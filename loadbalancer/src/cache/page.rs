@@ -64,7 +64,13 @@ impl Page {
     pub(super) fn new(asked: Asked<'_>, status: StatusCode, headers: &HeaderMap) -> Option<Page> {
         let freshness = Freshness::of(status, headers)?;
         let with_values = |name: HeaderName| {
-            let values = asked.request.headers.get_all(&name).iter().map(copied).collect();
+            let values = asked
+                .request
+                .headers
+                .get_all(&name)
+                .iter()
+                .map(copied)
+                .collect();
             (name, values)
         };
         Some(Page {
@@ -72,7 +78,10 @@ impl Page {
                 pool: asked.pool,
                 is_secure: asked.visitor.is_secure,
                 site: asked.visitor.site().to_vec(),
-                headers: rules::varies(headers)?.into_iter().map(with_values).collect(),
+                headers: rules::varies(headers)?
+                    .into_iter()
+                    .map(with_values)
+                    .collect(),
             },
             status,
             headers: headers
@@ -119,14 +128,16 @@ impl Page {
     pub(super) fn is_for(&self, asked: Asked<'_>) -> bool {
         let own = &self.variant;
         let headers = &asked.request.headers;
-        (own.pool, own.is_secure, &*own.site) == (asked.pool, asked.visitor.is_secure, asked.visitor.site())
+        (own.pool, own.is_secure, &*own.site)
+            == (asked.pool, asked.visitor.is_secure, asked.visitor.site())
             && own
                 .headers
                 .iter()
                 .all(|(name, values)| headers.get_all(name).iter().eq(values))
     }
 
-    /// The response to a GET or HEAD request. `None` if the page is too old, at least for this client.
+    /// The response to a GET or HEAD request. `None` if the page is too old, at least for this
+    /// client.
     pub(super) fn respond(&self, request: &Parts) -> Option<Response<Bytes>> {
         let age = self.age();
         let lifetime = self.freshness.lifetime;
@@ -140,7 +151,9 @@ impl Page {
                 .iter()
                 .filter(|(name, _)| NOT_MODIFIED.contains(name));
             *response.status_mut() = StatusCode::NOT_MODIFIED;
-            *response.headers_mut() = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
+            *response.headers_mut() = kept
+                .map(|(name, value)| (name.clone(), value.clone()))
+                .collect();
         } else {
             *response.status_mut() = self.status;
             *response.headers_mut() = self.headers.clone();
@@ -159,7 +172,8 @@ impl Page {
     }
 }
 
-/// Copies a header value into a separate allocation. The original is part of a buffer of 8 KiB or more, which would stay in memory.
+/// Copies a header value into a separate allocation. The original is part of a buffer of 8 KiB or
+/// more, which would stay in memory.
 fn copied(value: &HeaderValue) -> HeaderValue {
     HeaderValue::from_bytes(value.as_bytes()).unwrap_or_else(|_| value.clone())
 }

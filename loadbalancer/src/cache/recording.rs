@@ -1,4 +1,5 @@
-//! Copies a response into the cache while it passes to its client, so that a stream is never held back.
+//! Copies a response into the cache while it passes to its client, so that a stream is never held
+//! back.
 
 use std::pin::Pin;
 use std::sync::Arc;

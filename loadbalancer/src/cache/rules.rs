@@ -3,26 +3,37 @@
 use std::time::Duration;
 
 use http::header::{
-    AGE, AUTHORIZATION, CACHE_CONTROL, CONNECTION, ETAG, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH,
-    IF_RANGE, IF_UNMODIFIED_SINCE, LAST_MODIFIED, PRAGMA, RANGE, SET_COOKIE, UPGRADE, VARY,
+    AGE, AUTHORIZATION, CACHE_CONTROL, CONNECTION, ETAG, IF_MATCH, IF_MODIFIED_SINCE,
+    IF_NONE_MATCH, IF_RANGE, IF_UNMODIFIED_SINCE, LAST_MODIFIED, PRAGMA, RANGE, SET_COOKIE,
+    UPGRADE, VARY,
 };
 use http::{HeaderMap, HeaderName, StatusCode};
 
 use crate::headers::tokens;
 use crate::visitor::names_client;
 
-/// Services can allow years, for caches that they can empty after a release. This one cannot be emptied.
+/// Services can allow years, for caches that they can empty after a release. This one cannot be
+/// emptied.
 pub(super) const LIFETIME_MAX: Duration = Duration::from_secs(60);
 
-/// Statuses that describe an address. Others, such as 400, 403 and 429, are about one request, and server errors should not last.
+/// Statuses that describe an address. Others, such as 400, 403 and 429, are about one request, and
+/// server errors should not last.
 const STATUSES: [u16; 14] = [
     200, 203, 204, 300, 301, 302, 303, 307, 308, 404, 405, 410, 414, 451,
 ];
 
-/// Requests with one of these headers are for the service: they have credentials, or want only a part or a certain version.
-const FOR_SERVICE: [HeaderName; 5] = [AUTHORIZATION, IF_MATCH, IF_RANGE, IF_UNMODIFIED_SINCE, RANGE];
+/// Requests with one of these headers are for the service: they have credentials, or want only a
+/// part or a certain version.
+const FOR_SERVICE: [HeaderName; 5] = [
+    AUTHORIZATION,
+    IF_MATCH,
+    IF_RANGE,
+    IF_UNMODIFIED_SINCE,
+    RANGE,
+];
 
-/// Other options in `Connection` remove headers, so the service would not get what `Vary` is compared with.
+/// Other options in `Connection` remove headers, so the service would not get what `Vary` is
+/// compared with.
 const USUAL_OPTIONS: [&str; 5] = ["keep-alive", "close", "te", "upgrade", "http2-settings"];
 
 /// How long a response can be used.
@@ -46,9 +57,17 @@ impl Freshness {
             }
         }
         let lifetime = lifetime?;
-        let age = tokens(headers, &AGE).next().and_then(seconds).unwrap_or_default();
+        let age = tokens(headers, &AGE)
+            .next()
+            .and_then(seconds)
+            .unwrap_or_default();
         // A line that cannot be read may say `private`.
-        let is_text = |name| headers.get_all(name).iter().all(|line| line.to_str().is_ok());
+        let is_text = |name| {
+            headers
+                .get_all(name)
+                .iter()
+                .all(|line| line.to_str().is_ok())
+        };
         let is_for_all = STATUSES.contains(&status.as_u16())
             && !headers.contains_key(SET_COOKIE)
             && [CACHE_CONTROL, VARY].into_iter().all(is_text);
@@ -78,7 +97,8 @@ pub(super) fn is_plain(request: &HeaderMap) -> bool {
         && !directives(request).any(|(name, _)| name.eq_ignore_ascii_case("no-store"))
 }
 
-/// Whether a request accepts a response of this age. Browsers send `max-age=0` or `no-cache` when the user reloads a page.
+/// Whether a request accepts a response of this age. Browsers send `max-age=0` or `no-cache` when
+/// the user reloads a page.
 pub(super) fn accepts(request: &HeaderMap, age: Duration, lifetime: Duration) -> bool {
     if !request.contains_key(CACHE_CONTROL) {
         return !tokens(request, &PRAGMA).any(|pragma| pragma.eq_ignore_ascii_case("no-cache"));
@@ -103,7 +123,8 @@ pub(super) fn is_known(request: &HeaderMap, response: &HeaderMap) -> bool {
     let own = elements(response, &ETAG)
         .next()
         .map(|tag| tag.trim_start_matches("W/"));
-    elements(request, &IF_NONE_MATCH).any(|tag| tag == "*" || Some(tag.trim_start_matches("W/")) == own)
+    elements(request, &IF_NONE_MATCH)
+        .any(|tag| tag == "*" || Some(tag.trim_start_matches("W/")) == own)
 }
 
 /// The names and values in `Cache-Control`.
@@ -115,7 +136,10 @@ fn directives(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// The elements of a list in which commas can be quoted.
-fn elements<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> + use<'a> {
+fn elements<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+) -> impl Iterator<Item = &'a str> + use<'a> {
     let lines = headers
         .get_all(name)
         .into_iter()
@@ -173,8 +197,15 @@ mod tests {
             ("s-maxage=5\ncache-control: private, note=é", None),
             ("s-maxage=5\nset-cookie: user=ann", None),
         ] {
-            let freshness = Freshness::of(StatusCode::OK, &headers(&format!("cache-control: {response}")));
-            assert_eq!(freshness.map(|it| it.lifetime.as_secs()), expected, "{response}");
+            let freshness = Freshness::of(
+                StatusCode::OK,
+                &headers(&format!("cache-control: {response}")),
+            );
+            assert_eq!(
+                freshness.map(|it| it.lifetime.as_secs()),
+                expected,
+                "{response}"
+            );
         }
     }
 
@@ -192,7 +223,11 @@ mod tests {
             ("pragma: no-cache\ncache-control: max-age=4", true),
         ] {
             let [age, lifetime] = [3, 10].map(Duration::from_secs);
-            assert_eq!(accepts(&headers(request), age, lifetime), expected, "{request}");
+            assert_eq!(
+                accepts(&headers(request), age, lifetime),
+                expected,
+                "{request}"
+            );
         }
     }
 
@@ -205,9 +240,16 @@ mod tests {
             ("if-none-match: \"x\", W/\"a,b\"".into(), true),
             ("if-none-match: *".into(), true),
             (format!("if-modified-since: {date}"), true),
-            (format!("if-modified-since: {date}\nif-none-match: \"x\""), false),
+            (
+                format!("if-modified-since: {date}\nif-none-match: \"x\""),
+                false,
+            ),
         ] {
-            assert_eq!(is_known(&headers(&request), &response), expected, "{request}");
+            assert_eq!(
+                is_known(&headers(&request), &response),
+                expected,
+                "{request}"
+            );
         }
     }
 }

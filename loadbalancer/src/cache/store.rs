@@ -1,7 +1,8 @@
 //! The pages in the cache, by address.
 //!
-//! A response that was requested before a write can arrive after it. So writes are numbered, a request notes the latest number, and
-//! its response is dropped if the address has been written since.
+//! A response that was requested before a write can arrive after it. So writes are numbered, a
+//! request notes the latest number, and its response is dropped if the address has been written
+//! since.
 
 use std::borrow::Cow;
 use std::hash::{BuildHasher, RandomState};
@@ -16,7 +17,8 @@ use super::page::Page;
 
 /// Size of all pages together.
 pub(super) const BYTES_MAX: usize = 32 << 20;
-/// Pages per address, which differ in the headers that `Vary` names or in what a trusted proxy has said.
+/// Pages per address, which differ in the headers that `Vary` names or in what a trusted proxy has
+/// said.
 const VARIANTS_MAX: usize = 4;
 /// Each shard has an equal part of the memory, and all variants of an address must fit into one.
 const SHARDS: usize = 4;
@@ -106,7 +108,11 @@ impl Store {
     }
 
     /// The latest page that is wanted.
-    pub(super) fn find(&self, address: &Address<'_>, is_wanted: impl Fn(&Page) -> bool) -> Option<Arc<Page>> {
+    pub(super) fn find(
+        &self,
+        address: &Address<'_>,
+        is_wanted: impl Fn(&Page) -> bool,
+    ) -> Option<Arc<Page>> {
         self.pages
             .get(address)?
             .iter()
@@ -125,7 +131,11 @@ impl Store {
         let others = known
             .iter()
             .filter(|other| other.is_fresh() && !other.is_same_variant(&page));
-        let pages = [&page].into_iter().chain(others).take(VARIANTS_MAX).cloned();
+        let pages = [&page]
+            .into_iter()
+            .chain(others)
+            .take(VARIANTS_MAX)
+            .cloned();
         self.pages.insert(Key(address), pages.collect());
     }
 

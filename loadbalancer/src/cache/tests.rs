@@ -67,7 +67,8 @@ fn filled() -> Cache {
     cache
 }
 
-/// Answers the first request with these headers, and returns whether the next request gets that response.
+/// Answers the first request with these headers, and returns whether the next request gets that
+/// response.
 fn is_kept(first: Headers<'_>, response: Headers<'_>, next: Headers<'_>) -> bool {
     let cache = Cache::default();
     answer(Client::get(first).slot(&cache), 200, response, "page");
@@ -126,7 +127,8 @@ fn what_a_reload_finds_replaces_the_page() {
 #[test]
 fn an_address_has_its_four_latest_variants() {
     let cache = Cache::default();
-    let clients = ["de", "en", "es", "fr", "it"].map(|name| Client::get(&[("accept-language", name)]));
+    let clients =
+        ["de", "en", "es", "fr", "it"].map(|name| Client::get(&[("accept-language", name)]));
     let largest = "x".repeat(BODY_BYTES_MAX);
     for client in &clients {
         answer(
@@ -182,7 +184,11 @@ fn a_write_removes_the_pages_that_its_response_names() {
             let cache = filled();
             let write = Client::new(Method::POST, "/items/edit", &[]);
             answer(write.slot(&cache), 303, &[(name, link)], "");
-            assert_eq!(Client::get(&[]).is_hit(&cache), !is_removed, "{name}: {link}");
+            assert_eq!(
+                Client::get(&[]).is_hit(&cache),
+                !is_removed,
+                "{name}: {link}"
+            );
         }
     }
 }
@@ -201,7 +207,10 @@ async fn a_body_is_kept_only_whole_and_within_the_memory_for_recordings() {
         let client = Client::get(&[]);
         cache.memory = Arc::new(Semaphore::new(memory));
         let body = StreamBody::new(futures::stream::iter([data(), last]));
-        let response = Response::builder().header(SHARED.0, SHARED.1).body(body).unwrap();
+        let response = Response::builder()
+            .header(SHARED.0, SHARED.1)
+            .body(body)
+            .unwrap();
         let mut body = client.slot(&cache).answered(response).into_body();
         while body.frame().await.is_some() {}
         assert_eq!(client.is_hit(&cache), expected);

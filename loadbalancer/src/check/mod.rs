@@ -1,10 +1,10 @@
 //! Health checks of backends.
 //!
-//! A service with several paths has a backend for each path and instance. These share one check, so that the load on an
-//! instance does not grow with its paths.
+//! A service with several paths has a backend for each path and instance. These share one check, so
+//! that the load on an instance does not grow with its paths.
 //!
-//! A healthy node is also asked for its member id, to recognize a node with two addresses, and for its cluster id, to
-//! detect nodes of other clusters.
+//! A healthy node is also asked for its member id, to recognize a node with two addresses, and for
+//! its cluster id, to detect nodes of other clusters.
 
 mod probe;
 
@@ -24,8 +24,8 @@ use crate::login::{Login, is_refusal};
 use crate::services::{HealthPath, protocol_name};
 use crate::upstream::Dial;
 
-/// A healthy node is asked for its ids again after this many checks, because another node may have taken over its
-/// address.
+/// A healthy node is asked for its ids again after this many checks, because another node may have
+/// taken over its address.
 const IDENTIFY_EVERY: u32 = 20;
 
 /// Interval and timeout of health checks.
@@ -39,7 +39,9 @@ pub struct CheckTiming {
 
 /// Checks a web backend once.
 pub(crate) async fn once(dial: &Dial, health: Option<&HealthPath>, timeout: Duration) -> LastCheck {
-    Probe::new(Kind::Web, dial.clone(), health).run(timeout).await
+    Probe::new(Kind::Web, dial.clone(), health)
+        .run(timeout)
+        .await
 }
 
 /// The last result of a check. The check ends when nobody holds this any more.
@@ -124,9 +126,11 @@ impl Checks {
     }
 }
 
-/// Applies the results of its check to a backend. Notifies `changed` when its state or member id changes.
+/// Applies the results of its check to a backend. Notifies `changed` when its state or member id
+/// changes.
 ///
-/// A node reports its ids before its first successful check counts, so nodes of other clusters never get requests.
+/// A node reports its ids before its first successful check counts, so nodes of other clusters
+/// never get requests.
 pub(crate) async fn watch(
     backend: Arc<Backend>,
     mut results: Results,
@@ -196,9 +200,12 @@ pub(crate) async fn identify(dial: &Dial, timeout: Duration, login: &Login) -> O
     let channel = dial.channel(timeout)?;
     let (header, members) = match login.members(&channel).await {
         Ok(answer) => (answer.header?, answer.members),
-        // A node of another cluster rejects this cluster's tokens, so its ids must come from a call that needs none.
+        // A node of another cluster rejects this cluster's tokens, so its ids must come from a call
+        // that needs none.
         Err(status) if is_refusal(&status) => {
-            let answer = AuthClient::new(channel).auth_status(AuthStatusRequest {}).await;
+            let answer = AuthClient::new(channel)
+                .auth_status(AuthStatusRequest {})
+                .await;
             (answer.ok()?.into_inner().header?, Vec::new())
         }
         Err(_) => return None,

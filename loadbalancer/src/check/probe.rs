@@ -1,8 +1,8 @@
 //! One health check. Each uses a new connection, to verify that the backend still accepts them.
 //!
-//! A server that has not announced a path is asked for `/readyz`, or for `/health` if it lacks that, as etcd does. A web
-//! server may have neither, reject the `Host` of the check, or redirect to a login page, so it is healthy with any status
-//! below 500.
+//! A server that has not announced a path is asked for `/readyz`, or for `/health` if it lacks
+//! that, as etcd does. A web server may have neither, reject the `Host` of the check, or redirect
+//! to a login page, so it is healthy with any status below 500.
 
 use std::time::{Duration, Instant};
 
@@ -27,13 +27,15 @@ use crate::protocol::Protocol;
 use crate::services::HealthPath;
 use crate::upstream::Dial;
 
-/// How much of a response body is read. A server whose response is cut off logs an error, and error pages can be large.
+/// How much of a response body is read. A server whose response is cut off logs an error, and error
+/// pages can be large.
 const BODY_BYTES_MAX: usize = 256 << 10;
 /// How much of it appears in logs and on the stats page.
 const SHOWN_CHARS_MAX: usize = 160;
 /// Lets servers leave checks out of their logs.
 const USER_AGENT: &str = "quorate-health-check";
-/// The response header with which a server declares that slow requests never delay its health checks.
+/// The response header with which a server declares that slow requests never delay its health
+/// checks.
 const CONCURRENT: &str = "quorate-concurrent";
 /// The response header in which a node reports the ID of its Raft term, in hexadecimal.
 const TERM_ID: &str = "quorate-term-id";
@@ -93,8 +95,8 @@ impl Probe {
         let mut term_id = None;
         let (good, text, ended) = if self.dial.protocol == Protocol::Grpc {
             let verdict = tokio::time::timeout(timeout, ask_grpc(&self.dial, timeout)).await;
-            let (good, text) =
-                verdict.unwrap_or_else(|_| (false, format!("gRPC: no response within {timeout:?}")));
+            let (good, text) = verdict
+                .unwrap_or_else(|_| (false, format!("gRPC: no response within {timeout:?}")));
             (good, text, Instant::now())
         } else {
             match self.ask_http(started + timeout).await {
@@ -138,7 +140,9 @@ impl Probe {
         }
         match summary(&answer.body) {
             // The first line of a page says nothing.
-            line if line.is_empty() || line.starts_with('<') => (false, format!("{path} {}", answer.status)),
+            line if line.is_empty() || line.starts_with('<') => {
+                (false, format!("{path} {}", answer.status))
+            }
             line => (false, format!("{path} {status}: {line}")),
         }
     }
@@ -191,7 +195,11 @@ impl Probe {
         let is_http1 = self.dial.protocol == Protocol::Http;
         let alpn = if is_http1 { Alpn::Http1 } else { Alpn::Http2 };
         let stream = self.dial.tcp().await.map_err(CheckError::Connect)?;
-        let stream = self.dial.secure(stream, alpn).await.map_err(CheckError::Tls)?;
+        let stream = self
+            .dial
+            .secure(stream, alpn)
+            .await
+            .map_err(CheckError::Tls)?;
         // A backend that rejects the balancer's certificate sends the reason instead of a response.
         let (stream, first) = heard(stream);
         let result = if is_http1 {
@@ -223,14 +231,21 @@ impl Probe {
         &self,
         stream: Heard<Stream>,
     ) -> Result<(Response<Incoming>, Connection), CheckError> {
-        let scheme = if self.dial.tls.is_some() { "https" } else { "http" };
+        let scheme = if self.dial.tls.is_some() {
+            "https"
+        } else {
+            "http"
+        };
         let request = Request::get(format!("{scheme}://{}{}", self.dial.addr, self.path))
             .header(header::USER_AGENT, USER_AGENT)
             .body(Empty::<Bytes>::new())?;
         let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
         let (mut send, connection) = handshake.await.map_err(CheckError::Http2)?;
         let connection = AbortOnDropHandle::new(tokio::spawn(connection));
-        let response = send.send_request(request).await.map_err(CheckError::Http2)?;
+        let response = send
+            .send_request(request)
+            .await
+            .map_err(CheckError::Http2)?;
         Ok((response, connection))
     }
 }
@@ -278,8 +293,8 @@ fn judge_grpc(status: &tonic::Status) -> (bool, String) {
     }
 }
 
-/// The line that says most, shortened for display: the first failed check of `/readyz`, or else the first line that is not
-/// empty.
+/// The line that says most, shortened for display: the first failed check of `/readyz`, or else the
+/// first line that is not empty.
 fn summary(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
@@ -297,7 +312,10 @@ mod tests {
 
     #[test]
     fn shown_text_is_one_short_line() {
-        assert_eq!(summary(b"\n  [-] leader: none\x07\nmore"), "[-] leader: none");
+        assert_eq!(
+            summary(b"\n  [-] leader: none\x07\nmore"),
+            "[-] leader: none"
+        );
         assert_eq!(summary(&[b'x'; 1000]).len(), SHOWN_CHARS_MAX);
         assert_eq!(summary(b""), "");
         let failing = b"[+]running ok\n[-]leader failed: no leader\n[+]log ok\nfailed\n";

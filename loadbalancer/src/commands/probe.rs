@@ -75,7 +75,8 @@ impl Probe {
 
     /// What the check of the instance at `seed` has found, as an error unless it is healthy.
     ///
-    /// One healthy address of a host name is enough, as it is for the balancer: many servers listen on only one of those of `localhost`.
+    /// One healthy address of a host name is enough, as it is for the balancer: many servers listen
+    /// on only one of those of `localhost`.
     pub(super) async fn check(&self, seed: &Seed, instance: &Instance) -> Result<String, String> {
         let tls = match (&self.tls, seed.tls) {
             (_, false) => None,
@@ -88,11 +89,16 @@ impl Probe {
             let tls = tls.clone();
             let protocol = instance.protocol;
             async move {
-                let dial = Dial { addr, tls, protocol };
+                let dial = Dial {
+                    addr,
+                    tls,
+                    protocol,
+                };
                 Box::pin(check::once(&dial, instance.health.as_ref(), self.timeout)).await
             }
         };
-        let mut checks: FuturesUnordered<_> = addrs.into_iter().take(ADDRESSES_MAX).map(check).collect();
+        let mut checks: FuturesUnordered<_> =
+            addrs.into_iter().take(ADDRESSES_MAX).map(check).collect();
         // The last failure says most, because an address on which nothing listens fails first.
         let mut failure = format!("{} has no address", seed.host);
         while let Some(check) = checks.next().await {

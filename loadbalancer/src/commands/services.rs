@@ -16,7 +16,8 @@ use crate::services::{self, Announced, SERVICES};
 
 /// How many keys are listed.
 pub const KEYS_MAX: u32 = 1 << 16;
-/// How many instances are checked at the same time. Some systems allow a process only 256 open files.
+/// How many instances are checked at the same time. Some systems allow a process only 256 open
+/// files.
 const CHECKS_MAX: usize = 48;
 
 /// Everything below `services/`. The names of its fields are those of the JSON output.
@@ -120,7 +121,11 @@ pub async fn list(client: &Client, probe: &Probe) -> Result<Listing, Error> {
 /// What balancers ignore of the announcement with this key. `None` if it is not in the store.
 pub(super) async fn warnings_of(client: &Client, key: &str) -> Result<Option<Vec<Problem>>, Error> {
     let (valid, _) = parse(&client.range(all_keys()).await?.kvs);
-    let own = || warnings(&valid).into_iter().filter(|problem| problem.key == key);
+    let own = || {
+        warnings(&valid)
+            .into_iter()
+            .filter(|problem| problem.key == key)
+    };
     Ok(valid.contains_key(key.as_bytes()).then(|| own().collect()))
 }
 
@@ -149,7 +154,12 @@ fn parse(kvs: &[KeyValue]) -> (Announced, Vec<Problem>) {
 fn warnings(valid: &Announced) -> Vec<Problem> {
     let mut all = routes::refused(valid);
     for (key, announced) in valid {
-        all.extend(announced.ignored.iter().map(|why| (key.clone(), why.clone())));
+        all.extend(
+            announced
+                .ignored
+                .iter()
+                .map(|why| (key.clone(), why.clone())),
+        );
     }
     all.sort();
     all.into_iter().map(Problem::new).collect()

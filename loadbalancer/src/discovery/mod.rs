@@ -1,14 +1,15 @@
-//! Discovery: keeps the backends of a pool up to date, from the seeds, the announcements and, for storage nodes,
-//! the cluster's member list.
+//! Discovery: keeps the backends of a pool up to date, from the seeds, the announcements and, for
+//! storage nodes, the cluster's member list.
 //!
-//! At every interval, names are resolved again and a node is asked for the member list. New addresses get health
-//! checks. Addresses that are no longer listed are drained, and removed once they are idle or the drain timeout has
-//! passed. If a name cannot be resolved or the member list cannot be fetched, the previous result remains in use.
+//! At every interval, names are resolved again and a node is asked for the member list. New
+//! addresses get health checks. Addresses that are no longer listed are drained, and removed once
+//! they are idle or the drain timeout has passed. If a name cannot be resolved or the member list
+//! cannot be fetched, the previous result remains in use.
 //!
-//! Nodes are identified by the member id that they report. A node with several addresses is used as one backend. An
-//! address that comes only from the member list is used after the node there has reported the member id from the
-//! list, so a wrong advertised address does no harm. Only nodes of one cluster get requests: see
-//! [`crate::cluster`].
+//! Nodes are identified by the member id that they report. A node with several addresses is used as
+//! one backend. An address that comes only from the member list is used after the node there has
+//! reported the member id from the list, so a wrong advertised address does no harm. Only nodes of
+//! one cluster get requests: see [`crate::cluster`].
 
 mod names;
 
@@ -37,7 +38,8 @@ use crate::seed::Seed;
 use crate::services::{Announced, HealthPath, Instance, Part, Rejection, Rejections};
 use crate::upstream::{Dial, Limits};
 
-/// Timeout for asking a node that fails its health checks, because the discovery of the others waits for it.
+/// Timeout for asking a node that fails its health checks, because the discovery of the others
+/// waits for it.
 const UNREADY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How a pool finds and checks its backends.
@@ -82,7 +84,8 @@ enum Origin {
     Seed,
     /// From an announcement: used at once.
     Announcement,
-    /// From the member list, for the member with this id: used once the node there has reported the same id.
+    /// From the member list, for the member with this id: used once the node there has reported the
+    /// same id.
     Member(u64),
 }
 
@@ -158,7 +161,11 @@ pub(crate) struct Discovery {
 impl Discovery {
     /// Discovery for a pool.
     #[must_use]
-    pub(crate) fn new(config: DiscoveryConfig, pool: Arc<Pool>, resolver: Arc<dyn Resolve>) -> Self {
+    pub(crate) fn new(
+        config: DiscoveryConfig,
+        pool: Arc<Pool>,
+        resolver: Arc<dyn Resolve>,
+    ) -> Self {
         Discovery {
             config,
             pool,
@@ -221,7 +228,10 @@ impl Discovery {
     /// Resolves the names and fetches the member list once.
     async fn refresh(&mut self) {
         let announced = self.config.instances.borrow().clone();
-        let hosts: BTreeSet<Seed> = announced.values().filter_map(|it| it.seed.clone()).collect();
+        let hosts: BTreeSet<Seed> = announced
+            .values()
+            .filter_map(|it| it.seed.clone())
+            .collect();
         let listed: BTreeSet<Seed> = self.config.seeds.iter().chain(&hosts).cloned().collect();
         self.names.resolve(listed.clone(), &hosts).await;
         // Held until the new ones are reported, so that a cause that remains does not look new.
@@ -261,7 +271,8 @@ impl Discovery {
 
     fn add_instances(&mut self, wanted: &mut Wanted, announced: Announced) {
         let mut announced = Vec::from_iter(announced);
-        // The key of an instance that has crashed can outlast the start of its successor at the same address.
+        // The key of an instance that has crashed can outlast the start of its successor at the
+        // same address.
         announced.sort_by_key(|(_, instance)| std::cmp::Reverse(instance.since));
         for announcement in &announced {
             let Some(seed) = &announcement.1.seed else {
@@ -269,7 +280,8 @@ impl Discovery {
             };
             let addrs = self.names.addresses(seed).unwrap_or_else(|error| {
                 let reason = format!("cannot resolve the name {}: {error}", seed.host);
-                self.rejected.push(self.config.reject(announcement, &reason));
+                self.rejected
+                    .push(self.config.reject(announcement, &reason));
                 &[]
             });
             for &addr in addrs {
@@ -277,8 +289,10 @@ impl Discovery {
                     self.rejected.push(self.config.reject(announcement, why));
                     continue;
                 }
-                let found = || self.found(addr, seed, Origin::Announcement, Some(announcement.clone()));
-                // If a seed leads to the same address, the announcement still supplies the name and the health path.
+                let found =
+                    || self.found(addr, seed, Origin::Announcement, Some(announcement.clone()));
+                // If a seed leads to the same address, the announcement still supplies the name and
+                // the health path.
                 let found = wanted.entry(addr).or_insert_with(found);
                 if found.announcement.is_none() {
                     found.dial.protocol = announcement.1.protocol;
@@ -299,8 +313,8 @@ impl Discovery {
         }
     }
 
-    /// Identifies the nodes while none is healthy, and fetches a member list. The seeds may be cut off from a majority
-    /// that the balancer can reach.
+    /// Identifies the nodes while none is healthy, and fetches a member list. The seeds may be cut
+    /// off from a majority that the balancer can reach.
     async fn ask_unready_nodes(&mut self) {
         let questions = self
             .entries
@@ -337,7 +351,9 @@ impl Discovery {
         let Some(source) = source else { return };
         match source.members(&self.config.login).await {
             // Another node has taken over the address. The next identification will detect that.
-            Ok((cluster, _)) if cluster != 0 && self.cluster.id().is_some_and(|id| id != cluster) => {
+            Ok((cluster, _))
+                if cluster != 0 && self.cluster.id().is_some_and(|id| id != cluster) =>
+            {
                 tracing::debug!(from = %source.addr, "ignored the member list of another cluster");
             }
             Ok((_, members)) => {
@@ -347,7 +363,9 @@ impl Discovery {
                 }
                 self.source = Some(source);
             }
-            Err(status) => tracing::debug!(from = %source.addr, %status, "cannot fetch the member list"),
+            Err(status) => {
+                tracing::debug!(from = %source.addr, %status, "cannot fetch the member list")
+            }
         }
     }
 
@@ -361,7 +379,10 @@ impl Discovery {
         };
         let known: BTreeSet<u64> = seeds.iter().filter_map(by_seed).collect();
         let speaks_tls = self.config.tls.is_some();
-        let unknown = self.members.iter().filter(|member| !known.contains(&member.id));
+        let unknown = self
+            .members
+            .iter()
+            .filter(|member| !known.contains(&member.id));
         let urls: Vec<(u64, Seed)> = unknown
             .flat_map(|member| member.urls.iter().map(|url| (member.id, url.clone())))
             .filter(|(_, url)| !url.tls || speaks_tls)
@@ -382,12 +403,14 @@ impl Discovery {
     /// Adds and removes entries to match the wanted addresses.
     fn reconcile(&mut self, wanted: Wanted) {
         let now = Instant::now();
-        // An address whose protocol, TLS setting or server name has changed becomes a new backend. Requests in flight
-        // continue.
+        // An address whose protocol, TLS setting or server name has changed becomes a new backend.
+        // Requests in flight continue.
         self.entries.retain(|addr, entry| {
             let old = &entry.backend.dial;
             let new = wanted.get(addr).map(|found| &found.dial);
-            new.is_none_or(|new| (new.server_name(), new.protocol) == (old.server_name(), old.protocol))
+            new.is_none_or(|new| {
+                (new.server_name(), new.protocol) == (old.server_name(), old.protocol)
+            })
         });
         for (addr, entry) in &mut self.entries {
             if let Some(found) = wanted.get(addr) {
@@ -414,9 +437,11 @@ impl Discovery {
             } else if self.entries.len() < BACKENDS_MAX {
                 self.add(found);
             } else if let Some(announcement) = &found.announcement {
-                let reason =
-                    format!("the service has reached the limit of {BACKENDS_MAX} addresses for a path");
-                self.rejected.push(self.config.reject(announcement, &reason));
+                let reason = format!(
+                    "the service has reached the limit of {BACKENDS_MAX} addresses for a path"
+                );
+                self.rejected
+                    .push(self.config.reject(announcement, &reason));
             } else {
                 ignored += 1;
             }
@@ -432,7 +457,8 @@ impl Discovery {
         self.ignored = ignored;
     }
 
-    /// Describes an address that was found under a name. With TLS, its certificate must be valid for that name.
+    /// Describes an address that was found under a name. With TLS, its certificate must be valid
+    /// for that name.
     fn found(
         &self,
         addr: SocketAddr,
@@ -476,7 +502,8 @@ impl Discovery {
         self.entries.insert(addr, entry);
     }
 
-    /// Applies a new name or health path. The backend keeps its state, so that it keeps serving meanwhile.
+    /// Applies a new name or health path. The backend keeps its state, so that it keeps serving
+    /// meanwhile.
     fn update(&mut self, found: Found) {
         let Some(mut entry) = self.entries.remove(&found.dial.addr) else {
             return;
@@ -538,7 +565,11 @@ impl Discovery {
             }
             // An excluded copy has the same ids as its original, but is another node.
             let identity = |Entry { backend, .. }: &Entry| {
-                (backend.member_id(), backend.cluster_id(), backend.is_barred())
+                (
+                    backend.member_id(),
+                    backend.cluster_id(),
+                    backend.is_barred(),
+                )
             };
             let twin = id.and_then(|_| chosen.iter_mut().find(|e| identity(e) == identity(entry)));
             match twin {
@@ -547,7 +578,10 @@ impl Discovery {
                 None => chosen.push(entry),
             }
         }
-        let mut backends: Vec<_> = chosen.iter().map(|entry| Arc::clone(&entry.backend)).collect();
+        let mut backends: Vec<_> = chosen
+            .iter()
+            .map(|entry| Arc::clone(&entry.backend))
+            .collect();
         backends.append(&mut draining);
         self.pool.publish(backends);
     }
@@ -572,6 +606,11 @@ fn is_seed(entry: &Entry) -> bool {
 
 /// Which of two addresses of a node to use: one that is up is better, then one from a seed.
 fn is_better(entry: &Entry, than: &Entry) -> bool {
-    let rank = |entry: &Entry| (entry.backend.state().0 == State::Up, entry.origin == Origin::Seed);
+    let rank = |entry: &Entry| {
+        (
+            entry.backend.state().0 == State::Up,
+            entry.origin == Origin::Seed,
+        )
+    };
     rank(entry) > rank(than)
 }

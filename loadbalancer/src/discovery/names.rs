@@ -1,4 +1,5 @@
-//! The addresses of the names that a pool uses. If a name cannot be resolved, its previous addresses remain in use.
+//! The addresses of the names that a pool uses. If a name cannot be resolved, its previous
+//! addresses remain in use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -9,7 +10,8 @@ use futures::StreamExt;
 use crate::resolve::Resolve;
 use crate::seed::Seed;
 
-/// Number of names that are resolved at the same time, so that those without an answer do not add up their timeouts.
+/// Number of names that are resolved at the same time, so that those without an answer do not add
+/// up their timeouts.
 const LOOKUPS_MAX: usize = 16;
 
 pub(super) struct Names {
@@ -46,7 +48,8 @@ impl Names {
                     self.resolved.insert(seed, addrs);
                 }
                 Err(error) => {
-                    let is_reported = announced.contains(&seed) && !self.resolved.contains_key(&seed);
+                    let is_reported =
+                        announced.contains(&seed) && !self.resolved.contains_key(&seed);
                     if !is_reported && !self.failing.contains_key(&seed) {
                         tracing::warn!(%seed, %error, "cannot resolve the name");
                     }

@@ -39,7 +39,8 @@ pub(crate) struct Attempt<'a> {
     pub is_idempotent: bool,
     /// Whether the request is a call to a node that can last indefinitely.
     pub is_open_ended: bool,
-    /// Whether the last backend may have executed the request on a connection that was then replaced.
+    /// Whether the last backend may have executed the request on a connection that was then
+    /// replaced.
     pub has_lost_connection: bool,
     /// Set for a call that waits while no node can serve it.
     pub hold: Option<Hold>,
@@ -58,8 +59,8 @@ impl<'a> Attempt<'a> {
     ) -> Self {
         let is_for_node = pool.kind == Kind::Node;
         let method = method_at(parts.uri.path());
-        let is_safe_call =
-            parts.method == Method::POST && method.is_some_and(|method| retry_rule(method).is_safe_to_repeat);
+        let is_safe_call = parts.method == Method::POST
+            && method.is_some_and(|method| retry_rule(method).is_safe_to_repeat);
         let is_read_only = matches!(parts.method, Method::GET | Method::HEAD | Method::OPTIONS)
             || (is_for_node && is_safe_call && !method.is_some_and(is_open_ended));
         let allows_resend = if is_for_node {
@@ -74,7 +75,8 @@ impl<'a> Attempt<'a> {
             replay,
             end_streams,
             is_grpc: style == Style::Grpc,
-            is_websocket: headers::wants_websocket(parts) && replay.progress() == Progress::Complete,
+            is_websocket: headers::wants_websocket(parts)
+                && replay.progress() == Progress::Complete,
             is_read_only,
             is_idempotent: is_read_only || allows_resend,
             is_open_ended: is_for_node && streams::is_open_ended_call(parts, method),
@@ -99,7 +101,8 @@ impl<'a> Attempt<'a> {
         self.hold.is_some_and(|hold| hold.needs_grace())
     }
 
-    /// Resolves when the client of a stream should reconnect: the balancer stops, or the backend is frozen.
+    /// Resolves when the client of a stream should reconnect: the balancer stops, or the backend is
+    /// frozen.
     pub(super) fn interruption(&self, backend: &Backend) -> BoxFuture<'static, ()> {
         let stopping = self.end_streams.clone().cancelled_owned();
         // A node with a stalled disk misses its checks too, and holds these watches itself.
@@ -121,8 +124,9 @@ impl<'a> Attempt<'a> {
 
     /// Sends the request, and waits for the head of the response.
     ///
-    /// Backends may close idle connections at any moment. A request that meets such a connection gets a new one, if it is safe to repeat it.
-    /// Reconnecting counts neither as a fault of the backend nor as a retry.
+    /// Backends may close idle connections at any moment. A request that meets such a connection
+    /// gets a new one, if it is safe to repeat it. Reconnecting counts neither as a fault of the
+    /// backend nor as a retry.
     pub(super) async fn send(
         &mut self,
         backend: &Backend,
@@ -193,7 +197,9 @@ impl<'a> Attempt<'a> {
             .send(request, self.replay, reuse, self.timeout)
             .await?;
         let switches = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-        if switches && !(self.is_websocket && headers::has_token(response.headers(), &UPGRADE, "websocket")) {
+        if switches
+            && !(self.is_websocket && headers::has_token(response.headers(), &UPGRADE, "websocket"))
+        {
             return Err(Failure::Broken(
                 "status 101 for a protocol that was not requested".into(),
             ));
@@ -243,7 +249,8 @@ impl<'a> Attempt<'a> {
         let connection = pool.connection(reuse == Reuse::Never).await?;
         let sending = connection.send(head, body);
         if self.is_grpc {
-            // No timeout: the head of a stream may come with its first message. Calls have deadlines of their own.
+            // No timeout: the head of a stream may come with its first message. Calls have
+            // deadlines of their own.
             return match sending.await {
                 Err(Failure::Reset(Reason::CANCEL)) if backend.kind == Kind::Web => {
                     let mut response = Response::new(Source::Cancelled);
@@ -254,7 +261,9 @@ impl<'a> Attempt<'a> {
                 result => Ok(result?.map(Source::Grpc)),
             };
         }
-        let limit = self.timeout.unwrap_or(backend.http2.limits.response_timeout);
+        let limit = self
+            .timeout
+            .unwrap_or(backend.http2.limits.response_timeout);
         let response = Box::pin(self.replay.within(limit, sending)).await;
         let mut response = response.ok_or(Failure::Timeout(limit))??;
         headers::strip_hop_by_hop(response.headers_mut());

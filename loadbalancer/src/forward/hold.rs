@@ -104,10 +104,9 @@ impl Hold {
             return true;
         }
 
-        let is_unary_read = self
-            .policy
-            .method
-            .is_some_and(|method| method.kind() == Kind::Unary && retry_rule(method).is_safe_to_repeat);
+        let is_unary_read = self.policy.method.is_some_and(|method| {
+            method.kind() == Kind::Unary && retry_rule(method).is_safe_to_repeat
+        });
         // The balancer repeats an interrupted read only once.
         let is_repeated_here = is_unary_read && !self.has_retried;
         !is_repeated_here && !self.policy.survives_interruption()

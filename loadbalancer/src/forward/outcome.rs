@@ -14,9 +14,14 @@ use crate::replay::Progress;
 use crate::upstream::Failure;
 
 /// Records that a backend has responded.
-pub(super) fn record_response(pool: &Pool, backend: &Backend, attempt: &Attempt<'_>, status: StatusCode) {
-    // 503 and 504 describe the cluster behind a service. A node's 500 is an answer too: as in etcd, the gateway
-    // returns it for an election without a leader, for example.
+pub(super) fn record_response(
+    pool: &Pool,
+    backend: &Backend,
+    attempt: &Attempt<'_>,
+    status: StatusCode,
+) {
+    // 503 and 504 describe the cluster behind a service. A node's 500 is an answer too: as in etcd,
+    // the gateway returns it for an election without a leader, for example.
     let is_error = matches!(
         status,
         StatusCode::INTERNAL_SERVER_ERROR | StatusCode::BAD_GATEWAY
@@ -31,9 +36,15 @@ pub(super) fn record_response(pool: &Pool, backend: &Backend, attempt: &Attempt<
 
 /// Records that a backend has not responded.
 ///
-/// An interrupted upload does not count, because the client can cause it: by sending a body that the backend
-/// rejects, by disconnecting, or by being slow. Health checks still detect a broken backend.
-pub(super) fn record_failure(pool: &Pool, backend: &Backend, attempt: &Attempt<'_>, failure: &Failure) {
+/// An interrupted upload does not count, because the client can cause it: by sending a body that
+/// the backend rejects, by disconnecting, or by being slow. Health checks still detect a broken
+/// backend.
+pub(super) fn record_failure(
+    pool: &Pool,
+    backend: &Backend,
+    attempt: &Attempt<'_>,
+    failure: &Failure,
+) {
     tracing::debug!(backend = %backend.addr, %failure, "attempt failed");
     let upload_broke_off = match attempt.replay.progress() {
         Progress::Aborted => true,
@@ -60,7 +71,12 @@ pub(super) fn record_failure(pool: &Pool, backend: &Backend, attempt: &Attempt<'
 }
 
 /// Records a failure that either the request or the backend may have caused.
-fn record_request_failure(pool: &Pool, backend: &Backend, attempt: &Attempt<'_>, why: &dyn Display) {
+fn record_request_failure(
+    pool: &Pool,
+    backend: &Backend,
+    attempt: &Attempt<'_>,
+    why: &dyn Display,
+) {
     if pool.failing_paths.insert(&attempt.parts) {
         backend.failed(FailureKind::Request, why);
     } else {

@@ -1,5 +1,5 @@
-//! Recognizes requests that may never finish, such as watches. Their clients reconnect, so a balancer that stops
-//! ends them instead of waiting, as a node does.
+//! Recognizes requests that may never finish, such as watches. Their clients reconnect, so a
+//! balancer that stops ends them instead of waiting, as a node does.
 
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
@@ -16,7 +16,8 @@ pub(super) fn is_open_ended_call(request: &Parts, method: Option<Rpc>) -> bool {
     method.is_some_and(is_open_ended) || request.uri.path() == HEALTH_WATCH
 }
 
-/// Whether a response is a subscription to server-sent events. Events in response to a POST are its result, and end.
+/// Whether a response is a subscription to server-sent events. Events in response to a POST are its
+/// result, and end.
 pub(super) fn is_subscription(request: &Parts, response: &HeaderMap) -> bool {
     request.method == Method::GET
         && response

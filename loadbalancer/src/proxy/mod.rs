@@ -1,4 +1,5 @@
-//! Answers one request: finds its route, and responds from a folder, from the cache or through [`crate::forward`].
+//! Answers one request: finds its route, and responds from a folder, from the cache or through
+//! [`crate::forward`].
 
 mod startup;
 mod target;
@@ -58,7 +59,12 @@ pub(crate) struct Proxy {
 impl Proxy {
     /// A proxy for the routes of a listener.
     #[must_use]
-    pub(crate) fn new(kind: Kind, routes: Arc<Routes>, log: Option<Arc<AccessLog>>, is_secure: bool) -> Self {
+    pub(crate) fn new(
+        kind: Kind,
+        routes: Arc<Routes>,
+        log: Option<Arc<AccessLog>>,
+        is_secure: bool,
+    ) -> Self {
         let id = HeaderValue::from_str(&format!("quorate-{:016x}", rand::random::<u64>()));
         Proxy {
             kind,
@@ -81,7 +87,8 @@ impl Proxy {
         Proxy { cache, ..self }
     }
 
-    /// Answers the console's question about the health of services, if this is the listener of the nodes.
+    /// Answers the console's question about the health of services, if this is the listener of the
+    /// nodes.
     #[must_use]
     pub(crate) fn with_service_health(self, health: &Arc<ServiceHealth>) -> Self {
         let service_health = (self.kind == Kind::Node).then(|| Arc::clone(health));
@@ -102,8 +109,8 @@ impl Proxy {
         self.end_streams.cancel();
     }
 
-    /// Answers one request. Requests on the web listener get an id and a line in the access log; clients of storage
-    /// nodes do their own tracing.
+    /// Answers one request. Requests on the web listener get an id and a line in the access log;
+    /// clients of storage nodes do their own tracing.
     pub(crate) async fn handle(
         &self,
         mut request: Request<Incoming>,
@@ -111,7 +118,8 @@ impl Proxy {
     ) -> Response<Logged<Recorded<ProxyBody>>> {
         let client = peer.on_behalf_of(request.headers(), &self.proxies);
         if self.kind == Kind::Node {
-            // Nodes take the last address for the client's, and their clients do not follow redirects.
+            // Nodes take the last address for the client's, and their clients do not follow
+            // redirects.
             let client = client.map(|client| Visitor::new(client.ip, peer.is_secure));
             return self
                 .answer(request, client.as_ref().unwrap_or(peer))
@@ -121,9 +129,14 @@ impl Proxy {
         let visitor = client.as_ref().unwrap_or(peer);
         let traced = Traced::start(&mut request, visitor);
         let begun = self.log.clone();
-        let begun = begun.map(|log| Box::new(PendingLine::new(log, &request, visitor.ip, traced.id())));
+        let begun =
+            begun.map(|log| Box::new(PendingLine::new(log, &request, visitor.ip, traced.id())));
         // An announced address can lead back to this balancer, possibly through another one.
-        let is_loop = request.headers().get_all(LOOP).iter().any(|id| *id == self.id);
+        let is_loop = request
+            .headers()
+            .get_all(LOOP)
+            .iter()
+            .any(|id| *id == self.id);
         request.headers_mut().append(LOOP, self.id.clone());
         let mut response = if is_loop {
             answer(ProxyError::Loop, self.kind, Style::Json).map(Recorded::not)
@@ -137,7 +150,11 @@ impl Proxy {
         }
     }
 
-    async fn answer(&self, request: Request<Incoming>, visitor: &Visitor) -> Response<Recorded<ProxyBody>> {
+    async fn answer(
+        &self,
+        request: Request<Incoming>,
+        visitor: &Visitor,
+    ) -> Response<Recorded<ProxyBody>> {
         let (mut parts, body) = request.into_parts();
         let style = Style::of(&parts);
         // Before the path is normalized, which depends on the routes too.
@@ -168,7 +185,9 @@ impl Proxy {
         let response = match result {
             Ok(response) => response,
             // A client would take status 404 to mean that its order, for example, does not exist.
-            Err(ProxyError::NoRoute | ProxyError::NoFile | ProxyError::NotAllowed) if is_loading => {
+            Err(ProxyError::NoRoute | ProxyError::NoFile | ProxyError::NotAllowed)
+                if is_loading =>
+            {
                 let body = Replay::new(body, parts.version);
                 Box::pin(self.undelivered(ProxyError::NotExecuted, &parts, &body, style)).await
             }
@@ -177,8 +196,14 @@ impl Proxy {
         response.map(Recorded::not)
     }
 
-    /// The response to a request that is not routed. Any other one on the web listener has a normalized path afterwards.
-    fn refusal(&self, parts: &mut Parts, style: Style, visitor: &Visitor) -> Option<Response<ProxyBody>> {
+    /// The response to a request that is not routed. Any other one on the web listener has a
+    /// normalized path afterwards.
+    fn refusal(
+        &self,
+        parts: &mut Parts,
+        style: Style,
+        visitor: &Visitor,
+    ) -> Option<Response<ProxyBody>> {
         if self.is_secure && !visitor.is_secure {
             return Some(match visitor.forwarded_host() {
                 Some(host) => to_https_at(Some(host.as_bytes()), &parts.uri, None),

@@ -1,5 +1,6 @@
-//! Holds the first requests after a start until their backends are known. The ports open before discovery and the
-//! first health checks have finished, so every restart would otherwise show error pages.
+//! Holds the first requests after a start until their backends are known. The ports open before
+//! discovery and the first health checks have finished, so every restart would otherwise show error
+//! pages.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -12,8 +13,8 @@ use crate::routes::{Routes, Target};
 
 /// For how long after the start requests can be held.
 const STARTUP_WAIT_MAX: Duration = Duration::from_secs(5);
-/// For how long a path without a route waits. Services that reach the store through this balancer may have lost their
-/// announcements while it was down.
+/// For how long a path without a route waits. Services that reach the store through this balancer
+/// may have lost their announcements while it was down.
 const ANNOUNCEMENT_WAIT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 

@@ -1,4 +1,5 @@
-//! Checks the target of a request on the web listener (RFC 9112, 3.2), and replaces its path by the normalized one.
+//! Checks the target of a request on the web listener (RFC 9112, 3.2), and replaces its path by the
+//! normalized one.
 
 use std::sync::Arc;
 
@@ -43,9 +44,11 @@ pub(super) fn normalize(request: &mut Parts, routes: &Routes) -> Result<(), Prox
     Ok(())
 }
 
-/// Whether the request names a single host, which backends cannot read differently. Only HTTP/1.1 requires one.
+/// Whether the request names a single host, which backends cannot read differently. Only HTTP/1.1
+/// requires one.
 fn has_valid_host(request: &Parts) -> bool {
-    // The characters of RFC 3986, 3.2.2 and 3.2.3. `Authority` would copy the text, and accept a user name.
+    // The characters of RFC 3986, 3.2.2 and 3.2.3. `Authority` would copy the text, and accept a
+    // user name.
     let is_valid = |host: &[u8]| {
         host.iter()
             .all(|byte| byte.is_ascii_alphanumeric() || b".:-_[]~%!$&'()*+,;=".contains(byte))
@@ -61,7 +64,10 @@ fn has_valid_host(request: &Parts) -> bool {
 }
 
 fn with_path(uri: &Uri, path: &str) -> Option<Uri> {
-    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let query = uri
+        .query()
+        .map(|query| format!("?{query}"))
+        .unwrap_or_default();
     let mut parts = uri.clone().into_parts();
     parts.path_and_query = Some(format!("{path}{query}").try_into().ok()?);
     Uri::from_parts(parts).ok()

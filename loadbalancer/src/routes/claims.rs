@@ -1,15 +1,15 @@
 //! Decides which service owns a path that several claim.
 //!
-//! A path belongs to the service for which it is reserved. A reservation also covers the paths below it, except those
-//! reserved for another service: otherwise any service could claim a longer path and receive what is sent to a page
-//! of the owner, such as passwords.
+//! A path belongs to the service for which it is reserved. A reservation also covers the paths
+//! below it, except those reserved for another service: otherwise any service could claim a longer
+//! path and receive what is sent to a page of the owner, such as passwords.
 //!
-//! Without a reservation, a path stays with its current service as long as that has instances, and otherwise goes to
-//! the service with the oldest claim. Such a path covers nothing below it.
+//! Without a reservation, a path stays with its current service as long as that has instances, and
+//! otherwise goes to the service with the oldest claim. Such a path covers nothing below it.
 //!
-//! If the oldest claim always won, a rolling restart would hand the path to another service. If every claim covered the paths
-//! below it, the first service at `/` would lock out all others. Reservations are in the store, so all balancers agree on
-//! them, also after a restart.
+//! If the oldest claim always won, a rolling restart would hand the path to another service. If
+//! every claim covered the paths below it, the first service at `/` would lock out all others.
+//! Reservations are in the store, so all balancers agree on them, also after a restart.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,8 @@ use bytes::Bytes;
 use crate::route_path::{Path, below, covering};
 use crate::services::{Announced, Change};
 
-/// The instances and reservations that name each path. A change costs only as much as the paths that it concerns.
+/// The instances and reservations that name each path. A change costs only as much as the paths
+/// that it concerns.
 #[derive(Debug, Default)]
 pub(super) struct Claims {
     /// By path and service.
@@ -60,7 +61,9 @@ impl Claims {
     /// Decides whose reservation of a path applies. Returns whether that has changed.
     pub(super) fn reserve(&mut self, path: &Path, holder: Option<&str>) -> bool {
         // The reservation comes first, because its key is the shortest.
-        let reservations = self.services(path).filter_map(|(_, own)| own.values().next());
+        let reservations = self
+            .services(path)
+            .filter_map(|(_, own)| own.values().next());
         let first = reservations
             .filter(|first| first.seed.is_none())
             .min_by_key(|it| (holder != Some(&it.service), it.since, &it.service));
@@ -77,14 +80,16 @@ impl Claims {
             .map(String::as_str)
     }
 
-    /// The service that gets a path that `holder` has now. `None` if nobody who may have it claims it.
+    /// The service that gets a path that `holder` has now. `None` if nobody who may have it claims
+    /// it.
     pub(super) fn owner(&self, path: &Path, holder: Option<&str>) -> Option<&str> {
         let claimant = |service: &str| Some(self.all.get(path)?.get_key_value(service)?.0.as_str());
         if let Some(service) = self.reserved_for(path) {
             return claimant(service);
         }
         holder.and_then(claimant).or_else(|| {
-            let oldest = |(service, own): (_, &Announced)| (own.values().map(|it| it.since).min(), service);
+            let oldest =
+                |(service, own): (_, &Announced)| (own.values().map(|it| it.since).min(), service);
             Some(self.services(path).map(oldest).min()?.1)
         })
     }
@@ -99,7 +104,9 @@ impl Claims {
             Some(owner) => ("is reserved for", owner),
             None => ("belongs to", self.owner(path, holder).unwrap_or_default()),
         };
-        let others = self.services(path).filter(move |(service, _)| *service != owner);
+        let others = self
+            .services(path)
+            .filter(move |(service, _)| *service != owner);
         others.map(move |(service, own)| (service, own, format!("{how} the service {owner}")))
     }
 
@@ -126,7 +133,11 @@ pub(crate) fn refused(announced: &Announced) -> Vec<(Bytes, String)> {
     for (key, instance) in announced {
         let key = key.clone();
         let new = Some(Arc::clone(instance));
-        claims.apply(&Change { key, old: None, new });
+        claims.apply(&Change {
+            key,
+            old: None,
+            new,
+        });
     }
     let paths: Vec<Path> = claims.all.keys().cloned().collect();
     for path in &paths {

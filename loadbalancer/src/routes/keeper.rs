@@ -1,7 +1,7 @@
 //! Keeps the routes in step with the announcements.
 //!
-//! A path that is no longer claimed is kept for [`KEPT`]. Until then, clients learn that the service is unavailable,
-//! instead of getting a page of a service with a shorter path.
+//! A path that is no longer claimed is kept for [`KEPT`]. Until then, clients learn that the
+//! service is unavailable, instead of getting a page of a service with a shorter path.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,8 +22,10 @@ const KEPT: Duration = Duration::from_secs(10 * 60);
 /// Maximum number of paths. Each has a pool with its own tasks, connections and metrics.
 const ROUTES_MAX: usize = 1024;
 
-/// Creates a pool for the instances that are sent through the returned channel. The token ends its discovery.
-pub(crate) type Open = Box<dyn Fn(CancellationToken) -> (Arc<Pool>, watch::Sender<Announced>) + Send>;
+/// Creates a pool for the instances that are sent through the returned channel. The token ends its
+/// discovery.
+pub(crate) type Open =
+    Box<dyn Fn(CancellationToken) -> (Arc<Pool>, watch::Sender<Announced>) + Send>;
 
 pub(crate) struct Keeper {
     routes: Arc<Routes>,
@@ -68,7 +70,11 @@ impl Keeper {
     /// Runs until the channel is closed. Without a store, it is closed from the start.
     pub(crate) async fn run(mut self, mut changes: mpsc::Receiver<Vec<Change>>) {
         loop {
-            let since = self.held.values().filter_map(|held| held.unclaimed_since).min();
+            let since = self
+                .held
+                .values()
+                .filter_map(|held| held.unclaimed_since)
+                .min();
             let next = match since {
                 Some(since) => tokio::time::timeout_at(since + KEPT, changes.recv()).await,
                 None => Ok(changes.recv().await),
@@ -94,15 +100,29 @@ impl Keeper {
         for change in changes {
             self.claims.apply(change);
             self.routes.count_pathless(change);
-            named.extend(change.old.iter().chain(&change.new).flat_map(|it| &it.paths));
+            named.extend(
+                change
+                    .old
+                    .iter()
+                    .chain(&change.new)
+                    .flat_map(|it| &it.paths),
+            );
         }
-        let is_expired = |held: &Held| held.unclaimed_since.is_some_and(|since| now - since >= KEPT);
+        let is_expired = |held: &Held| {
+            held.unclaimed_since
+                .is_some_and(|since| now - since >= KEPT)
+        };
         let expired = self.held.iter().filter(|(_, held)| is_expired(held));
         let mut affected: BTreeSet<Path> = expired.map(|(path, _)| path.clone()).collect();
         for path in named {
             let holder = self.held.get(path).map(|held| &*held.service);
             if self.claims.reserve(path, holder) {
-                affected.extend(self.claims.below(path).chain(below(&self.held, path)).cloned());
+                affected.extend(
+                    self.claims
+                        .below(path)
+                        .chain(below(&self.held, path))
+                        .cloned(),
+                );
             }
             affected.insert(path.clone());
         }
@@ -141,7 +161,8 @@ impl Keeper {
         }
     }
 
-    /// Adds routes while there is room, or can be made by forgetting the paths that have been unclaimed the longest.
+    /// Adds routes while there is room, or can be made by forgetting the paths that have been
+    /// unclaimed the longest.
     fn add_waiting(&mut self) {
         while !self.waiting.is_empty() {
             if self.held.len() >= ROUTES_MAX {
@@ -195,8 +216,9 @@ impl Keeper {
             *rejection = Some(rejections.report(Part::Path, None, path, reason));
         }
         let holder = self.held.get(path).map(|held| &*held.service);
-        let refuse =
-            |(service, _, why)| rejections.report(Part::Path, Some(service), path, format!("the path {why}"));
+        let refuse = |(service, _, why)| {
+            rejections.report(Part::Path, Some(service), path, format!("the path {why}"))
+        };
         let refused: Vec<Rejection> = self.claims.refused(path, holder).map(refuse).collect();
         if refused.is_empty() {
             self.refused.remove(path)
@@ -206,11 +228,12 @@ impl Keeper {
     }
 
     fn publish(&self) {
-        self.routes.publish(self.held.iter().map(|(path, held)| Route {
-            path: path.clone(),
-            service: held.service.clone(),
-            pool: Arc::clone(&held.pool),
-        }));
+        self.routes
+            .publish(self.held.iter().map(|(path, held)| Route {
+                path: path.clone(),
+                service: held.service.clone(),
+                pool: Arc::clone(&held.pool),
+            }));
     }
 }
 

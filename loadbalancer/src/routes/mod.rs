@@ -1,7 +1,7 @@
 //! Routes the requests of one port to several services.
 //!
-//! A service claims a path by announcing it ([`crate::services`]). `claims` decides who gets it, `keeper` gives it a pool,
-//! and requests look it up in `table`.
+//! A service claims a path by announcing it ([`crate::services`]). `claims` decides who gets it,
+//! `keeper` gives it a pool, and requests look it up in `table`.
 
 mod claims;
 mod keeper;

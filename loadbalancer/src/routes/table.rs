@@ -106,7 +106,8 @@ impl Routes {
         &self.rejections
     }
 
-    /// The services that have instances without a path: internal ones, or those whose path was forgotten.
+    /// The services that have instances without a path: internal ones, or those whose path was
+    /// forgotten.
     #[must_use]
     pub(crate) fn pathless(&self) -> Vec<String> {
         self.pathless.lock().keys().cloned().collect()

@@ -1,7 +1,8 @@
-//! Finds the announcements that have expired and cannot be written again, because the store has an alarm or no quorum.
+//! Finds the announcements that have expired and cannot be written again, because the store has an
+//! alarm or no quorum.
 //!
-//! Watch events do not say why a key was deleted, but the store's history does. It also serves a balancer that was not
-//! running at the time.
+//! Watch events do not say why a key was deleted, but the store's history does. It also serves a
+//! balancer that was not running at the time.
 
 use std::collections::BTreeSet;
 
@@ -18,11 +19,15 @@ const KEYS_PER_REVISION_MAX: usize = 20;
 
 /// Whether the store has an alarm. Every kind of alarm makes it reject announcements.
 pub(super) async fn has_alarm(client: &Client) -> Result<bool, Error> {
-    Ok(!client.alarm(AlarmRequest::default()).await?.alarms.is_empty())
+    Ok(!client
+        .alarm(AlarmRequest::default())
+        .await?
+        .alarms
+        .is_empty())
 }
 
-/// The keys that have expired since the last put below `prefix`. That put shows that instances which expired before it
-/// could have announced themselves again.
+/// The keys that have expired since the last put below `prefix`. That put shows that instances
+/// which expired before it could have announced themselves again.
 pub(super) async fn since_last_put(client: &Client, prefix: &str) -> Result<Vec<KeyValue>, Error> {
     let mut request = HistoryRequest::prefix(prefix.to_owned());
     request.limit = REVISIONS_MAX;

@@ -1,8 +1,8 @@
 //! The fields of an announcement, which people also write by hand.
 //!
-//! An unknown field is no error, because programs add their own. But it may be a misspelled one, so it causes a warning.
-//! An invalid `name`, `health` or `protocol` also causes only a warning: programs can have fields of their own with these names, and
-//! must stay reachable.
+//! An unknown field is no error, because programs add their own. But it may be a misspelled one, so
+//! it causes a warning. An invalid `name`, `health` or `protocol` also causes only a warning:
+//! programs can have fields of their own with these names, and must stay reachable.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -98,7 +98,9 @@ impl fmt::Display for HealthPath {
 
 /// A text that names no [`Protocol`].
 #[derive(Debug, thiserror::Error)]
-#[error("{0:?} is not a protocol: use http, http2 or grpc (for TLS, begin the address with https://)")]
+#[error(
+    "{0:?} is not a protocol: use http, http2 or grpc (for TLS, begin the address with https://)"
+)]
 struct InvalidProtocol(String);
 
 /// The name of a protocol in announcements.
@@ -182,9 +184,17 @@ impl Fields {
             Some(Value::Array(paths)) => paths,
             path => Vec::from_iter(path),
         };
-        let address = address.map(|it| text(it, "address", r#"a string such as "http://10.0.0.7:3000""#));
-        let path = |it| text(it, "path", r#"a string such as "/admin", or a list of them"#);
-        let timeout = timeout.map(|it| text(it, "timeout", r#"a string with a unit, such as "5s""#));
+        let address =
+            address.map(|it| text(it, "address", r#"a string such as "http://10.0.0.7:3000""#));
+        let path = |it| {
+            text(
+                it,
+                "path",
+                r#"a string such as "/admin", or a list of them"#,
+            )
+        };
+        let timeout =
+            timeout.map(|it| text(it, "timeout", r#"a string with a unit, such as "5s""#));
         let mut fields = Fields {
             address: address.transpose()?,
             paths: paths.into_iter().map(path).collect::<Result<_, _>>()?,
@@ -211,12 +221,14 @@ impl Fields {
             .unwrap_or_default();
         self.health = self.read("health", optional.health, str::parse);
         if self.protocol == Protocol::Grpc && self.health.take().is_some() {
-            let why = "the protocol grpc is checked with gRPC's health service; for a path, use http2";
+            let why =
+                "the protocol grpc is checked with gRPC's health service; for a path, use http2";
             self.ignored.push(no_effect("health", why));
         }
     }
 
-    /// Reads an optional field. An empty text, as templates produce for an unset variable, counts as absent.
+    /// Reads an optional field. An empty text, as templates produce for an unset variable, counts
+    /// as absent.
     fn read<T, E: fmt::Display>(
         &mut self,
         field: &str,
@@ -340,7 +352,8 @@ mod tests {
 
     #[test]
     fn name_health_and_protocol_are_read() {
-        let json = r#"{"name": "Köln 1", "host": "a", "health": "/up?full=1", "protocol": " HTTP2"}"#;
+        let json =
+            r#"{"name": "Köln 1", "host": "a", "health": "/up?full=1", "protocol": " HTTP2"}"#;
         let expected = Fields {
             name: Some("Köln 1".to_owned()),
             health: Some("/up?full=1".parse().unwrap()),
@@ -363,11 +376,18 @@ mod tests {
             (&long("health"), "limit of 1024 bytes"),
             (r#""health": "ok""#, r#""ok" is not a path"#),
             (r#""health": "/a b""#, "is not a path"),
-            (r#""health": "/a", "protocol": "grpc""#, "gRPC's health service"),
-            (r#""health": "/a", "health": "/b""#, "duplicate field `health`"),
+            (
+                r#""health": "/a", "protocol": "grpc""#,
+                "gRPC's health service",
+            ),
+            (
+                r#""health": "/a", "health": "/b""#,
+                "duplicate field `health`",
+            ),
             (r#""protocol": "https""#, "use http, http2 or grpc"),
         ] {
-            let parsed = Fields::parse(format!(r#"{{"address": "a:1", {fields}}}"#).as_bytes()).unwrap();
+            let parsed =
+                Fields::parse(format!(r#"{{"address": "a:1", {fields}}}"#).as_bytes()).unwrap();
             assert_eq!(
                 (parsed.address.as_deref(), parsed.name, parsed.health),
                 (Some("a:1"), None, None)

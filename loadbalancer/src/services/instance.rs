@@ -98,7 +98,10 @@ pub(crate) fn parse(kv: &KeyValue) -> Result<Instance, ParseError> {
         service: service.to_owned(),
         seed,
         paths: parse_paths(&fields.paths)?,
-        response_timeout: fields.timeout.map(|timeout| parse_time(&timeout)).transpose()?,
+        response_timeout: fields
+            .timeout
+            .map(|timeout| parse_time(&timeout))
+            .transpose()?,
         since: kv.create_revision,
         has_lease: kv.lease != 0,
         name: fields.name,
@@ -112,7 +115,10 @@ fn parse_paths(texts: &[String]) -> Result<Vec<Path>, ParseError> {
     if texts.len() > PATHS_MAX {
         return Err(ParseError::TooManyPaths);
     }
-    let paths: BTreeSet<Path> = texts.iter().map(|text| text.parse()).collect::<Result<_, _>>()?;
+    let paths: BTreeSet<Path> = texts
+        .iter()
+        .map(|text| text.parse())
+        .collect::<Result<_, _>>()?;
     Ok(paths.into_iter().collect())
 }
 

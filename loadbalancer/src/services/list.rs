@@ -13,7 +13,8 @@ use super::rejections::{Part, Rejection, Rejections};
 
 /// Maximum number of keys.
 pub(super) const KEYS_MAX: u32 = 1 << 16;
-/// Maximum number of instances of a service. A further one is ignored until it is written or the list is read again.
+/// Maximum number of instances of a service. A further one is ignored until it is written or the
+/// list is read again.
 const INSTANCES_MAX: usize = 1024;
 
 /// Announcements by key.
@@ -33,8 +34,8 @@ pub(super) enum Update {
     All(Vec<KeyValue>),
     /// All keys of a restored store. Missing instances that had a lease are retained.
     Restored(Vec<KeyValue>),
-    /// All keys as read without a quorum, or first read with one after that. Only `expired` are retained, because the
-    /// previous list is not reliable.
+    /// All keys as read without a quorum, or first read with one after that. Only `expired` are
+    /// retained, because the previous list is not reliable.
     Reset {
         kvs: Vec<KeyValue>,
         expired: Vec<KeyValue>,
@@ -75,8 +76,14 @@ impl List {
             Update::All(kvs) => self.replace(&kvs),
             Update::Restored(kvs) => self.replace_after_restore(&kvs),
             Update::Reset { kvs, expired } => self.reset(&kvs, expired),
-            Update::Events(events) => events.iter().filter_map(|event| self.apply(event)).collect(),
-            Update::Expired(kvs) => kvs.into_iter().filter_map(|kv| self.retain_expired(kv)).collect(),
+            Update::Events(events) => events
+                .iter()
+                .filter_map(|event| self.apply(event))
+                .collect(),
+            Update::Expired(kvs) => kvs
+                .into_iter()
+                .filter_map(|kv| self.retain_expired(kv))
+                .collect(),
             Update::EndRetention => self.remove_all(&self.retained.clone()),
         };
         changes.extend(self.remove_all(&self.superseded()));
@@ -115,8 +122,8 @@ impl List {
         Some(change)
     }
 
-    /// The retained keys whose addresses the store has under other keys. They would outlast the withdrawal of those, or
-    /// lead to another service.
+    /// The retained keys whose addresses the store has under other keys. They would outlast the
+    /// withdrawal of those, or lead to another service.
     fn superseded(&self) -> BTreeSet<Bytes> {
         if self.retained.is_empty() {
             return BTreeSet::new();
@@ -129,7 +136,9 @@ impl List {
         let (retained, stored): (Vec<_>, Vec<_>) =
             instances.partition(|(key, _)| self.retained.contains(*key));
         let addresses: BTreeSet<_> = stored.into_iter().map(|(_, seed)| seed).collect();
-        let superseded = retained.into_iter().filter(|(_, seed)| addresses.contains(seed));
+        let superseded = retained
+            .into_iter()
+            .filter(|(_, seed)| addresses.contains(seed));
         superseded.map(|(key, _)| key.clone()).collect()
     }
 
@@ -166,7 +175,8 @@ impl List {
 
     fn put(&mut self, kv: &KeyValue) -> Option<Change> {
         let key = String::from_utf8_lossy(&kv.key);
-        let report = |part, service, reason: &str| self.rejections.report(part, service, &key, reason);
+        let report =
+            |part, service, reason: &str| self.rejections.report(part, service, &key, reason);
         let service = service_of(&key);
         let (instance, rejected) = match parse(kv) {
             Err(error) => (None, vec![report(Part::Key, service, &error.to_string())]),
@@ -185,7 +195,8 @@ impl List {
         // The old rejections go only now, so that a cause that remains does not look new.
         self.rejected.remove(&kv.key);
         if !rejected.is_empty() && self.rejected.len() < KEYS_MAX as usize {
-            self.rejected.insert(Bytes::copy_from_slice(&kv.key), rejected);
+            self.rejected
+                .insert(Bytes::copy_from_slice(&kv.key), rejected);
         }
         self.set(&kv.key, instance)
     }
@@ -268,7 +279,11 @@ mod tests {
                 .seed
                 .as_ref()
                 .map_or("reserved".to_owned(), ToString::to_string);
-            let paths: String = instance.paths.iter().map(|path| format!(" {path}")).collect();
+            let paths: String = instance
+                .paths
+                .iter()
+                .map(|path| format!(" {path}"))
+                .collect();
             format!("{} {seed}{paths}", instance.service)
         };
         known.accepted.values().map(show).collect()
@@ -288,7 +303,10 @@ mod tests {
         assert!(
             !take(
                 &mut known,
-                &put("services/web/a", r#"{"address":"web-1:3000","name":"web-1"}"#)
+                &put(
+                    "services/web/a",
+                    r#"{"address":"web-1:3000","name":"web-1"}"#
+                )
             ),
             "nothing has changed"
         );
@@ -301,11 +319,17 @@ mod tests {
             &mut known,
             &put("services/web/a", r#"{"address":"http://web-3:3000"}"#)
         ));
-        assert!(take(&mut known, &event(EventType::Delete, "services/web/b", "")));
+        assert!(take(
+            &mut known,
+            &event(EventType::Delete, "services/web/b", "")
+        ));
         assert_eq!(shown(&known), ["web web-3:3000"]);
         // An invalid announcement removes the instance.
         assert!(take(&mut known, &put("services/web/a", "nonsense")));
-        assert!(!take(&mut known, &put("services/web/a", r#"{"address":""}"#)));
+        assert!(!take(
+            &mut known,
+            &put("services/web/a", r#"{"address":""}"#)
+        ));
         assert!(known.accepted.is_empty());
         let slow = r#"{"address":"http://a:1","timeout":"1.5s"}"#;
         assert!(take(&mut known, &put("services/slow/a", slow)));
@@ -346,7 +370,11 @@ mod tests {
     fn lost_announcements_are_retained_until_they_could_have_returned() {
         let [a, b, c] = ["a", "b", "c"].map(|name| announcement(name, name, 7));
         let mut known = List::new(Arc::default());
-        known.update(Update::All(vec![a.clone(), b, announcement("manual", "m", 0)]));
+        known.update(Update::All(vec![
+            a.clone(),
+            b,
+            announcement("manual", "m", 0),
+        ]));
 
         known.update(Update::Restored(Vec::new()));
         known.update(Update::Expired(vec![c]));

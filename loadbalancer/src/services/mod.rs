@@ -1,8 +1,9 @@
-//! Follows the services that announce themselves in the store. Each key below `services/<name>/` contains one
-//! instance as JSON: `address` is its URL, and the optional `path` is where clients reach the service. The key
-//! `services/<name>` itself reserves paths for the service.
+//! Follows the services that announce themselves in the store. Each key below `services/<name>/`
+//! contains one instance as JSON: `address` is its URL, and the optional `path` is where clients
+//! reach the service. The key `services/<name>` itself reserves paths for the service.
 //!
-//! While the store does not respond, the last list remains in use. `reader` describes the other failures of the store.
+//! While the store does not respond, the last list remains in use. `reader` describes the other
+//! failures of the store.
 
 mod expired;
 mod fields;
@@ -24,7 +25,8 @@ use self::reader::Reader;
 pub(crate) use self::rejections::{Listed, Part, Rejection, Rejections, Summary};
 pub(crate) use self::source::{Nodes, Sources};
 
-/// Follows the keys with a prefix. The first list is sent even if it is empty, because the receiver waits for it.
+/// Follows the keys with a prefix. The first list is sent even if it is empty, because the receiver
+/// waits for it.
 pub(crate) async fn follow(
     sources: Sources,
     prefix: String,
@@ -49,11 +51,13 @@ async fn apply_updates(
     let mut _truncated = None;
     while let Some(update) = updates.recv().await {
         if let Update::All(kvs) | Update::Restored(kvs) | Update::Reset { kvs, .. } = &update {
-            _truncated = (kvs.len() == KEYS_MAX as usize)
-                .then(|| rejections.report(Part::Key, None, format_args!("{prefix}…"), too_many_keys()));
+            _truncated = (kvs.len() == KEYS_MAX as usize).then(|| {
+                rejections.report(Part::Key, None, format_args!("{prefix}…"), too_many_keys())
+            });
         }
 
-        let Some((changes, updated)) = off_the_workers(move || (list.update(update), list)).await else {
+        let Some((changes, updated)) = off_the_workers(move || (list.update(update), list)).await
+        else {
             return;
         };
         list = updated;
@@ -64,7 +68,10 @@ async fn apply_updates(
 }
 
 /// Keeps all announcements in one place, until the channel is closed.
-pub(crate) async fn collect(mut changes: mpsc::Receiver<Vec<Change>>, all: watch::Sender<Announced>) {
+pub(crate) async fn collect(
+    mut changes: mpsc::Receiver<Vec<Change>>,
+    all: watch::Sender<Announced>,
+) {
     while let Some(changes) = changes.recv().await {
         all.send_if_modified(|all| {
             for Change { key, new, .. } in &changes {
@@ -78,7 +85,8 @@ pub(crate) async fn collect(mut changes: mpsc::Receiver<Vec<Change>>, all: watch
     }
 }
 
-/// Does work that grows with the announcements on a thread that serves no requests. `None` if the runtime is shutting down.
+/// Does work that grows with the announcements on a thread that serves no requests. `None` if the
+/// runtime is shutting down.
 pub(crate) async fn off_the_workers<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {

@@ -1,11 +1,13 @@
 //! Reads announcements from the store, and tells their withdrawal from their loss.
 //!
-//! The list is read from one node and then watched there. After any interruption it is read again, because the store may
-//! have been restored meanwhile. These reads are linearizable. Serializable reads, which need no quorum, are used only
-//! until the first of them succeeds, so a lagging node never undoes a change.
+//! The list is read from one node and then watched there. After any interruption it is read again,
+//! because the store may have been restored meanwhile. These reads are linearizable. Serializable
+//! reads, which need no quorum, are used only until the first of them succeeds, so a lagging node
+//! never undoes a change.
 //!
-//! Announcements that a restore has lost, or that have expired and cannot be written again, are retained until the store
-//! has accepted writes for [`GRACE`]. Until then, health checks alone decide whether their instances get requests.
+//! Announcements that a restore has lost, or that have expired and cannot be written again, are
+//! retained until the store has accepted writes for [`GRACE`]. Until then, health checks alone
+//! decide whether their instances get requests.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -28,7 +30,8 @@ use super::source::{Source, Sources};
 const GRACE: Duration = Duration::from_secs(30);
 /// Pause after a failure.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Pause while no node is known, or before another one is used. Requests may be waiting for the list.
+/// Pause while no node is known, or before another one is used. Requests may be waiting for the
+/// list.
 const SHORT_PAUSE: Duration = Duration::from_millis(20);
 /// How long a starting balancer waits for a usable node before it reads from the others.
 const QUORUM_WAIT: Duration = Duration::from_millis(200);
@@ -117,7 +120,9 @@ impl Reader {
             ..WatchCreateRequest::default()
         };
         let watch = client.watch(request).await?;
-        if self.sources.is_foreign(header.cluster_id) || watch.header().cluster_id != header.cluster_id {
+        if self.sources.is_foreign(header.cluster_id)
+            || watch.header().cluster_id != header.cluster_id
+        {
             return Err(ReadError::OtherCluster);
         }
 
@@ -136,7 +141,9 @@ impl Reader {
             if let Some(position) = &mut *self.position.lock() {
                 position.revision = revision;
             }
-            let has_deletion = events.iter().any(|event| event.r#type() == EventType::Delete);
+            let has_deletion = events
+                .iter()
+                .any(|event| event.r#type() == EventType::Delete);
             self.send(Update::Events(events)).await;
             if has_deletion {
                 deleted.notify_one();
@@ -145,8 +152,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Retains what expires during an alarm, and ends the retention after [`GRACE`]. Never returns. It runs beside the
-    /// watch, so that a withdrawal never waits for its requests.
+    /// Retains what expires during an alarm, and ends the retention after [`GRACE`]. Never returns.
+    /// It runs beside the watch, so that a withdrawal never waits for its requests.
     async fn manage_retention(&self, client: &Client, deleted: &Notify) {
         let mut writable_since = Instant::now();
         let mut needs_search = true;
@@ -205,8 +212,10 @@ impl Reader {
                 continue;
             }
 
-            let reads: FuturesUnordered<_> =
-                candidates.iter().map(|source| self.read_local(source)).collect();
+            let reads: FuturesUnordered<_> = candidates
+                .iter()
+                .map(|source| self.read_local(source))
+                .collect();
             reads.count().await;
             sleep(PAUSE).await;
         }
@@ -220,7 +229,9 @@ impl Reader {
         let client = without_login(&source.client);
         match client.range(request).await {
             Ok(list) => self.send_list(&client, list, false).await,
-            Err(error) => tracing::debug!(%error, "cannot read the list of instances without a quorum"),
+            Err(error) => {
+                tracing::debug!(%error, "cannot read the list of instances without a quorum")
+            }
         }
     }
 
@@ -297,8 +308,8 @@ impl Position {
         }
     }
 
-    /// Nothing is carried over from a list that was read without a quorum: it may have come from a lagging node, or from
-    /// a stray node of another cluster.
+    /// Nothing is carried over from a list that was read without a quorum: it may have come from a
+    /// lagging node, or from a stray node of another cluster.
     fn needs_reset(self, old: Option<Position>) -> bool {
         !old.unwrap_or(self).is_linearizable
     }

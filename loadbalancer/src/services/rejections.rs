@@ -1,7 +1,7 @@
 //! Tracks the announcements that are currently rejected, for the log and the stats page.
 //!
-//! Whoever rejects something holds a [`Rejection`] for as long as that applies. The log gets one warning for each cause,
-//! however many keys, paths and changes it concerns.
+//! Whoever rejects something holds a [`Rejection`] for as long as that applies. The log gets one
+//! warning for each cause, however many keys, paths and changes it concerns.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Display;
@@ -12,7 +12,8 @@ use kv_process::plain::{Plain, plain};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A cause that returns within this time of its warning, as with an instance that keeps restarting, gets no new one.
+/// A cause that returns within this time of its warning, as with an instance that keeps restarting,
+/// gets no new one.
 const QUIET: Duration = Duration::from_secs(60 * 60);
 /// Number of warnings that are remembered to suppress repetitions.
 const WARNED_MAX: usize = 4096;
@@ -130,7 +131,9 @@ impl Rejections {
             subjects: subjects.keys().take(SUBJECTS_SHOWN).cloned().collect(),
             count: subjects.len(),
         };
-        let serious = current.iter().filter(|(cause, _)| cause.part != Part::Field);
+        let serious = current
+            .iter()
+            .filter(|(cause, _)| cause.part != Part::Field);
         Summary {
             count: serious.map(|(_, subjects)| subjects.len()).sum(),
             causes: current.iter().take(CAUSES_SHOWN).map(listed).collect(),
@@ -142,7 +145,11 @@ impl Rejections {
 impl State {
     /// Whether a cause that has just appeared gets a warning.
     fn is_due(&mut self, cause: &Arc<Cause>) -> bool {
-        if self.warned.get(cause).is_some_and(|at| at.elapsed() < QUIET) {
+        if self
+            .warned
+            .get(cause)
+            .is_some_and(|at| at.elapsed() < QUIET)
+        {
             return false;
         }
         if self.warned.len() >= WARNED_MAX {
@@ -180,7 +187,8 @@ fn warn(cause: &Cause, subject: &str) {
     }
 }
 
-/// Without control characters, and without the middle if it is long: errors quote the input first and explain it then.
+/// Without control characters, and without the middle if it is long: errors quote the input first
+/// and explain it then.
 fn shortened(text: impl Display) -> String {
     let text = plain(text);
     if text.chars().nth(TEXT_CHARS_MAX).is_none() {
@@ -232,7 +240,14 @@ mod tests {
     #[test]
     fn a_summary_is_small() {
         let all = Arc::new(Rejections::default());
-        let reason = |at: usize| format!("{} {}\n{} is wrong", at % 150, "é".repeat(200), "é".repeat(200));
+        let reason = |at: usize| {
+            format!(
+                "{} {}\n{} is wrong",
+                at % 150,
+                "é".repeat(200),
+                "é".repeat(200)
+            )
+        };
         let _held: Vec<_> = (0..1500)
             .map(|at| all.report(Part::Path, None, at, reason(at)))
             .collect();

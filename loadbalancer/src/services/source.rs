@@ -1,7 +1,8 @@
 //! Chooses the storage nodes from which announcements are read.
 //!
-//! They come from the balancer's own pool. A client of the seeds would know neither the other members nor which nodes
-//! belong to another cluster, and would stay with the first address of a name even if that node is cut off.
+//! They come from the balancer's own pool. A client of the seeds would know neither the other
+//! members nor which nodes belong to another cluster, and would stay with the first address of a
+//! name even if that node is cut off.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,8 @@ pub(crate) struct Nodes {
 pub(crate) struct Sources {
     /// Has the credentials and the TLS settings.
     pub store: Client,
-    /// `None` if the balancer does not serve this store. Then the client chooses among its own endpoints.
+    /// `None` if the balancer does not serve this store. Then the client chooses among its own
+    /// endpoints.
     pub nodes: Option<Nodes>,
 }
 
@@ -75,7 +77,9 @@ impl Sources {
     }
 
     pub(super) fn has_usable_node(&self) -> bool {
-        self.nodes.as_ref().is_some_and(|nodes| nodes.pool.usable() > 0)
+        self.nodes
+            .as_ref()
+            .is_some_and(|nodes| nodes.pool.usable() > 0)
     }
 
     /// The id of the cluster that is served, once it is known.

@@ -78,7 +78,10 @@ impl Certificates {
             });
         }
 
-        CertificateReport { validities, findings }
+        CertificateReport {
+            validities,
+            findings,
+        }
     }
 
     fn client_finding(&self, now_s: i64) -> Option<Finding> {

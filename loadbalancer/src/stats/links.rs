@@ -1,4 +1,5 @@
-//! The addresses at which a browser reaches the listeners. In a container, they are not the listening ones.
+//! The addresses at which a browser reaches the listeners. In a container, they are not the
+//! listening ones.
 
 use super::snapshot::PoolSnapshot;
 use crate::backend::Kind;

@@ -25,7 +25,8 @@ pub use self::snapshot::{BackendSnapshot, PoolSnapshot, Snapshot};
 use crate::answer::own;
 use crate::body::ProxyBody;
 
-/// How long a new balancer waits for backends of every kind before it is ready. Then one kind is enough.
+/// How long a new balancer waits for backends of every kind before it is ready. Then one kind is
+/// enough.
 const COMPLETE_WITHIN: Duration = Duration::from_secs(30);
 
 const STYLE: &str = include_str!("style.css");
@@ -55,7 +56,10 @@ impl Stats {
             pools,
             draining,
             started: Instant::now(),
-            host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+            host: rustix::system::uname()
+                .nodename()
+                .to_string_lossy()
+                .into_owned(),
             published,
             certificates,
         }
@@ -81,13 +85,23 @@ impl Stats {
 
     /// Answers a request to the stats listener.
     #[must_use]
-    pub(crate) fn respond(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Response<ProxyBody> {
+    pub(crate) fn respond(
+        &self,
+        method: &Method,
+        uri: &Uri,
+        headers: &HeaderMap,
+    ) -> Response<ProxyBody> {
         const TEXT: &str = "text/plain; charset=utf-8";
         if method != Method::GET && method != Method::HEAD {
-            let mut response = own(StatusCode::METHOD_NOT_ALLOWED, TEXT, "use GET or HEAD\n".into());
-            response
-                .headers_mut()
-                .insert(http::header::ALLOW, http::HeaderValue::from_static("GET, HEAD"));
+            let mut response = own(
+                StatusCode::METHOD_NOT_ALLOWED,
+                TEXT,
+                "use GET or HEAD\n".into(),
+            );
+            response.headers_mut().insert(
+                http::header::ALLOW,
+                http::HeaderValue::from_static("GET, HEAD"),
+            );
             return response;
         }
         match uri.path() {
@@ -140,12 +154,13 @@ impl Stats {
             .iter()
             .filter(|pool| pool.routes.has_rest())
             .partition(|pool| pool.pool.usable() > 0);
-        // Clients of the nodes must not lose every balancer because the web apps are down, and the web apps can still say
-        // that the nodes are.
+        // Clients of the nodes must not lose every balancer because the web apps are down, and the
+        // web apps can still say that the nodes are.
         if empty.is_empty() || (!useful.is_empty() && self.started.elapsed() > COMPLETE_WITHIN) {
             return None;
         }
-        let missing = |pool: &&StatsPool| format!("no usable {} backend\n", pool.pool.kind.as_str());
+        let missing =
+            |pool: &&StatsPool| format!("no usable {} backend\n", pool.pool.kind.as_str());
         Some(empty.iter().map(missing).collect())
     }
 }

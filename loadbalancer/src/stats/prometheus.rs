@@ -1,13 +1,15 @@
 //! The snapshot in Prometheus's text format. The text is written by the library that the nodes use.
 //!
-//! The library does not count: it cannot take over counts from a histogram, and would store every duration until the next
-//! scrape.
+//! The library does not count: it cannot take over counts from a histogram, and would store every
+//! duration until the next scrape.
 
 use std::fmt::Display;
 
 use metrics::{Key, Label};
 use metrics_exporter_prometheus::LabelSet;
-use metrics_exporter_prometheus::formatting::{write_help_line, write_metric_line, write_type_line};
+use metrics_exporter_prometheus::formatting::{
+    write_help_line, write_metric_line, write_type_line,
+};
 
 use super::certificates::{CODES, CertificateReport};
 use super::snapshot::{BackendSnapshot, PoolSnapshot, Snapshot};
@@ -19,9 +21,12 @@ type PoolValue = fn(&PoolSnapshot) -> Option<u64>;
 type BackendValue = fn(&BackendSnapshot) -> u64;
 
 const POOL: [(&str, &str, &str, PoolValue); 14] = [
-    ("client_connections", "gauge", "Open client connections.", |p| {
-        Some(p.clients.as_ref()?.connections as u64)
-    }),
+    (
+        "client_connections",
+        "gauge",
+        "Open client connections.",
+        |p| Some(p.clients.as_ref()?.connections as u64),
+    ),
     (
         "client_connections_rejected_total",
         "counter",
@@ -37,9 +42,12 @@ const POOL: [(&str, &str, &str, PoolValue); 14] = [
         "Requests answered from the cache.",
         |p| Some(p.cached),
     ),
-    ("retries_total", "counter", "Retries on another backend.", |p| {
-        Some(p.retries)
-    }),
+    (
+        "retries_total",
+        "counter",
+        "Retries on another backend.",
+        |p| Some(p.retries),
+    ),
     (
         "retries_denied_total",
         "counter",
@@ -145,7 +153,9 @@ const BACKEND: [(&str, &str, &str, BackendValue); 12] = [
         "Ejections of the backend.",
         |b| b.ejections,
     ),
-    ("backend_checks_total", "counter", "Health checks.", |b| b.checks),
+    ("backend_checks_total", "counter", "Health checks.", |b| {
+        b.checks
+    }),
     (
         "backend_checks_failed_total",
         "counter",
@@ -157,10 +167,20 @@ const BACKEND: [(&str, &str, &str, BackendValue); 12] = [
 /// Renders the metrics of the balancer and its pools.
 pub(super) fn text(snapshot: &Snapshot) -> String {
     let mut out = String::with_capacity(8 << 10);
-    let name = begin(&mut out, "build_info", "gauge", "The version of the balancer.");
+    let name = begin(
+        &mut out,
+        "build_info",
+        "gauge",
+        "The version of the balancer.",
+    );
     let version = label_set(vec![Label::new("version", snapshot.version)]);
     line(&mut out, &name, None, &version, 1);
-    let name = begin(&mut out, "draining", "gauge", "1 while the balancer is draining.");
+    let name = begin(
+        &mut out,
+        "draining",
+        "gauge",
+        "1 while the balancer is draining.",
+    );
     let draining = u8::from(snapshot.draining);
     line(&mut out, &name, None, &label_set(Vec::new()), draining);
 
@@ -202,8 +222,14 @@ pub(super) fn text(snapshot: &Snapshot) -> String {
 pub(super) fn certificates(report: &CertificateReport) -> String {
     let mut out = String::new();
 
-    let help = "Expiry time of the certificate in use for this flag, in seconds since the Unix epoch.";
-    let name = begin(&mut out, "certificate_expiry_timestamp_seconds", "gauge", help);
+    let help =
+        "Expiry time of the certificate in use for this flag, in seconds since the Unix epoch.";
+    let name = begin(
+        &mut out,
+        "certificate_expiry_timestamp_seconds",
+        "gauge",
+        help,
+    );
     for validity in report.validities.values() {
         let labels = label_set(vec![Label::new("flag", validity.flag)]);
         line(&mut out, &name, None, &labels, validity.not_after);
@@ -260,7 +286,13 @@ fn begin(out: &mut String, name: &str, kind: &str, help: &str) -> String {
     name
 }
 
-fn line(out: &mut String, name: &str, suffix: Option<&'static str>, labels: &LabelSet, value: impl Display) {
+fn line(
+    out: &mut String,
+    name: &str,
+    suffix: Option<&'static str>,
+    labels: &LabelSet,
+    value: impl Display,
+) {
     write_metric_line(out, name, suffix, labels, None::<(_, &str)>, value, None);
 }
 
@@ -319,7 +351,12 @@ mod tests {
     fn backends_that_are_gone_have_no_metrics() {
         let addr = SocketAddr::from(([127, 0, 0, 1], 3000));
         let pool = Pool::of_service(1);
-        let backend = Backend::new(addr.into(), Kind::Web, Thresholds::default(), &Limits::default());
+        let backend = Backend::new(
+            addr.into(),
+            Kind::Web,
+            Thresholds::default(),
+            &Limits::default(),
+        );
         pool.publish(vec![backend]);
         let line = "quorate_lb_backend_requests_total\
             {pool=\"web\",service=\"storefront\",route=\"/admin\",backend=\"127.0.0.1:3000\"} 0";
@@ -341,7 +378,10 @@ mod tests {
             .split_once("# HELP quorate_lb_request_duration_seconds ")
             .unwrap();
         let shown = shown.replace("quorate_lb_request_duration_seconds", "NAME");
-        let shown = shown.replace("pool=\"web\",service=\"storefront\",route=\"/admin\"", "LABELS");
+        let shown = shown.replace(
+            "pool=\"web\",service=\"storefront\",route=\"/admin\"",
+            "LABELS",
+        );
         let expected = r#"Time to the head of the response, in seconds.
 # TYPE NAME histogram
 NAME_bucket{LABELS,le="0.0001"} 1

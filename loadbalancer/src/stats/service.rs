@@ -1,4 +1,5 @@
-//! A service as a whole. The balancer has a pool for each path, but people think of services and their instances.
+//! A service as a whole. The balancer has a pool for each path, but people think of services and
+//! their instances.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +49,10 @@ impl<'a> Service<'a> {
                     .push((*pool, backend));
             }
         }
-        let mut instances: Vec<_> = by_address.values().filter_map(|all| Instance::new(all)).collect();
+        let mut instances: Vec<_> = by_address
+            .values()
+            .filter_map(|all| Instance::new(all))
+            .collect();
         // The length puts web-10 after web-9.
         instances.sort_by_key(|it| {
             (
@@ -66,7 +70,10 @@ impl<'a> Service<'a> {
 
     /// Number of instances that are up on all their paths.
     pub(super) fn up(&self) -> usize {
-        self.instances.iter().filter(|it| it.state() == State::Up).count()
+        self.instances
+            .iter()
+            .filter(|it| it.state() == State::Up)
+            .count()
     }
 
     /// The last check that says most: a failed one if there is any.
@@ -126,7 +133,8 @@ fn severity(state: State) -> u8 {
     }
 }
 
-/// Adds up the requests in each second. The histories end at the same time, but can differ in length.
+/// Adds up the requests in each second. The histories end at the same time, but can differ in
+/// length.
 fn per_second<'a>(backends: impl Iterator<Item = &'a BackendSnapshot>) -> Vec<u32> {
     let mut newest_first: Vec<u32> = Vec::new();
     for backend in backends {

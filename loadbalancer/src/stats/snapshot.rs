@@ -81,7 +81,10 @@ pub struct PoolSnapshot {
     /// The names of the backends that have one, by address.
     pub(super) names: BTreeMap<String, String>,
     /// What is wrong with the announcements. Only the web listener follows any.
-    #[serde(rename = "rejected_announcements", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        rename = "rejected_announcements",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub(super) rejections: Option<Summary>,
     /// The services that have instances without a path.
     #[serde(skip)]
@@ -174,7 +177,8 @@ pub(super) fn listener_snapshot(listener: &StatsPool) -> Vec<PoolSnapshot> {
         has_backends: listener.routes.has_rest(),
         is_secure: listener.is_secure,
         pathless: listener.routes.pathless(),
-        rejections: (listener.pool.kind == Kind::Web).then(|| listener.routes.rejections().summary()),
+        rejections: (listener.pool.kind == Kind::Web)
+            .then(|| listener.routes.rejections().summary()),
         ..pool_snapshot(&listener.pool, listener.listen)
     };
     let routes = listener.routes.table();

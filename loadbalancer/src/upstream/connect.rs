@@ -10,7 +10,8 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::protocol::Protocol;
 
-/// Why connecting failed. Cheap to copy, because all requests that wait for the same attempt share its result.
+/// Why connecting failed. Cheap to copy, because all requests that wait for the same attempt share
+/// its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ConnectError {
     /// The system returned an error.
@@ -19,8 +20,8 @@ pub(crate) enum ConnectError {
     /// The attempt timed out.
     #[error("cannot connect within {0:?}")]
     Timeout(Duration),
-    /// The TLS handshake failed, for example because of the backend's certificate. The health check reports the
-    /// reason.
+    /// The TLS handshake failed, for example because of the backend's certificate. The health check
+    /// reports the reason.
     #[error("cannot connect: the TLS handshake failed")]
     Tls,
     /// The HTTP handshake failed.
@@ -33,7 +34,8 @@ pub(crate) enum ConnectError {
 pub(crate) struct Dial {
     /// The backend's address.
     pub addr: SocketAddr,
-    /// The TLS settings, and the name for which the backend's certificate must be valid. `None` without TLS.
+    /// The TLS settings, and the name for which the backend's certificate must be valid. `None`
+    /// without TLS.
     pub tls: Option<(ClientTls, String)>,
     /// What it speaks.
     pub protocol: Protocol,
@@ -58,11 +60,21 @@ impl Dial {
     }
 
     /// Connects within a time limit, with TLS if the backend uses it.
-    pub(super) async fn connect(&self, alpn: Alpn, limit: Duration) -> Result<Stream, ConnectError> {
-        // Every request has room for this future, which is large because of the TLS handshake. Few requests need it.
+    pub(super) async fn connect(
+        &self,
+        alpn: Alpn,
+        limit: Duration,
+    ) -> Result<Stream, ConnectError> {
+        // Every request has room for this future, which is large because of the TLS handshake. Few
+        // requests need it.
         let attempt = Box::pin(async {
-            let stream = self.tcp().await.map_err(|error| ConnectError::Io(error.kind()))?;
-            self.secure(stream, alpn).await.map_err(|_| ConnectError::Tls)
+            let stream = self
+                .tcp()
+                .await
+                .map_err(|error| ConnectError::Io(error.kind()))?;
+            self.secure(stream, alpn)
+                .await
+                .map_err(|_| ConnectError::Tls)
         });
         match tokio::time::timeout(limit, attempt).await {
             Ok(result) => result,
@@ -70,8 +82,9 @@ impl Dial {
         }
     }
 
-    /// Opens a TCP connection, without Nagle's algorithm: small frames must not wait for acknowledgements.
-    /// If the backend disappears during a response, the client learns that within a minute.
+    /// Opens a TCP connection, without Nagle's algorithm: small frames must not wait for
+    /// acknowledgements. If the backend disappears during a response, the client learns that within
+    /// a minute.
     ///
     /// # Errors
     /// The error returned by the system.
@@ -93,7 +106,8 @@ impl Dial {
         })
     }
 
-    /// A gRPC channel that connects with its first call. `None` if the address does not form a valid URL.
+    /// A gRPC channel that connects with its first call. `None` if the address does not form a
+    /// valid URL.
     #[must_use]
     pub(crate) fn channel(&self, timeout: Duration) -> Option<Channel> {
         let (scheme, tls, server_name) = match self.tls.clone() {

@@ -1,7 +1,8 @@
 //! A connection to a backend on which a response can still be read after a write has failed.
 //!
-//! A backend that rejects an upload can respond and close the connection before it has read everything. Writing the rest then fails, while the
-//! response is still in the receive buffer, and hyper would give up at once. So a failed write never completes: reading finds either the
+//! A backend that rejects an upload can respond and close the connection before it has read
+//! everything. Writing the rest then fails, while the response is still in the receive buffer, and
+//! hyper would give up at once. So a failed write never completes: reading finds either the
 //! response or the end of the connection.
 
 use std::io;
@@ -38,13 +39,21 @@ impl EarlyResponseStream {
 }
 
 impl AsyncRead for EarlyResponseStream {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut self.get_mut().stream).poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for EarlyResponseStream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.get_mut().write(|stream| stream.poll_write(cx, buf))
     }
 
@@ -74,7 +83,8 @@ impl Drop for EarlyResponseStream {
     fn drop(&mut self) {
         // Servers log an error if TLS ends without close_notify.
         if matches!(self.stream, Stream::Tls(_)) {
-            let _ = Pin::new(&mut self.stream).poll_shutdown(&mut Context::from_waker(Waker::noop()));
+            let _ =
+                Pin::new(&mut self.stream).poll_shutdown(&mut Context::from_waker(Waker::noop()));
         }
     }
 }

@@ -1,4 +1,5 @@
-//! HTTP/1.1 connections to a backend, with hyper's client. Idle ones are reused, starting with the most recently used.
+//! HTTP/1.1 connections to a backend, with hyper's client. Idle ones are reused, starting with the
+//! most recently used.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -21,7 +22,8 @@ use crate::replay::{Replay, ReplayBody};
 
 /// Maximum size of the head of a response.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// A request that cannot be repeated only gets a connection that has been idle for less than this. Servers count their timeouts in seconds.
+/// A request that cannot be repeated only gets a connection that has been idle for less than this.
+/// Servers count their timeouts in seconds.
 const IDLE_MAX_FOR_WRITES: Duration = Duration::from_millis(500);
 
 /// The HTTP/1.1 connections to one backend.
@@ -39,7 +41,8 @@ pub(crate) struct Http1Pool {
 struct Connection {
     send: SendRequest<ReplayBody>,
     write_failed: Arc<AtomicBool>,
-    /// When the last response began. The backend's idle timer may have run since then, however long the client took to read.
+    /// When the last response began. The backend's idle timer may have run since then, however long
+    /// the client took to read.
     answered: Instant,
     /// For how long after that it may be reused.
     idle_max: Duration,
@@ -165,8 +168,9 @@ impl Http1Pool {
 }
 
 impl Http1Connection {
-    /// Ends the exchange, and keeps the connection for later requests if that is possible. If the response `is_complete` but the request is
-    /// not, this returns a future that waits for the rest of it.
+    /// Ends the exchange, and keeps the connection for later requests if that is possible. If the
+    /// response `is_complete` but the request is not, this returns a future that waits for the rest
+    /// of it.
     pub(crate) fn finish(
         mut self,
         is_complete: bool,
@@ -197,12 +201,13 @@ impl Http1Connection {
     }
 }
 
-/// Decides whether a request may have been executed. `may_be_stale` tells whether the backend may have closed the connection as idle, and
-/// `was_cut` whether it has closed it during the upload.
+/// Decides whether a request may have been executed. `may_be_stale` tells whether the backend may
+/// have closed the connection as idle, and `was_cut` whether it has closed it during the upload.
 fn sort(failed: TrySendError<Request<ReplayBody>>, may_be_stale: bool, was_cut: bool) -> Failure {
     let is_unsent = failed.message().is_some();
     let error = failed.into_error();
-    let why = std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
+    let why =
+        std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
     match (is_unsent, may_be_stale) {
         (true, true) => Failure::Closing(why),
         (true, false) => Failure::NotExecuted(why),
@@ -214,14 +219,17 @@ fn sort(failed: TrySendError<Request<ReplayBody>>, may_be_stale: bool, was_cut: 
 
 /// How long a connection may be idle after a response with these headers.
 fn idle_max(headers: &HeaderMap) -> Duration {
-    // If the backend meant the length, the rest of the response would reach the next client (RFC 9112, 6.3).
+    // If the backend meant the length, the rest of the response would reach the next client (RFC
+    // 9112, 6.3).
     if headers.contains_key(TRANSFER_ENCODING) && headers.contains_key(CONTENT_LENGTH) {
         return Duration::ZERO;
     }
     let announced = tokens(headers, &KEEP_ALIVE).find_map(|parameter| {
         let (name, seconds) = parameter.split_once('=')?;
         let seconds = seconds.trim_matches([' ', '"']).parse::<u32>().ok()?;
-        name.trim().eq_ignore_ascii_case("timeout").then_some(seconds)
+        name.trim()
+            .eq_ignore_ascii_case("timeout")
+            .then_some(seconds)
     });
     announced.map_or(IDLE_MAX, |seconds| {
         IDLE_MAX.min(Duration::from_millis(800) * seconds)

@@ -1,8 +1,10 @@
-//! HTTP/2 connections to a backend: a few, each opened when first needed and shared by many requests.
+//! HTTP/2 connections to a backend: a few, each opened when first needed and shared by many
+//! requests.
 //!
-//! Clients share these connections, so no client may use up their capacity. The flow-control window of a connection
-//! is therefore larger than those of all its streams together, in both directions for nodes (`kv_serve` sets the one for
-//! requests), and another connection is opened when all have reached the backend's limit of concurrent streams.
+//! Clients share these connections, so no client may use up their capacity. The flow-control window
+//! of a connection is therefore larger than those of all its streams together, in both directions
+//! for nodes (`kv_serve` sets the one for requests), and another connection is opened when all have
+//! reached the backend's limit of concurrent streams.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -27,16 +29,18 @@ use crate::protocol::Protocol;
 const STREAM_WINDOW_BYTES: u32 = 128 << 10;
 /// Streams per connection, unless the backend allows fewer.
 const STREAMS_MAX: usize = 4096;
-const _: () = assert!(STREAMS_MAX * (STREAM_WINDOW_BYTES as usize) < CONNECTION_WINDOW_BYTES as usize);
-/// Requests per connection to a web server, as in nginx. After one more, Hypercorn closes the connection with all requests in progress.
+const _: () =
+    assert!(STREAMS_MAX * (STREAM_WINDOW_BYTES as usize) < CONNECTION_WINDOW_BYTES as usize);
+/// Requests per connection to a web server, as in nginx. After one more, Hypercorn closes the
+/// connection with all requests in progress.
 const WEB_REQUESTS_MAX: usize = 1000;
 /// Size of the send buffer for each stream.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
 /// Maximum size of response headers.
 const HEADER_LIST_BYTES_MAX: u32 = 64 << 10;
 
-/// When a connection with open streams is pinged. If nothing at all arrives in time after that, it is closed, and its requests fail with an
-/// unknown outcome.
+/// When a connection with open streams is pinged. If nothing at all arrives in time after that, it
+/// is closed, and its requests fail with an unknown outcome.
 #[derive(Debug, Clone, Copy)]
 struct Pings {
     /// Interval of the regular pings, and their timeout.
@@ -57,8 +61,8 @@ const NODE_PINGS: Pings = Pings {
 };
 /// How long a silent node keeps the calls that nobody would repeat. It may only be busy.
 const SILENCE_GRACE: Duration = NODE_PINGS.timeout;
-/// gRPC servers close a connection with `too_many_pings` if they get more than one in five minutes, and a service may be too busy to answer
-/// at once. These are gRPC's own times.
+/// gRPC servers close a connection with `too_many_pings` if they get more than one in five minutes,
+/// and a service may be too busy to answer at once. These are gRPC's own times.
 const SERVICE_PINGS: Pings = Pings {
     interval: Duration::from_secs(2 * 60 * 60),
     timeout: Duration::from_secs(20),
@@ -72,7 +76,8 @@ pub(crate) struct Http2Pool {
     dial: Dial,
     pub(crate) limits: Limits,
     open: Mutex<Vec<Open>>,
-    /// Held while connecting, so that all waiting requests share one attempt. Holds the last failure and its time.
+    /// Held while connecting, so that all waiting requests share one attempt. Holds the last
+    /// failure and its time.
     connecting: tokio::sync::Mutex<Option<(ConnectError, Instant)>>,
     probe: Arc<Notify>,
     pings: Pings,
@@ -133,9 +138,12 @@ impl Open {
         self.streams() < STREAMS_MAX.min(self.send.current_max_send_streams())
     }
 
-    /// False if the connection has ended, if the backend has sent GOAWAY, or if it has used up its requests or its 2^30 stream IDs.
+    /// False if the connection has ended, if the backend has sent GOAWAY, or if it has used up its
+    /// requests or its 2^30 stream IDs.
     fn accepts_requests(&mut self) -> bool {
-        let ready = self.send.poll_ready(&mut Context::from_waker(Waker::noop()));
+        let ready = self
+            .send
+            .poll_ready(&mut Context::from_waker(Waker::noop()));
         self.requests_left > 0 && !matches!(ready, Poll::Ready(Err(_)))
     }
 
@@ -176,8 +184,9 @@ impl Http2Pool {
         self
     }
 
-    /// Pings the connections with open streams, because the backend may be frozen. Those that stay silent
-    /// are closed: reads are then retried on another backend, and writes fail with an unknown outcome.
+    /// Pings the connections with open streams, because the backend may be frozen. Those that stay
+    /// silent are closed: reads are then retried on another backend, and writes fail with an
+    /// unknown outcome.
     pub(crate) fn probe(&self) {
         self.probe.notify_waiters();
     }
@@ -195,7 +204,10 @@ impl Http2Pool {
     ///
     /// # Errors
     /// [`ConnectError`], also if another request made the failed attempt.
-    pub(crate) async fn connection(&self, must_be_new: bool) -> Result<Http2Connection, ConnectError> {
+    pub(crate) async fn connection(
+        &self,
+        must_be_new: bool,
+    ) -> Result<Http2Connection, ConnectError> {
         let asked = Instant::now();
         let reused = || {
             if must_be_new {
@@ -216,7 +228,8 @@ impl Http2Pool {
         }
         // In a box, because every request would otherwise need room for this future.
         let connected = Box::pin(self.connect()).await;
-        let mut open = connected.inspect_err(|error| *last_failure = Some((*error, Instant::now())))?;
+        let mut open =
+            connected.inspect_err(|error| *last_failure = Some((*error, Instant::now())))?;
         let connection = open.take(false);
         self.open.lock().push(open);
         Ok(connection)
@@ -243,7 +256,8 @@ impl Http2Pool {
         loop {
             let at = (0..open.len()).min_by_key(|at| open[*at].streams())?;
             if open[at].accepts_requests() {
-                let suits = open[at].streams() == 0 || (open.len() >= wanted && open[at].has_capacity());
+                let suits =
+                    open[at].streams() == 0 || (open.len() >= wanted && open[at].has_capacity());
                 return suits.then(|| open[at].take(may_close_idle));
             }
             open.remove(at);
@@ -276,8 +290,8 @@ impl Http2Pool {
             }
             shared.has_ended.store(true, Relaxed);
         });
-        // Every server sends its settings at once, unless it hangs or rejects the balancer's certificate. A write that is sent
-        // before that would have an unknown outcome.
+        // Every server sends its settings at once, unless it hangs or rejects the balancer's
+        // certificate. A write that is sent before that would have an unknown outcome.
         match timeout(limit, first).await {
             Ok(Ok(Ok(()))) => Ok(Open {
                 send,
@@ -301,8 +315,8 @@ fn settings() -> h2::client::Builder {
         .enable_push(false)
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        // No limit: h2 counts frames for streams that clients have cancelled as errors of the backend, and never
-        // resets the count.
+        // No limit: h2 counts frames for streams that clients have cancelled as errors of the
+        // backend, and never resets the count.
         .max_local_error_reset_streams(None)
         .max_send_buffer_size(SEND_BUFFER_BYTES)
         .max_header_list_size(HEADER_LIST_BYTES_MAX);
@@ -321,7 +335,8 @@ impl Pings {
                 continue;
             }
             state.is_heard.store(false, Relaxed);
-            // The reply of a busy backend waits behind its responses, which show just as well that it is alive.
+            // The reply of a busy backend waits behind its responses, which show just as well that
+            // it is alive.
             let mut pong = pin!(ping.ping(Ping::opaque()));
             while timeout(limit, &mut pong).await.is_err() {
                 if !state.is_heard.swap(false, Relaxed) {

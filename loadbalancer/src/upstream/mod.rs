@@ -1,12 +1,14 @@
-//! Connections to one backend. If a request fails, the error says whether it may have been executed.
+//! Connections to one backend. If a request fails, the error says whether it may have been
+//! executed.
 //!
-//! Both pools connect before they touch the request, so an unreachable backend costs only the attempt to connect.
-//! Later failures are classified by whether the backend may have executed the request. This determines whether it
-//! can be retried, and what the client is told.
+//! Both pools connect before they touch the request, so an unreachable backend costs only the
+//! attempt to connect. Later failures are classified by whether the backend may have executed the
+//! request. This determines whether it can be retried, and what the client is told.
 //!
-//! HTTP/1.1 uses hyper's client: one of our own would save a few microseconds a request, but nobody would fuzz it. HTTP/2
-//! uses h2, because hyper reports some resets as the end of a body, so a truncated response would look complete. The pools
-//! are ours, because hyper-util's cannot choose a connection by whether a request may be repeated.
+//! HTTP/1.1 uses hyper's client: one of our own would save a few microseconds a request, but nobody
+//! would fuzz it. HTTP/2 uses h2, because hyper reports some resets as the end of a body, so a
+//! truncated response would look complete. The pools are ours, because hyper-util's cannot choose a
+//! connection by whether a request may be repeated.
 
 mod connect;
 mod early_response;
@@ -25,10 +27,11 @@ pub(crate) use http2::Http2Pool;
 pub(crate) use stream::Http2Body;
 pub(crate) use tunnel::open_tunnel;
 
-/// Idle connections are not reused after this time, because the backend may be about to close them. Node.js, Apache, Uvicorn and Hypercorn
-/// do so after 5 s.
+/// Idle connections are not reused after this time, because the backend may be about to close them.
+/// Node.js, Apache, Uvicorn and Hypercorn do so after 5 s.
 const IDLE_MAX: Duration = Duration::from_secs(4);
-/// A connection that breaks later than this after a request was sent has not been closed for being idle.
+/// A connection that breaks later than this after a request was sent has not been closed for being
+/// idle.
 const RACE_MAX: Duration = Duration::from_secs(5);
 
 /// Which of the open connections a request may use.
@@ -36,7 +39,8 @@ const RACE_MAX: Duration = Duration::from_secs(5);
 pub(crate) enum Reuse {
     /// The request can be repeated if the backend is just closing the connection.
     Any,
-    /// The request cannot be repeated, so it needs a recently used connection, which the backend is unlikely to be closing.
+    /// The request cannot be repeated, so it needs a recently used connection, which the backend is
+    /// unlikely to be closing.
     Recent,
     /// The request has already met a closing connection.
     Never,
@@ -75,26 +79,30 @@ pub(crate) enum Failure {
     /// No connection could be made: nothing was sent.
     #[error("{0}")]
     Connect(#[from] ConnectError),
-    /// The connection ended before the request was sent, or the backend refused the request (REFUSED_STREAM): certainly not executed.
+    /// The connection ended before the request was sent, or the backend refused the request
+    /// (REFUSED_STREAM): certainly not executed.
     #[error("not executed: {0}")]
     NotExecuted(String),
-    /// Certainly not executed, because the backend is closing a connection that has served before. A new one may work.
+    /// Certainly not executed, because the backend is closing a connection that has served before.
+    /// A new one may work.
     #[error("not executed, because the connection is closing: {0}")]
     Closing(String),
     /// The request was not sent, because its head would endanger the connection.
     #[error("the head of the request is too large for this service")]
     TooLarge,
-    /// An idle connection ended right after the request was sent. Most likely the backend had just closed it, but it may have read the
-    /// request first (RFC 9112, 9.5).
+    /// An idle connection ended right after the request was sent. Most likely the backend had just
+    /// closed it, but it may have read the request first (RFC 9112, 9.5).
     #[error("idle connection lost: {0}")]
     Stale(String),
     /// The connection broke after the request, or a part of it, was sent.
     #[error("connection lost: {0}")]
     Broken(String),
-    /// The backend ended this one stream without a response. The request can be the cause, for example its deadline.
+    /// The backend ended this one stream without a response. The request can be the cause, for
+    /// example its deadline.
     #[error("stream reset: {0}")]
     Reset(h2::Reason),
-    /// There is no response, and the request body was not sent completely: the backend closed the connection, or the client aborted it.
+    /// There is no response, and the request body was not sent completely: the backend closed the
+    /// connection, or the client aborted it.
     #[error("upload interrupted: {0}")]
     Upload(String),
     /// No response within [`Limits::response_timeout`].

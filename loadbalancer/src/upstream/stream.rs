@@ -1,7 +1,8 @@
 //! One request and its response on an HTTP/2 connection.
 //!
-//! This uses the `h2` crate instead of hyper's client: a request goes from the client's task straight into the connection, without a channel
-//! and a task per request, and a stream that was reset can be distinguished from one that has ended.
+//! This uses the `h2` crate instead of hyper's client: a request goes from the client's task
+//! straight into the connection, without a channel and a task per request, and a stream that was
+//! reset can be distinguished from one that has ended.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -20,8 +21,9 @@ use super::Failure;
 use super::http2::{Http2Connection, StreamCount};
 use crate::replay::ReplayBody;
 
-/// The first bytes of a body are passed to the connection without waiting for capacity, so that the head and a
-/// small body are sent in one packet. The connection still respects the backend's window.
+/// The first bytes of a body are passed to the connection without waiting for capacity, so that the
+/// head and a small body are sent in one packet. The connection still respects the backend's
+/// window.
 const EAGER_BYTES: usize = 64 << 10;
 
 /// The body of a response. Dropping it before its end cancels the request.
@@ -34,7 +36,10 @@ pub(crate) struct Http2Body {
 
 impl Http2Body {
     /// The next part, or the trailers.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
+    pub(crate) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
         if let Some(data) = ready!(self.stream.poll_data(cx)?) {
             // Capacity is released as the client reads, so the backend sends no faster than that.
             let _ = self.stream.flow_control().release_capacity(data.len());
@@ -50,8 +55,8 @@ impl Http2Body {
 }
 
 impl Http2Connection {
-    /// Sends a request and waits for the head of its response. If the request body is still being sent by then, that
-    /// continues in the background.
+    /// Sends a request and waits for the head of its response. If the request body is still being
+    /// sent by then, that continues in the background.
     ///
     /// # Errors
     /// [`Failure`], which says whether the backend may have executed the request.

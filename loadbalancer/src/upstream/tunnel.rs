@@ -1,6 +1,7 @@
 //! WebSockets: after the handshake, bytes are copied in both directions without being looked at.
 //!
-//! A tunnel may be silent for any time. The system notices if one of its ends has disappeared ([`kv_serve::notice_disappearance`]).
+//! A tunnel may be silent for any time. The system notices if one of its ends has disappeared
+//! ([`kv_serve::notice_disappearance`]).
 
 use std::pin::pin;
 use std::time::Duration;
@@ -22,7 +23,8 @@ use super::Failure;
 /// How long one direction stays open after the other has ended.
 const HALF_CLOSED_MAX: Duration = Duration::from_secs(10);
 
-/// Makes a backend's response with status 101 join its connection to that of the client, until `ended`.
+/// Makes a backend's response with status 101 join its connection to that of the client, until
+/// `ended`.
 ///
 /// # Errors
 /// If the connection has broken.
@@ -33,10 +35,12 @@ pub(crate) async fn open_tunnel(
     let backend = hyper::upgrade::on(&mut *response).await;
     let backend = backend.map_err(|error| Failure::Broken(error.to_string()))?;
     let unused = Mutex::new(Some((backend, ended)));
-    response.extensions_mut().insert(Upgrade::new(move |client| {
-        let (backend, ended) = unused.lock().take().expect("a response is sent once");
-        Box::pin(select(Box::pin(join(client, backend)), ended).map(drop))
-    }));
+    response
+        .extensions_mut()
+        .insert(Upgrade::new(move |client| {
+            let (backend, ended) = unused.lock().take().expect("a response is sent once");
+            Box::pin(select(Box::pin(join(client, backend)), ended).map(drop))
+        }));
     let headers = response.headers_mut();
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(UPGRADE, HeaderValue::from_static("websocket"));

@@ -1,4 +1,5 @@
-//! Reads what a proxy says about a request: `X-Forwarded-*`, `Forwarded` (RFC 7239) and `X-Real-IP`.
+//! Reads what a proxy says about a request: `X-Forwarded-*`, `Forwarded` (RFC 7239) and
+//! `X-Real-IP`.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -15,7 +16,8 @@ pub(super) const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 /// The way of a request to a trusted proxy.
 #[derive(Debug)]
 pub(super) struct Claims<'a> {
-    /// The client and the proxies before that one, in this order. The client can have made up the first ones.
+    /// The client and the proxies before that one, in this order. The client can have made up the
+    /// first ones.
     pub hops: Vec<&'a [u8]>,
     /// The last address that is not that of a trusted proxy, as with nginx's `real_ip_recursive`.
     pub client: Option<IpAddr>,
@@ -26,7 +28,8 @@ pub(super) struct Claims<'a> {
 }
 
 impl<'a> Claims<'a> {
-    /// `Forwarded` counts only without `X-Forwarded-For`: most proxies do not know it, and pass on that of the client.
+    /// `Forwarded` counts only without `X-Forwarded-For`: most proxies do not know it, and pass on
+    /// that of the client.
     pub(super) fn of(headers: &'a HeaderMap, is_trusted: impl Fn(IpAddr) -> bool) -> Claims<'a> {
         let mut hops: Vec<&[u8]> = list(headers, &FORWARDED_FOR).collect();
         let mut elements = Vec::new();
@@ -52,7 +55,11 @@ impl<'a> Claims<'a> {
             }
         }
         // In a list, the first value is from the proxy that is next to the client.
-        let said = |header, name| list(headers, header).next().or_else(|| parameter(element?, name));
+        let said = |header, name| {
+            list(headers, header)
+                .next()
+                .or_else(|| parameter(element?, name))
+        };
         Claims {
             scheme: said(&FORWARDED_PROTO, "proto"),
             host: said(&FORWARDED_HOST, "host"),
@@ -62,8 +69,8 @@ impl<'a> Claims<'a> {
     }
 }
 
-/// The elements of a list. Quotes and invalid text get no special treatment, so that a client cannot use them to hide what a proxy
-/// appends.
+/// The elements of a list. Quotes and invalid text get no special treatment, so that a client
+/// cannot use them to hide what a proxy appends.
 pub(super) fn list<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,
@@ -78,7 +85,9 @@ pub(super) fn parameter<'a>(element: &'a [u8], name: &str) -> Option<&'a [u8]> {
     element.split(|byte| *byte == b';').find_map(|pair| {
         let (found, rest) = pair.trim_ascii().split_at_checked(name.len())?;
         let value = rest.strip_prefix(b"=")?;
-        let within = value.strip_prefix(b"\"").and_then(|it| it.strip_suffix(b"\""));
+        let within = value
+            .strip_prefix(b"\"")
+            .and_then(|it| it.strip_suffix(b"\""));
         found
             .eq_ignore_ascii_case(name.as_bytes())
             .then_some(within.unwrap_or(value))

@@ -1,6 +1,7 @@
 //! The client of a request, and what backends are told about it.
 //!
-//! The client is the connection's remote address, unless that is a trusted proxy. Forwarding headers from anyone else are replaced.
+//! The client is the connection's remote address, unless that is a trusted proxy. Forwarding
+//! headers from anyone else are replaced.
 
 mod claims;
 mod trusted;
@@ -42,7 +43,8 @@ struct Relay {
 
 impl Visitor {
     pub(crate) fn new(ip: IpAddr, is_secure: bool) -> Visitor {
-        let name = HeaderValue::try_from(ip.to_canonical().to_string()).expect("visible characters");
+        let name =
+            HeaderValue::try_from(ip.to_canonical().to_string()).expect("visible characters");
         Visitor {
             ip,
             is_secure,
@@ -52,15 +54,20 @@ impl Visitor {
     }
 
     /// The client of a request with these headers, if this visitor is one of the trusted `proxies`.
-    pub(crate) fn on_behalf_of(&self, headers: &HeaderMap, proxies: &[AddressRange]) -> Option<Visitor> {
+    pub(crate) fn on_behalf_of(
+        &self,
+        headers: &HeaderMap,
+        proxies: &[AddressRange],
+    ) -> Option<Visitor> {
         let is_trusted = |address| proxies.iter().any(|range| range.contains(address));
         if !is_trusted(self.ip) {
             return None;
         }
         let mut claims = Claims::of(headers, is_trusted);
         // Traefik says `wss` for WebSockets.
-        let is_secure =
-            |scheme: &[u8]| scheme.eq_ignore_ascii_case(b"https") || scheme.eq_ignore_ascii_case(b"wss");
+        let is_secure = |scheme: &[u8]| {
+            scheme.eq_ignore_ascii_case(b"https") || scheme.eq_ignore_ascii_case(b"wss")
+        };
         claims.hops.push(self.name.as_bytes());
         let relay = Relay {
             peer: self.ip.to_canonical(),
@@ -82,19 +89,23 @@ impl Visitor {
         self.relay.as_ref()?.host.as_ref()
     }
 
-    /// All that a trusted proxy tells backends besides addresses, such as the host, the port and a prefix. They build links from it, so
-    /// it is part of the address of a page.
+    /// All that a trusted proxy tells backends besides addresses, such as the host, the port and a
+    /// prefix. They build links from it, so it is part of the address of a page.
     pub(crate) fn site(&self) -> &[u8] {
         self.relay.as_ref().map_or(&[], |relay| &relay.site)
     }
 
-    /// Whether this header of the request is withheld from backends, because it cannot be trusted or [`Visitor::describe`] writes it.
-    /// Some frameworks, such as Rack and Spring, prefer `Forwarded` to the headers that the balancer sets.
+    /// Whether this header of the request is withheld from backends, because it cannot be trusted
+    /// or [`Visitor::describe`] writes it. Some frameworks, such as Rack and Spring, prefer
+    /// `Forwarded` to the headers that the balancer sets.
     pub(crate) fn replaces(&self, name: &HeaderName) -> bool {
         let text = name.as_str();
-        // CGI and WSGI give `X_Forwarded_For` the same name as the real header, and proxies let it pass.
+        // CGI and WSGI give `X_Forwarded_For` the same name as the real header, and proxies let it
+        // pass.
         let begins_like = |start: &str| {
-            let dashed = text.bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
+            let dashed = text
+                .bytes()
+                .map(|byte| if byte == b'_' { b'-' } else { byte });
             dashed.take(start.len()).eq(start.bytes())
         };
         if begins_like(FORWARDED_PREFIX) {
@@ -119,7 +130,10 @@ impl Visitor {
         host: HeaderValue,
         mut add: impl FnMut(HeaderName, HeaderValue),
     ) {
-        add(FORWARDED_HOST, self.forwarded_host().cloned().unwrap_or(host));
+        add(
+            FORWARDED_HOST,
+            self.forwarded_host().cloned().unwrap_or(host),
+        );
         add(FORWARDED_FOR, self.forwarded_for());
         let scheme = if self.is_secure { "https" } else { "http" };
         add(FORWARDED_PROTO, HeaderValue::from_static(scheme));
@@ -157,8 +171,9 @@ fn joined(elements: &[&[u8]]) -> HeaderValue {
 
 fn site(headers: &HeaderMap) -> Vec<u8> {
     let mut site = Vec::new();
-    let mut add =
-        |name: &str, value: &[u8]| site.extend([name.as_bytes(), b":", value, b"\n"].into_iter().flatten());
+    let mut add = |name: &str, value: &[u8]| {
+        site.extend([name.as_bytes(), b":", value, b"\n"].into_iter().flatten())
+    };
     for (name, value) in headers {
         if name.as_str().starts_with(FORWARDED_PREFIX) && name != FORWARDED_FOR {
             add(name.as_str(), value.as_bytes());
@@ -200,10 +215,22 @@ mod tests {
     #[test]
     fn the_client_is_the_last_address_that_is_not_trusted() {
         for (name, value, expected) in [
-            ("x-forwarded-for", "192.0.2.1, 192.0.2.2,10.0.0.2", "192.0.2.2"),
+            (
+                "x-forwarded-for",
+                "192.0.2.1, 192.0.2.2,10.0.0.2",
+                "192.0.2.2",
+            ),
             ("x-forwarded-for", "10.0.0.3, 10.0.0.2", "10.0.0.3"),
-            ("x-forwarded-for", "192.0.2.1, unknown, 10.0.0.2", "10.0.0.2"),
-            ("x-forwarded-for", "192.0.2.1:4711, ::ffff:10.0.0.2", "192.0.2.1"),
+            (
+                "x-forwarded-for",
+                "192.0.2.1, unknown, 10.0.0.2",
+                "10.0.0.2",
+            ),
+            (
+                "x-forwarded-for",
+                "192.0.2.1:4711, ::ffff:10.0.0.2",
+                "192.0.2.1",
+            ),
             ("x-forwarded-for", "", "10.0.0.1"),
             (
                 "forwarded",

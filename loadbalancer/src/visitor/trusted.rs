@@ -37,7 +37,10 @@ impl FromStr for AddressRange {
         };
         let address = parse_ip(address).ok_or(InvalidRange)?;
         let range = match bits {
-            Some(bits) => bits.parse().ok().and_then(|bits| IpNet::new(address, bits).ok()),
+            Some(bits) => bits
+                .parse()
+                .ok()
+                .and_then(|bits| IpNet::new(address, bits).ok()),
             None => Some(address.into()),
         };
         let range = range.ok_or(InvalidRange)?;
@@ -54,7 +57,9 @@ fn mapped(range: IpNet) -> Option<Ipv4Net> {
 
 /// Parses an address, which can be in brackets as in a URL.
 pub(super) fn parse_ip(text: &str) -> Option<IpAddr> {
-    let within = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
+    let within = text
+        .strip_prefix('[')
+        .and_then(|text| text.strip_suffix(']'));
     within.unwrap_or(text).parse().ok()
 }
 

@@ -63,7 +63,13 @@ async fn a_stream_flows_both_ways_and_keeps_its_trailers() {
     }
     assert_eq!(rig.backend(Kind::Node, node.addr).unwrap().in_flight, 1);
     drop(send);
-    let end = body.frame().await.unwrap().unwrap().into_trailers().unwrap();
+    let end = body
+        .frame()
+        .await
+        .unwrap()
+        .unwrap()
+        .into_trailers()
+        .unwrap();
     assert_eq!(end["grpc-status"], "7");
     assert!(body.frame().await.is_none());
     drop(body);
@@ -92,20 +98,30 @@ async fn bodies_longer_than_any_buffer_pass_unchanged() {
     let rig = Rig::nodes(&[&node]).await;
     rig.names.set("apps", [app.addr]);
     rig.until_usable(Kind::Web, 1).await;
-    let chunks =
-        || futures::stream::iter((0..CHUNKS).map(|i| Ok(Frame::data(Bytes::from(vec![i as u8; CHUNK])))));
+    let chunks = || {
+        futures::stream::iter(
+            (0..CHUNKS).map(|i| Ok(Frame::data(Bytes::from(vec![i as u8; CHUNK])))),
+        )
+    };
     let check = |all: &[u8]| {
         assert_eq!(all.len(), CHUNK * CHUNKS);
-        assert!(all.iter().enumerate().all(|(i, byte)| *byte == (i / CHUNK) as u8));
+        assert!(
+            all.iter()
+                .enumerate()
+                .all(|(i, byte)| *byte == (i / CHUNK) as u8)
+        );
     };
     let request = grpc("/x", StreamBody::new(chunks()).boxed_unsync());
     let response = rig.http2().await.send(request).await.unwrap();
     check(&response.into_body().collect().await.unwrap().to_bytes());
 
-    let stream = tokio::net::TcpStream::connect(rig.addr(Kind::Web)).await.unwrap();
-    let (mut send, connection) = hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(stream))
+    let stream = tokio::net::TcpStream::connect(rig.addr(Kind::Web))
         .await
         .unwrap();
+    let (mut send, connection) =
+        hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(stream))
+            .await
+            .unwrap();
     tokio::spawn(connection);
     let request = Request::post("/x")
         .header("host", "a")
@@ -153,7 +169,10 @@ async fn http1_clients_reach_nodes_with_path_host_and_body() {
         .unwrap();
     let (response, text) = rig.http1(Kind::Node, request).await;
     assert_eq!(
-        (response.status().as_u16(), &response.headers()["x-revision"]),
+        (
+            response.status().as_u16(),
+            &response.headers()["x-revision"]
+        ),
         (201, &"7".parse().unwrap())
     );
     assert_eq!(
@@ -162,7 +181,9 @@ async fn http1_clients_reach_nodes_with_path_host_and_body() {
     );
 
     // Requests other than gRPC are converted from HTTP/2 to HTTP/1.1.
-    let request = Request::get("http://store.test/v1/kv/c").body(full("")).unwrap();
+    let request = Request::get("http://store.test/v1/kv/c")
+        .body(full(""))
+        .unwrap();
     let response = rig.http2().await.send(request).await.unwrap();
     let text = response.into_body().collect().await.unwrap().to_bytes();
     assert_eq!(
@@ -175,15 +196,27 @@ async fn http1_clients_reach_nodes_with_path_host_and_body() {
 async fn web_apps_take_turns_and_their_connections_are_reused() {
     let apps = [TestBackend::echo("a").await, TestBackend::echo("b").await];
     let rig = Rig::apps(&apps.each_ref()).await;
-    let stream = tokio::net::TcpStream::connect(rig.addr(Kind::Web)).await.unwrap();
-    let (mut send, connection) = hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(stream))
+    let stream = tokio::net::TcpStream::connect(rig.addr(Kind::Web))
         .await
         .unwrap();
+    let (mut send, connection) =
+        hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(stream))
+            .await
+            .unwrap();
     tokio::spawn(connection);
     for _ in 0..20 {
         send.ready().await.unwrap();
         let response = send.send_request(get("/")).await.unwrap();
-        assert_eq!(response.into_body().collect().await.unwrap().to_bytes().len(), 2);
+        assert_eq!(
+            response
+                .into_body()
+                .collect()
+                .await
+                .unwrap()
+                .to_bytes()
+                .len(),
+            2
+        );
     }
     assert_eq!(apps.each_ref().map(|n| n.count()), [10, 10]);
     for app in &apps {
@@ -204,7 +237,11 @@ async fn head_and_empty_answers() {
         } else {
             200
         };
-        let body = if status == 204 { full("") } else { full("12345") };
+        let body = if status == 204 {
+            full("")
+        } else {
+            full("12345")
+        };
         Response::builder().status(status).body(body).unwrap()
     })
     .await;
@@ -213,11 +250,17 @@ async fn head_and_empty_answers() {
         let (response, body) = rig
             .http1(
                 Kind::Web,
-                Request::head("/").header("host", "a").body(full("")).unwrap(),
+                Request::head("/")
+                    .header("host", "a")
+                    .body(full(""))
+                    .unwrap(),
             )
             .await;
         assert_eq!(
-            (response.headers()["content-length"].to_str().unwrap(), &body[..]),
+            (
+                response.headers()["content-length"].to_str().unwrap(),
+                &body[..]
+            ),
             ("5", "")
         );
         let (response, _) = rig.http1(Kind::Web, get("/empty")).await;
@@ -293,7 +336,8 @@ async fn a_watch_ends_when_its_node_freezes_and_its_browser_is_invited_back() {
     let (mut send, connection) = handshake.await.unwrap();
     tokio::spawn(connection);
     let mut events = send.send_request(watch()).await.unwrap();
-    node.ready.store(SILENT, std::sync::atomic::Ordering::SeqCst);
+    node.ready
+        .store(SILENT, std::sync::atomic::Ordering::SeqCst);
     let end = tokio::time::timeout(TIMEOUT, events.frame()).await;
     assert!(end.expect("the watch ends").unwrap().is_err());
 
@@ -331,7 +375,10 @@ async fn a_reloaded_page_alternates_whatever_it_loads() {
             load(part).await;
         }
     }
-    assert!(!shown.contains("a:a:") && !shown.contains("b:b:"), "{shown}");
+    assert!(
+        !shown.contains("a:a:") && !shown.contains("b:b:"),
+        "{shown}"
+    );
     assert_eq!(apps.each_ref().map(TestBackend::count), [12, 12]);
 }
 
@@ -348,7 +395,9 @@ async fn a_form_reaches_every_instance_whatever_follows_it() {
                 .header("host", "balancer.test")
                 .header("accept", "text/html")
                 .header("sec-fetch-dest", "document");
-            rig.http1(Kind::Web, request.body(full("")).unwrap()).await.1
+            rig.http1(Kind::Web, request.body(full("")).unwrap())
+                .await
+                .1
         };
         let following = [("GET", "/cart"), ("POST", "/orders"), ("GET", "/thanks")];
         for count in 1..=following.len() {

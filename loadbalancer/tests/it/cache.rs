@@ -108,7 +108,8 @@ async fn head_and_conditional_requests_are_answered_from_a_page() {
     assert_eq!(backend.count(), 2);
 }
 
-/// The first part of the old page reaches its reader, then a write succeeds, and then the rest arrives.
+/// The first part of the old page reaches its reader, then a write succeeds, and then the rest
+/// arrives.
 #[tokio::test]
 async fn a_stream_is_not_held_back_and_not_kept_after_a_write() {
     let (readers, mut pages) = mpsc::unbounded();
@@ -129,17 +130,24 @@ async fn a_stream_is_not_held_back_and_not_kept_after_a_write() {
     let reader = Http2::connect(rig.addr(Kind::Web)).await;
     let mut body = reader.send(slow).await.unwrap().into_body();
     let mut page = pages.next().await.unwrap();
-    page.send(Ok(Frame::data(Bytes::from("old")))).await.unwrap();
+    page.send(Ok(Frame::data(Bytes::from("old"))))
+        .await
+        .unwrap();
     let first = tokio::time::timeout(TIMEOUT, body.frame()).await.unwrap();
     assert_eq!(first.unwrap().unwrap().into_data().unwrap(), "old");
 
-    let (written, _) = rig.http1(Kind::Web, with_method(Method::PUT, "/page")).await;
+    let (written, _) = rig
+        .http1(Kind::Web, with_method(Method::PUT, "/page"))
+        .await;
     assert_eq!(written.status(), 200);
     drop(page);
     body.collect().await.unwrap();
     for is_hit in [false, true] {
         let (response, text) = rig.http1(Kind::Web, get("/other/../page")).await;
-        assert_eq!((&*text, response.headers().contains_key("age")), ("new", is_hit));
+        assert_eq!(
+            (&*text, response.headers().contains_key("age")),
+            ("new", is_hit)
+        );
     }
 }
 

@@ -37,7 +37,8 @@ async fn a_web_server_is_healthy_while_it_responds_below_500_but_a_node_needs_2x
     }
 }
 
-/// A server that answers with the head of a 200, and then sends `chunk` again and again, or else nothing.
+/// A server that answers with the head of a 200, and then sends `chunk` again and again, or else
+/// nothing.
 async fn never_finishes(chunk: Option<&'static [u8]>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -77,7 +78,10 @@ async fn a_body_that_never_ends_fails_no_check() {
 }
 
 fn post() -> Request<Body> {
-    Request::post("/").header("host", "a").body(full("a")).unwrap()
+    Request::post("/")
+        .header("host", "a")
+        .body(full("a"))
+        .unwrap()
 }
 
 #[tokio::test]
@@ -91,9 +95,14 @@ async fn if_all_are_down_one_that_responds_is_preferred_to_one_that_is_silent() 
     config.check.interval = Duration::from_secs(3600);
     config.check.timeout = Duration::from_secs(3);
     let rig = Rig::start(config).await;
-    rig.names.set("apps", [busy.addr, frozen.local_addr().unwrap()]);
+    rig.names
+        .set("apps", [busy.addr, frozen.local_addr().unwrap()]);
     rig.until(Kind::Web, "both down", |pool| {
-        pool.backends.iter().filter(|it| it.state == State::Down).count() == 2
+        pool.backends
+            .iter()
+            .filter(|it| it.state == State::Down)
+            .count()
+            == 2
     })
     .await;
     for _ in 0..10 {
@@ -125,7 +134,11 @@ async fn if_all_are_down_failing_requests_steer_others_away_until_it_has_recover
         working.ready.store(503, SeqCst);
         rig.names.set("apps", [broken.addr, working.addr]);
         rig.until(Kind::Web, "both down", |pool| {
-            pool.backends.iter().filter(|it| it.state == State::Down).count() == 2
+            pool.backends
+                .iter()
+                .filter(|it| it.state == State::Down)
+                .count()
+                == 2
         })
         .await;
         for _ in 0..30 {

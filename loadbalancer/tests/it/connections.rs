@@ -1,4 +1,5 @@
-//! HTTP/1.1 connections to backends, byte by byte: when they are reused, and what happens if both sides send at once.
+//! HTTP/1.1 connections to backends, byte by byte: when they are reused, and what happens if both
+//! sides send at once.
 
 use loadbalancer::Kind;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -62,7 +63,9 @@ impl Stage {
                 if start.starts_with(b"GET /readyz") {
                     let mut check = Wire(stream);
                     check.until("||").await;
-                    check.send("HTTP/1.1 204 No Content|connection: close||").await;
+                    check
+                        .send("HTTP/1.1 204 No Content|connection: close||")
+                        .await;
                 } else {
                     accept.send(stream).unwrap();
                 }
@@ -72,7 +75,8 @@ impl Stage {
         Stage { rig, accepted }
     }
 
-    /// Sends a request from a new client, and returns its end and that of the backend's next new connection.
+    /// Sends a request from a new client, and returns its end and that of the backend's next new
+    /// connection.
     pub(crate) async fn request(&mut self, text: &str) -> (Wire, Wire) {
         (self.client(text).await, self.accept().await)
     }
@@ -94,7 +98,9 @@ impl Stage {
     pub(crate) async fn is_served_anew(&mut self) {
         let (mut client, mut backend) = self.request(POST).await;
         backend.until("||hi").await;
-        backend.send("HTTP/1.1 201 Created|content-length: 0||").await;
+        backend
+            .send("HTTP/1.1 201 Created|content-length: 0||")
+            .await;
         assert_eq!(client.until("|").await, "HTTP/1.1 201 Created|");
     }
 }
@@ -105,7 +111,9 @@ async fn a_connection_is_reused_after_a_chunked_response() {
     let (mut client, mut backend) = stage.request(GET).await;
     for body in ["one", "two"] {
         backend.until("||").await;
-        backend.send("HTTP/1.1 100 Continue||HTTP/1.1 200 Fine|").await;
+        backend
+            .send("HTTP/1.1 100 Continue||HTTP/1.1 200 Fine|")
+            .await;
         backend
             .send(&format!("transfer-encoding: chunked||3|{body}|0||"))
             .await;
@@ -149,7 +157,9 @@ async fn an_idle_connection_that_the_backend_has_closed_is_given_up() {
 async fn the_rest_of_an_abandoned_response_reaches_no_other_client() {
     let mut stage = Stage::new().await;
     let (mut client, mut backend) = stage.request(GET).await;
-    backend.send("HTTP/1.1 200 OK|content-length: 9||part").await;
+    backend
+        .send("HTTP/1.1 200 OK|content-length: 9||part")
+        .await;
     client.until("||part").await;
     drop(client);
     backend.until("").await;
@@ -160,12 +170,18 @@ async fn the_rest_of_an_abandoned_response_reaches_no_other_client() {
 async fn a_response_ends_with_its_connection_only_if_it_has_no_length() {
     for (head, is_complete) in [("", true), ("transfer-encoding: chunked|", false)] {
         let mut stage = Stage::new().await;
-        let (mut client, mut backend) = stage.request("GET / HTTP/1.1|host: a|connection: close||").await;
+        let (mut client, mut backend) = stage
+            .request("GET / HTTP/1.1|host: a|connection: close||")
+            .await;
         backend.until("||").await;
         backend.send(&format!("HTTP/1.1 200 OK|{head}|2|hi|")).await;
         client.until("hi|").await;
         drop(backend);
-        assert_eq!(client.until("").await.ends_with("0||"), is_complete, "{head}");
+        assert_eq!(
+            client.until("").await.ends_with("0||"),
+            is_complete,
+            "{head}"
+        );
     }
 }
 
@@ -191,7 +207,9 @@ async fn a_client_may_send_all_of_a_large_request_before_it_reads() {
     const BYTES: usize = 32 << 20;
     let mut stage = Stage::new().await;
     let length = format!("content-length: {BYTES}||");
-    let (mut client, mut backend) = stage.request(&format!("PUT / HTTP/1.1|host: a|{length}")).await;
+    let (mut client, mut backend) = stage
+        .request(&format!("PUT / HTTP/1.1|host: a|{length}"))
+        .await;
     backend.until("||").await;
     backend.send(&format!("HTTP/1.1 200 OK|{length}")).await;
     let (mut from_client, mut to_client) = backend.0.into_split();
@@ -199,7 +217,12 @@ async fn a_client_may_send_all_of_a_large_request_before_it_reads() {
     client.until("||").await;
     let sent = vec![1; BYTES];
     let mut received = vec![0; BYTES];
-    let upload = async { tokio::try_join!(client.0.write_all(&sent), from_client.read_exact(&mut received)) };
+    let upload = async {
+        tokio::try_join!(
+            client.0.write_all(&sent),
+            from_client.read_exact(&mut received)
+        )
+    };
     timeout(TIMEOUT, upload).await.unwrap().unwrap();
 }
 
@@ -243,7 +266,11 @@ async fn a_read_that_meets_a_closing_connection_gets_a_new_one() {
     }
     let pool = stage.rig.pool(Kind::Web);
     assert_eq!(
-        (pool.retries, pool.backends[0].errors, pool.backends[0].requests),
+        (
+            pool.retries,
+            pool.backends[0].errors,
+            pool.backends[0].requests
+        ),
         (0, 0, 11)
     );
 }
@@ -332,7 +359,11 @@ async fn invalid_responses_reach_no_client() {
         let (mut client, mut backend) = stage.request(GET).await;
         backend.until("||").await;
         backend.send(response).await;
-        assert_eq!(client.until("|").await, "HTTP/1.1 502 Bad Gateway|", "{response}");
+        assert_eq!(
+            client.until("|").await,
+            "HTTP/1.1 502 Bad Gateway|",
+            "{response}"
+        );
         assert_eq!(stage.rig.pool(Kind::Web).backends[0].errors, 1);
     }
 }
@@ -340,7 +371,8 @@ async fn invalid_responses_reach_no_client() {
 #[tokio::test]
 async fn trailers_reach_the_client_but_not_the_backend() {
     let mut stage = Stage::new().await;
-    let head = "GET / HTTP/1.1|host: a|te: trailers|trailer: x-forwarded-for|transfer-encoding: chunked||";
+    let head =
+        "GET / HTTP/1.1|host: a|te: trailers|trailer: x-forwarded-for|transfer-encoding: chunked||";
     let (mut client, mut backend) = stage
         .request(&format!("{head}1|a|0|x-forwarded-for: 10.0.0.1||"))
         .await;

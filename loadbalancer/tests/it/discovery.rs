@@ -152,7 +152,8 @@ async fn one_node_under_two_addresses_counts_once_and_bad_urls_do_no_harm() {
     let own = rig.addr(Kind::Node);
     *members.lock().unwrap() = vec![
         (1, vec![url(one.addr), "http://0.0.0.0:2379".into()]),
-        // Node 2 also advertises addresses that are unusable or belong to the balancer or another node.
+        // Node 2 also advertises addresses that are unusable or belong to the balancer or another
+        // node.
         (
             2,
             vec![
@@ -206,7 +207,8 @@ async fn only_one_cluster_is_served() {
     let theirs = Members::default();
     let a = member_of(0xa, 1, &ours).await;
     let b = member_of(0xa, 2, &ours).await;
-    // The foreign node has the same member id as one of ours, and its member list contains a node that is no seed.
+    // The foreign node has the same member id as one of ours, and its member list contains a node
+    // that is no seed.
     let stranger = member_of(0xb, 1, &theirs).await;
     let beside = member_of(0xb, 9, &theirs).await;
     *theirs.lock().unwrap() = vec![(1, vec![url(stranger.addr)]), (9, vec![url(beside.addr)])];
@@ -216,7 +218,10 @@ async fn only_one_cluster_is_served() {
     rig.until_usable(Kind::Node, 2).await;
     rig.names.set("nodes", [a.addr, stranger.addr, b.addr]);
     rig.until(Kind::Node, "two up, one wrong", |pool| {
-        let wrong = pool.backends.iter().filter(|b| b.state == State::WrongCluster);
+        let wrong = pool
+            .backends
+            .iter()
+            .filter(|b| b.state == State::WrongCluster);
         pool.usable == 2 && wrong.count() == 1
     })
     .await;
@@ -242,8 +247,8 @@ async fn only_one_cluster_is_served() {
         assert!(text.contains(&part), "{path}: {text}");
     }
 
-    // Even if no other backend is up, the foreign node gets no requests. Once it is the only seed, its cluster is
-    // served.
+    // Even if no other backend is up, the foreign node gets no requests. Once it is the only seed,
+    // its cluster is served.
     a.kill();
     b.kill();
     rig.until(Kind::Node, "ours are down", |pool| pool.usable == 0)
@@ -268,7 +273,10 @@ async fn a_cluster_with_most_seeds_takes_over_only_from_one_that_is_down() {
     rig.names
         .set("nodes", [old.addr, restored[0].addr, restored[1].addr]);
     rig.until(Kind::Node, "one up, two wrong", |pool| {
-        let wrong = pool.backends.iter().filter(|b| b.state == State::WrongCluster);
+        let wrong = pool
+            .backends
+            .iter()
+            .filter(|b| b.state == State::WrongCluster);
         pool.usable == 1 && wrong.count() == 2
     })
     .await;
@@ -322,12 +330,17 @@ async fn a_seed_without_a_quorum_leads_to_the_other_members() {
     let cut_off = member_of(0xa, 1, &members).await;
     let healthy = member_of(0xa, 2, &members).await;
     *members.lock().unwrap() = vec![(1, vec![url(cut_off.addr)]), (2, vec![url(healthy.addr)])];
-    cut_off.ready.store(503, std::sync::atomic::Ordering::SeqCst);
+    cut_off
+        .ready
+        .store(503, std::sync::atomic::Ordering::SeqCst);
 
     let rig = Rig::start(config()).await;
     rig.names.set("nodes", [cut_off.addr]);
     rig.until_usable(Kind::Node, 1).await;
-    assert_eq!(rig.backend(Kind::Node, healthy.addr).unwrap().state, State::Up);
+    assert_eq!(
+        rig.backend(Kind::Node, healthy.addr).unwrap().state,
+        State::Up
+    );
 }
 
 #[tokio::test]
@@ -370,7 +383,11 @@ async fn servers_without_readyz_are_checked_with_health() {
     node.ready.store(404, std::sync::atomic::Ordering::SeqCst);
     let rig = Rig::nodes(&[&node]).await;
     assert_eq!(
-        rig.pool(Kind::Node).backends[0].last_check.as_ref().unwrap().text,
+        rig.pool(Kind::Node).backends[0]
+            .last_check
+            .as_ref()
+            .unwrap()
+            .text,
         "/health 200"
     );
 }

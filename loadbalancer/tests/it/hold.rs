@@ -37,7 +37,9 @@ async fn call(rig: &Rig, method: Method, headers: &[Header]) -> String {
 
 /// A node that refuses two puts with this metadata, and echoes later ones. Also returns the headers
 /// of all puts.
-async fn node_that_refuses_twice(metadata: &'static [Header]) -> (TestBackend, Arc<Mutex<Vec<HeaderMap>>>) {
+async fn node_that_refuses_twice(
+    metadata: &'static [Header],
+) -> (TestBackend, Arc<Mutex<Vec<HeaderMap>>>) {
     let puts = Arc::new(Mutex::new(Vec::new()));
     let received = Arc::clone(&puts);
 
@@ -117,26 +119,42 @@ async fn a_refused_write_is_sent_again_with_its_remaining_time() {
         matches!(timeouts[..], [a, b, c] if a > b && b > c),
         "{timeouts:?}"
     );
-    assert!(puts.iter().all(|put| put.contains_key("quorate-balancer-retry")));
+    assert!(
+        puts.iter()
+            .all(|put| put.contains_key("quorate-balancer-retry"))
+    );
 }
 
 #[tokio::test]
 async fn other_errors_of_a_node_reach_the_client() {
     let cases: [(&[Header], &[Header]); 5] = [
         (
-            &[("quorate-error", "timed_out"), ("quorate-outcome", "unknown")],
+            &[
+                ("quorate-error", "timed_out"),
+                ("quorate-outcome", "unknown"),
+            ],
             &[GRPCIO],
         ),
-        (&[("quorate-error", "permission_denied"), NOT_EXECUTED], &[GRPCIO]),
+        (
+            &[("quorate-error", "permission_denied"), NOT_EXECUTED],
+            &[GRPCIO],
+        ),
         (&[], &[GRPCIO]),
         (&[NO_LEADER, NOT_EXECUTED], &[GRPCIO, ("hasleader", "true")]),
-        (&[NO_LEADER, NOT_EXECUTED], &[GRPCIO, ("quorate-client", "1")]),
+        (
+            &[NO_LEADER, NOT_EXECUTED],
+            &[GRPCIO, ("quorate-client", "1")],
+        ),
     ];
     for (metadata, headers) in cases {
         let (node, puts) = node_that_refuses_twice(metadata).await;
         let rig = Rig::nodes(&[&node]).await;
 
-        assert_eq!(call(&rig, Method::Put, headers).await, "refused", "{metadata:?}");
+        assert_eq!(
+            call(&rig, Method::Put, headers).await,
+            "refused",
+            "{metadata:?}"
+        );
         assert_eq!(puts.lock().len(), 1, "{metadata:?} {headers:?}");
     }
 }

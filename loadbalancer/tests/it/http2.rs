@@ -17,7 +17,8 @@ use crate::support::*;
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
-/// A server that passes each HTTP/2 connection to `serve`. It answers health checks until it `is_busy`.
+/// A server that passes each HTTP/2 connection to `serve`. It answers health checks until it
+/// `is_busy`.
 async fn node<F>(is_busy: Arc<AtomicBool>, serve: fn(TcpStream) -> F) -> SocketAddr
 where
     F: Future<Output = ()> + Send + 'static,
@@ -64,7 +65,10 @@ async fn streams_beyond_the_limit_of_a_connection_get_another() {
     let client = rig.http2().await;
     let watches = (0..20).map(|_| client.send(grpc(WATCH, full("x"))));
     for response in futures::future::try_join_all(watches).await.unwrap() {
-        assert!(!response.headers().contains_key("grpc-status"), "{response:?}");
+        assert!(
+            !response.headers().contains_key("grpc-status"),
+            "{response:?}"
+        );
     }
 }
 
@@ -97,7 +101,10 @@ async fn only_sends(mut stream: TcpStream) {
         while head[3] != STATUS_200[3] {
             stream.read_exact(&mut head).await?;
             stream
-                .read_exact(&mut vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))])
+                .read_exact(&mut vec![
+                    0;
+                    usize::from(u16::from_be_bytes([head[1], head[2]]))
+                ])
                 .await?;
         }
         stream.write_all(&STATUS_200).await?;

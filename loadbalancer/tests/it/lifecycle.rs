@@ -13,7 +13,12 @@ use crate::support::*;
 
 async fn echo_stream() -> TestBackend {
     TestBackend::start(|request: http::Request<hyper::body::Incoming>| async move {
-        http::Response::new(request.into_body().map_err(|_| unreachable!()).boxed_unsync())
+        http::Response::new(
+            request
+                .into_body()
+                .map_err(|_| unreachable!())
+                .boxed_unsync(),
+        )
     })
     .await
 }
@@ -44,7 +49,8 @@ async fn draining_lets_a_long_stream_finish() {
         (503, true)
     );
     for i in 0..10u8 {
-        send.try_send(Ok(Frame::data(Bytes::from(vec![i; 10])))).unwrap();
+        send.try_send(Ok(Frame::data(Bytes::from(vec![i; 10]))))
+            .unwrap();
         assert_eq!(
             body.frame().await.unwrap().unwrap().into_data().unwrap(),
             vec![i; 10]
@@ -87,7 +93,9 @@ async fn idle_connections_do_not_delay_shutdown() {
     let _silent = tokio::net::TcpStream::connect(rig.addr(Kind::Node))
         .await
         .unwrap();
-    let _silent_web = tokio::net::TcpStream::connect(rig.addr(Kind::Web)).await.unwrap();
+    let _silent_web = tokio::net::TcpStream::connect(rig.addr(Kind::Web))
+        .await
+        .unwrap();
     assert!(
         tokio::time::timeout(TIMEOUT, rig.balancer.shutdown())
             .await
@@ -136,7 +144,10 @@ async fn watches_and_queued_locks_end_as_unavailable_and_do_not_delay_shutdown()
     rig.until(Kind::Node, "the calls arrive", |_| node.count() == 3)
         .await;
 
-    assert!(rig.balancer.shutdown().await, "the drain timeout is not needed");
+    assert!(
+        rig.balancer.shutdown().await,
+        "the drain timeout is not needed"
+    );
     for call in calls {
         assert_eq!(call.await.unwrap().status, "14");
     }

@@ -69,7 +69,10 @@ async fn requests_over_the_limit_are_rejected_and_some_are_left_for_others() {
     );
     let (response, body) = rig.http1(Kind::Node, get("/v1/kv/a")).await;
     assert_eq!(
-        (response.status().as_u16(), &response.headers()["retry-after"]),
+        (
+            response.status().as_u16(),
+            &response.headers()["retry-after"]
+        ),
         (429, &"1".parse().unwrap())
     );
     assert!(body.contains("too many concurrent requests"), "{body}");
@@ -109,7 +112,8 @@ async fn connections_over_the_limit_are_rejected_while_all_are_busy() {
     assert_eq!(rig.pool(Kind::Web).clients.unwrap().connections_rejected, 1);
 }
 
-/// One client requests a lot of data and does not read it. All clients share the connections to the nodes.
+/// One client requests a lot of data and does not read it. All clients share the connections to the
+/// nodes.
 #[tokio::test]
 async fn a_client_that_does_not_read_does_not_delay_others() {
     let large = Bytes::from(vec![b'x'; 1 << 20]);
@@ -131,7 +135,8 @@ async fn a_client_that_does_not_read_does_not_delay_others() {
     for _ in 0..20 {
         assert_eq!(&other.call("/small", "x").await.body[..], b"small");
     }
-    // The small responses did not wait for the end of the large ones. Only a few of those fit into the client's window.
+    // The small responses did not wait for the end of the large ones. Only a few of those fit into
+    // the client's window.
     let in_flight = rig.pool(Kind::Node).backends[0].in_flight;
     assert!(
         in_flight > unread.len() / 2,
@@ -162,7 +167,10 @@ async fn long_heads_are_refused() {
     );
     let _ = stream.write_all(long.as_bytes()).await;
     let said = all(&mut stream).await;
-    assert!(said.is_empty() || said.starts_with("HTTP/1.1 431"), "{said}");
+    assert!(
+        said.is_empty() || said.starts_with("HTTP/1.1 431"),
+        "{said}"
+    );
 }
 
 #[tokio::test]
@@ -183,7 +191,10 @@ async fn grpc_needs_http2_on_both_sides() {
         .insert("content-type", "application/grpc".parse().unwrap());
     let (response, body) = rig.http1(Kind::Node, request).await;
     assert_eq!(
-        (response.status().as_u16(), body.contains("gRPC needs HTTP/2")),
+        (
+            response.status().as_u16(),
+            body.contains("gRPC needs HTTP/2")
+        ),
         (505, true)
     );
 }

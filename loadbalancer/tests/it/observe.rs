@@ -58,7 +58,10 @@ async fn page_json_and_metrics_agree() {
             "quorate_lb_backend_requests_total{{pool=\"node\",backend=\"{}\"}} 3",
             a.addr
         ),
-        format!("quorate_lb_backend_up{{pool=\"node\",backend=\"{}\"}} 1", b.addr),
+        format!(
+            "quorate_lb_backend_up{{pool=\"node\",backend=\"{}\"}} 1",
+            b.addr
+        ),
         "quorate_lb_request_duration_seconds_count{pool=\"node\"} 6".to_owned(),
         "quorate_lb_usable_backends{pool=\"web\"} 0".to_owned(),
         "# TYPE quorate_lb_request_duration_seconds histogram".to_owned(),

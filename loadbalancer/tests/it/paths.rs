@@ -7,7 +7,8 @@ use crate::support::*;
 
 /// A balancer with a folder at `/internal`. All other requests get their own target back.
 async fn start() -> (Rig, TestBackend, tempfile::TempDir) {
-    let backend = TestBackend::start(async |request| Response::new(full(request.uri().to_string()))).await;
+    let backend =
+        TestBackend::start(async |request| Response::new(full(request.uri().to_string()))).await;
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("a"), "the file").unwrap();
     let mut config = config();
@@ -30,7 +31,10 @@ async fn paths_are_normalized_before_they_are_routed() {
         ("/public/%2e%2E/internal/a", "the file"),
         ("//internal//a", "the file"),
         ("/%69nternal/a", "the file"),
-        ("/internal/../public/./a?next=/../%61", "/public/a?next=/../%61"),
+        (
+            "/internal/../public/./a?next=/../%61",
+            "/public/a?next=/../%61",
+        ),
         ("/ids/a%2Fb%2E;v=1//c\\d?", "/ids/a%2Fb%2E;v=1//c\\d?"),
         ("/names/..%2Fann", "/names/..%2Fann"),
     ] {
@@ -41,18 +45,24 @@ async fn paths_are_normalized_before_they_are_routed() {
         let body = http_body_util::BodyExt::collect(response.into_body()).await;
         assert_eq!(body.unwrap().to_bytes(), expected);
     }
-    let site = Request::options("*").header("host", "a").body(full("")).unwrap();
+    let site = Request::options("*")
+        .header("host", "a")
+        .body(full(""))
+        .unwrap();
     assert_eq!(rig.http1(Kind::Web, site).await.1, "*");
-    assert_eq!(rig.http1(Kind::Web, get("http://balancer.test?a")).await.1, "/?a");
+    assert_eq!(
+        rig.http1(Kind::Web, get("http://balancer.test?a")).await.1,
+        "/?a"
+    );
 }
 
 #[tokio::test]
 async fn targets_that_servers_read_differently_are_refused() {
     let (rig, backend, _folder) = start().await;
     let with_hosts = |hosts: &[&str]| {
-        let request = hosts
-            .iter()
-            .fold(Request::get("/"), |request, host| request.header("host", *host));
+        let request = hosts.iter().fold(Request::get("/"), |request, host| {
+            request.header("host", *host)
+        });
         request.body(full("")).unwrap()
     };
     for (request, cause) in [

@@ -21,7 +21,8 @@ const CLAIMS: [(&str, &str); 8] = [
     ("x_forwarded-for", "192.0.2.3"),
 ];
 
-/// A balancer whose backend answers with the headers that describe the client, and lets them be cached.
+/// A balancer whose backend answers with the headers that describe the client, and lets them be
+/// cached.
 async fn start(config: Config, proxies: &[&str]) -> (Rig, TestBackend) {
     let backend = TestBackend::start(async |request| {
         let headers = request.headers().iter();
@@ -112,14 +113,19 @@ async fn a_page_is_shared_only_within_its_site() {
         ("forwarded", "for=192.0.2.2;host=other.test", false),
     ] {
         let (response, _) = rig.http1(Kind::Web, claiming(&[(name, value)])).await;
-        assert_eq!(response.headers().contains_key("age"), is_hit, "{name}: {value}");
+        assert_eq!(
+            response.headers().contains_key("age"),
+            is_hit,
+            "{name}: {value}"
+        );
     }
 }
 
 #[tokio::test]
 async fn a_client_is_redirected_unless_it_has_used_https_with_the_proxy() {
     let folder = tempfile::tempdir().unwrap();
-    let Pair { cert, key } = Authority::new(folder.path(), "ca").issue("balancer", Wanted::default());
+    let Pair { cert, key } =
+        Authority::new(folder.path(), "ca").issue("balancer", Wanted::default());
     let files = ServerFiles {
         cert,
         key,
@@ -136,8 +142,14 @@ async fn a_client_is_redirected_unless_it_has_used_https_with_the_proxy() {
     let mut config = config();
     config.web.as_mut().unwrap().tls = Some(ServerTls::load(files).unwrap());
     let (rig, _backend) = start(config, &["127.0.0.1"]).await;
-    assert_eq!(rig.http1(Kind::Web, claiming(&CLAIMS)).await.0.status(), 200);
-    let plain = claiming(&[("x-forwarded-proto", "http"), ("x-forwarded-host", "shop.test")]);
+    assert_eq!(
+        rig.http1(Kind::Web, claiming(&CLAIMS)).await.0.status(),
+        200
+    );
+    let plain = claiming(&[
+        ("x-forwarded-proto", "http"),
+        ("x-forwarded-host", "shop.test"),
+    ]);
     let (response, _) = rig.http1(Kind::Web, plain).await;
     assert_eq!(response.headers()["location"], "https://shop.test/");
 }

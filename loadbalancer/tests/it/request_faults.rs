@@ -81,7 +81,10 @@ async fn a_read_that_crashes_its_server_reaches_two_of_four() {
 
     assert_eq!(rig.http1(Kind::Web, get("/")).await.0.status(), 502);
     assert_eq!(
-        servers.iter().map(|(_, count)| count.load(SeqCst)).sum::<usize>(),
+        servers
+            .iter()
+            .map(|(_, count)| count.load(SeqCst))
+            .sum::<usize>(),
         2
     );
 }

@@ -51,7 +51,10 @@ async fn a_declared_form_goes_to_another_instance_with_its_marker() {
     received.sort();
     assert_eq!(
         received,
-        [format!("{RESENDABLE} a=b"), format!("{RESENDABLE}&again=1 a=b")]
+        [
+            format!("{RESENDABLE} a=b"),
+            format!("{RESENDABLE}&again=1 a=b")
+        ]
     );
     assert_eq!(
         rig.pool(Kind::Node).broken,
@@ -60,7 +63,8 @@ async fn a_declared_form_goes_to_another_instance_with_its_marker() {
     );
 }
 
-/// The response to a form whose instance misses its health checks, and responds only long after it was marked down.
+/// The response to a form whose instance misses its health checks, and responds only long after it
+/// was marked down.
 async fn response_after_freeze(target: &str, is_concurrent: bool) -> String {
     let resume = Arc::new(Notify::new());
     let resumed = Arc::clone(&resume);
@@ -91,8 +95,10 @@ async fn response_after_freeze(target: &str, is_concurrent: bool) -> String {
     frozen.ready.store(SILENT, SeqCst);
     let failed_checks = || rig.backend(Kind::Web, frozen.addr).unwrap().checks_failed;
     let before = failed_checks();
-    rig.until(Kind::Web, "four missed checks", |_| failed_checks() >= before + 4)
-        .await;
+    rig.until(Kind::Web, "four missed checks", |_| {
+        failed_checks() >= before + 4
+    })
+    .await;
     resume.notify_one();
     response.await.unwrap().1
 }
@@ -115,7 +121,10 @@ async fn the_error_page_resends_only_declared_forms_of_this_site() {
     rig.until_usable(Kind::Web, 1).await;
 
     let (_, page) = rig
-        .http1(Kind::Web, form(RESENDABLE, "name=%22%3E%3Cb%3E+%C3%B6%2B%26"))
+        .http1(
+            Kind::Web,
+            form(RESENDABLE, "name=%22%3E%3Cb%3E+%C3%B6%2B%26"),
+        )
         .await;
     assert!(
         page.contains(r#"action="?quorate-resend=again&amp;again=1""#),

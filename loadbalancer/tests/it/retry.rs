@@ -17,7 +17,8 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const UNKNOWN: &str = "etcdserver: request timed out, possibly due to connection lost";
 
-/// A balancer that makes only one health check, so that only requests change the state of a backend.
+/// A balancer that makes only one health check, so that only requests change the state of a
+/// backend.
 async fn unchecked(nodes: &[&TestBackend]) -> Rig {
     unchecked_for(Duration::from_secs(30), nodes).await
 }
@@ -45,7 +46,10 @@ async fn a_refused_connection_costs_nothing_but_an_attempt() {
     let body = Bytes::from(vec![7u8; 1_500_000]);
     for _ in 0..4 {
         let reply = client.call(PUT, body.clone()).await;
-        assert_eq!((reply.status.as_str(), reply.body.len()), ("0", 6 + body.len()));
+        assert_eq!(
+            (reply.status.as_str(), reply.body.len()),
+            ("0", 6 + body.len())
+        );
         assert!(reply.body.ends_with(&body));
     }
     let request = http::Request::post("/")
@@ -62,7 +66,8 @@ async fn a_refused_connection_costs_nothing_but_an_attempt() {
     assert_eq!(rig.pool(Kind::Node).retries, 1);
 }
 
-/// A server that closes each connection once it has received a request, which leaves the outcome unknown.
+/// A server that closes each connection once it has received a request, which leaves the outcome
+/// unknown.
 pub(crate) async fn hangs_up() -> (std::net::SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -75,7 +80,8 @@ pub(crate) async fn hangs_up() -> (std::net::SocketAddr, Arc<AtomicUsize>) {
                 let mut head = [0u8; 4];
                 stream.read_exact(&mut head).await.unwrap();
                 if head != *b"PRI " {
-                    let ready = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+                    let ready =
+                        b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
                     let mut rest = vec![0; 10_000];
                     let n = stream.read(&mut rest).await.unwrap();
                     if rest[..n].starts_with(b"/readyz") {
@@ -88,7 +94,10 @@ pub(crate) async fn hangs_up() -> (std::net::SocketAddr, Arc<AtomicUsize>) {
                 let mut preface = [0u8; 20];
                 stream.read_exact(&mut preface).await.unwrap();
                 // An empty SETTINGS frame, then wait for the client's HEADERS.
-                stream.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).await.unwrap();
+                stream
+                    .write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0])
+                    .await
+                    .unwrap();
                 loop {
                     let mut frame = [0u8; 9];
                     stream.read_exact(&mut frame).await.unwrap();
@@ -148,7 +157,10 @@ async fn a_read_whose_connection_broke_goes_to_the_next() {
     let client = rig.http2().await;
     for _ in 0..10 {
         let reply = client.call(RANGE, "key").await;
-        assert_eq!((reply.status.as_str(), &reply.body[..]), ("0", &b"good:key"[..]));
+        assert_eq!(
+            (reply.status.as_str(), &reply.body[..]),
+            ("0", &b"good:key"[..])
+        );
     }
     assert_eq!(good.count(), 10);
     assert!(broken.load(SeqCst) > 0);
@@ -161,7 +173,12 @@ async fn a_read_whose_connection_broke_goes_to_the_next() {
 async fn http_clients_are_told_that_the_outcome_is_unknown() {
     let (rig, _, good) = with_one_that_hangs_up().await;
     let mut statuses = Vec::new();
-    for accept in ["text/html", "text/html", "application/json", "application/json"] {
+    for accept in [
+        "text/html",
+        "text/html",
+        "application/json",
+        "application/json",
+    ] {
         let request = http::Request::post("/")
             .header("host", "a")
             .header("accept", accept)
@@ -238,7 +255,10 @@ async fn without_backends_requests_are_reported_as_not_executed() {
     let rig = Rig::start(config()).await;
     let check = async |text: &str| {
         let reply = rig.http2().await.call(PUT, "x").await;
-        assert_eq!((reply.status.as_str(), reply.message.as_str()), ("14", text));
+        assert_eq!(
+            (reply.status.as_str(), reply.message.as_str()),
+            ("14", text)
+        );
         let (response, body) = rig.http1(Kind::Node, get("/v1/kv/a")).await;
         assert_eq!(response.status(), 503);
         let json: serde_json::Value = serde_json::from_str(&body).unwrap();
@@ -267,7 +287,12 @@ async fn a_failing_backend_is_ejected_and_comes_back() {
     let state = Arc::clone(&sick);
     let bad = TestBackend::start(move |_| {
         let status = if state.load(SeqCst) { 500 } else { 200 };
-        async move { Response::builder().status(status).body(full("bad")).unwrap() }
+        async move {
+            Response::builder()
+                .status(status)
+                .body(full("bad"))
+                .unwrap()
+        }
     })
     .await;
     let good = TestBackend::echo("good").await;
@@ -282,12 +307,16 @@ async fn a_failing_backend_is_ejected_and_comes_back() {
         rig.http1(Kind::Web, get("/")).await;
     }
     assert_eq!((bad.count(), good.count()), (5, 5));
-    assert_eq!(rig.backend(Kind::Web, bad.addr).unwrap().state, State::Ejected);
+    assert_eq!(
+        rig.backend(Kind::Web, bad.addr).unwrap().state,
+        State::Ejected
+    );
     for _ in 0..4 {
         assert_eq!(rig.http1(Kind::Web, get("/")).await.0.status(), 200);
     }
     assert_eq!((bad.count(), good.count()), (5, 9));
-    // Without another backend, the ejected one is tried anyway, and its successful response ends the ejection.
+    // Without another backend, the ejected one is tried anyway, and its successful response ends
+    // the ejection.
     sick.store(false, SeqCst);
     good.kill();
     assert_eq!(rig.http1(Kind::Web, get("/")).await.1, "bad");
@@ -317,7 +346,10 @@ async fn checks_take_a_backend_out_and_bring_it_back() {
     rig.until_usable(Kind::Node, 1).await;
     let shown = rig.backend(Kind::Node, a.addr).unwrap();
     assert_eq!(shown.state, State::Down);
-    assert_eq!(shown.last_check.unwrap().text, "/readyz 503: [-] leader: none");
+    assert_eq!(
+        shown.last_check.unwrap().text,
+        "/readyz 503: [-] leader: none"
+    );
     let client = rig.http2().await;
     for _ in 0..10 {
         assert_eq!(client.call(PUT, "x").await.body, "b:x");
@@ -334,7 +366,10 @@ async fn checks_take_a_backend_out_and_bring_it_back() {
 #[tokio::test]
 async fn nodes_are_tried_even_if_none_is_ready() {
     let node = TestBackend::start(|_| async {
-        let end = [("grpc-status", "14"), ("grpc-message", "etcdserver: no leader")];
+        let end = [
+            ("grpc-status", "14"),
+            ("grpc-message", "etcdserver: no leader"),
+        ];
         let mut response = Response::new(full(""));
         for (name, value) in end {
             response.headers_mut().insert(name, value.parse().unwrap());
@@ -359,7 +394,12 @@ async fn nodes_are_tried_even_if_none_is_ready() {
 #[tokio::test]
 async fn a_stream_whose_node_dies_ends_with_a_status() {
     let node = TestBackend::start(|request: http::Request<hyper::body::Incoming>| async move {
-        Response::new(request.into_body().map_err(|_| unreachable!()).boxed_unsync())
+        Response::new(
+            request
+                .into_body()
+                .map_err(|_| unreachable!())
+                .boxed_unsync(),
+        )
     })
     .await;
     let rig = unchecked(&[&node]).await;
@@ -371,16 +411,26 @@ async fn a_stream_whose_node_dies_ends_with_a_status() {
     let mut body = rig.http2().await.send(request).await.unwrap().into_body();
     send.try_send(Ok(http_body::Frame::data(Bytes::from_static(b"event"))))
         .unwrap();
-    assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "event");
+    assert_eq!(
+        body.frame().await.unwrap().unwrap().into_data().unwrap(),
+        "event"
+    );
     node.kill();
-    let end = body.frame().await.unwrap().unwrap().into_trailers().unwrap();
+    let end = body
+        .frame()
+        .await
+        .unwrap()
+        .unwrap()
+        .into_trailers()
+        .unwrap();
     assert_eq!(
         (&end["grpc-status"], &end["grpc-message"]),
         (&"14".parse().unwrap(), &UNKNOWN.parse().unwrap())
     );
 }
 
-/// A request is not retried after a timeout: status 504 tells the client that the outcome is unknown.
+/// A request is not retried after a timeout: status 504 tells the client that the outcome is
+/// unknown.
 #[tokio::test]
 async fn no_answer_in_time() {
     let app = TestBackend::start(|_| std::future::pending()).await;
@@ -400,7 +450,8 @@ async fn no_answer_in_time() {
 }
 
 /// A stopped node (SIGSTOP) keeps its connections but answers nothing, not even pings.
-pub(crate) async fn node_that_can_freeze() -> (std::net::SocketAddr, tokio::sync::watch::Sender<bool>) {
+pub(crate) async fn node_that_can_freeze()
+-> (std::net::SocketAddr, tokio::sync::watch::Sender<bool>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let (freeze, frozen) = tokio::sync::watch::channel(false);
@@ -411,13 +462,17 @@ pub(crate) async fn node_that_can_freeze() -> (std::net::SocketAddr, tokio::sync
                 let mut head = [0u8; 3];
                 while stream.peek(&mut head).await.unwrap() < 3 {}
                 if head == *b"GET" && !*frozen.borrow() {
-                    let ready = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+                    let ready =
+                        b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
                     stream.write_all(ready).await.unwrap();
                     return;
                 }
                 if !*frozen.borrow() {
                     // An empty SETTINGS frame. Without it, the balancer would not send any request.
-                    stream.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).await.unwrap();
+                    stream
+                        .write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0])
+                        .await
+                        .unwrap();
                 }
                 std::future::pending::<()>().await;
             });
@@ -449,11 +504,18 @@ async fn a_frozen_node_loses_its_requests_to_the_others() {
     for call in calls {
         statuses.push(call.await.unwrap().status);
     }
-    assert_eq!(statuses[..2], ["0", "0"], "reads are retried on the other node");
+    assert_eq!(
+        statuses[..2],
+        ["0", "0"],
+        "reads are retried on the other node"
+    );
     let mut writes = statuses[2..].to_vec();
     writes.sort();
     assert!(writes.iter().all(|status| status == "0" || status == "14"));
-    assert_eq!(good.count() + writes.iter().filter(|s| *s == "14").count(), 4);
+    assert_eq!(
+        good.count() + writes.iter().filter(|s| *s == "14").count(),
+        4
+    );
 }
 
 #[tokio::test]
@@ -482,7 +544,8 @@ pub(crate) async fn answered_check(stream: &mut TcpStream) -> bool {
     true
 }
 
-/// A server can end a connection for new requests while earlier ones continue. This one does so after each request.
+/// A server can end a connection for new requests while earlier ones continue. This one does so
+/// after each request.
 #[tokio::test]
 async fn a_connection_that_takes_no_more_requests_is_replaced() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -515,7 +578,10 @@ async fn a_connection_that_takes_no_more_requests_is_replaced() {
     let mut held = Vec::new();
     for _ in 0..10 {
         let response = client.send(grpc(PUT, full("x"))).await.unwrap();
-        assert!(!response.headers().contains_key("grpc-status"), "{response:?}");
+        assert!(
+            !response.headers().contains_key("grpc-status"),
+            "{response:?}"
+        );
         held.push(response);
     }
 }

@@ -17,8 +17,8 @@ use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use loadbalancer::{
-    BackendSnapshot, Balancer, CheckTiming, Config, Kind, Limits, ListenerLimits, PoolConfig, PoolSnapshot,
-    Resolve, Seed, Thresholds,
+    BackendSnapshot, Balancer, CheckTiming, Config, Kind, Limits, ListenerLimits, PoolConfig,
+    PoolSnapshot, Resolve, Seed, Thresholds,
 };
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -42,7 +42,10 @@ pub(crate) fn trailers(status: &'static str) -> HeaderMap {
 
 /// A gRPC response: data, then trailers.
 pub(crate) fn grpc_ok(data: impl Into<Bytes>) -> Response<Body> {
-    let frames = [Ok(Frame::data(data.into())), Ok(Frame::trailers(trailers("0")))];
+    let frames = [
+        Ok(Frame::data(data.into())),
+        Ok(Frame::trailers(trailers("0"))),
+    ];
     let body = StreamBody::new(futures::stream::iter(frames)).boxed_unsync();
     Response::builder()
         .header("content-type", "application/grpc")
@@ -178,8 +181,9 @@ async fn accept(listener: TcpListener, handler: Handler, stop: CancellationToken
     }
 }
 
-/// A loopback address that no other running test uses. On 127.0.0.1, a server of another test could take over
-/// the port of a killed backend. Each test has its own thread, and Linux gives no two threads or processes the same ID.
+/// A loopback address that no other running test uses. On 127.0.0.1, a server of another test could
+/// take over the port of a killed backend. Each test has its own thread, and Linux gives no two
+/// threads or processes the same ID.
 fn unique_loopback() -> Ipv4Addr {
     // Other systems configure only one loopback address.
     if !cfg!(target_os = "linux") {
@@ -187,7 +191,13 @@ fn unique_loopback() -> Ipv4Addr {
     }
 
     let thread = std::fs::read_link("/proc/thread-self").unwrap();
-    let id: u32 = thread.file_name().unwrap().to_str().unwrap().parse().unwrap();
+    let id: u32 = thread
+        .file_name()
+        .unwrap()
+        .to_str()
+        .unwrap()
+        .parse()
+        .unwrap();
     let [_, high, middle, low] = id.to_be_bytes();
     Ipv4Addr::new(127, 128 | high, middle, low)
 }
@@ -215,7 +225,11 @@ impl Names {
 }
 
 impl Resolve for Names {
-    fn resolve<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
+    fn resolve<'a>(
+        &'a self,
+        host: &'a str,
+        port: u16,
+    ) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
         if let Ok(ip) = host.parse() {
             return Box::pin(async move { Ok(vec![SocketAddr::new(ip, port)]) });
         }
@@ -288,7 +302,9 @@ impl Rig {
 
     pub(crate) async fn start(config: Config) -> Rig {
         let names = Names::default();
-        let balancer = Balancer::start(config, Arc::new(names.clone())).await.unwrap();
+        let balancer = Balancer::start(config, Arc::new(names.clone()))
+            .await
+            .unwrap();
         Rig { balancer, names }
     }
 
@@ -308,11 +324,19 @@ impl Rig {
 
     pub(crate) fn backend(&self, kind: Kind, addr: SocketAddr) -> Option<BackendSnapshot> {
         let addr = addr.to_string();
-        self.pool(kind).backends.into_iter().find(|b| b.address == addr)
+        self.pool(kind)
+            .backends
+            .into_iter()
+            .find(|b| b.address == addr)
     }
 
     /// Waits until the pool meets a condition.
-    pub(crate) async fn until(&self, kind: Kind, what: &str, wanted: impl Fn(&PoolSnapshot) -> bool) {
+    pub(crate) async fn until(
+        &self,
+        kind: Kind,
+        what: &str,
+        wanted: impl Fn(&PoolSnapshot) -> bool,
+    ) {
         let waiting = async {
             while !wanted(&self.pool(kind)) {
                 tokio::time::sleep(Duration::from_millis(2)).await;
@@ -324,7 +348,8 @@ impl Rig {
     }
 
     pub(crate) async fn until_usable(&self, kind: Kind, count: usize) {
-        self.until(kind, "usable", |pool| pool.usable == count).await;
+        self.until(kind, "usable", |pool| pool.usable == count)
+            .await;
     }
 
     pub(crate) async fn http2(&self) -> Http2 {
@@ -336,8 +361,13 @@ impl Rig {
         http1(self.addr(kind), request).await
     }
 
-    /// Sends a request to a web app that does not respond. Once it has arrived there, the clock skips [`RESPONSE_TIMEOUT`].
-    pub(crate) async fn time_out(&self, app: &TestBackend, request: Request<Body>) -> (Response<()>, String) {
+    /// Sends a request to a web app that does not respond. Once it has arrived there, the clock
+    /// skips [`RESPONSE_TIMEOUT`].
+    pub(crate) async fn time_out(
+        &self,
+        app: &TestBackend,
+        request: Request<Body>,
+    ) -> (Response<()>, String) {
         let before = app.count();
         let skip = async {
             self.until(Kind::Web, "the request arrives", |_| app.count() > before)
@@ -409,7 +439,8 @@ impl Http2 {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind((client, 0).into()).unwrap();
         let stream = socket.connect(addr).await.unwrap();
-        let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
+        let handshake =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
         let (send, connection) = handshake.await.unwrap();
         tokio::spawn(connection);
         Http2(send)

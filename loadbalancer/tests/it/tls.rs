@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use http_body_util::BodyExt;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kv_tls::testing::{Authority, Pair, Wanted};
-use kv_tls::{Allowed, Alpn, ClientFiles, ClientTls, Connector, Flags, Protocols, ServerFiles, ServerTls};
+use kv_tls::{
+    Allowed, Alpn, ClientFiles, ClientTls, Connector, Flags, Protocols, ServerFiles, ServerTls,
+};
 use loadbalancer::{Kind, Seed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -99,7 +101,10 @@ async fn certificates_of_backends_must_match_their_names() {
     for kind in [Kind::Node, Kind::Web] {
         rig.until_usable(kind, 1).await;
         rig.until(kind, "the reason", |pool| {
-            let stranger = pool.backends.iter().find(|b| b.address == other.to_string());
+            let stranger = pool
+                .backends
+                .iter()
+                .find(|b| b.address == other.to_string());
             stranger.is_some_and(|b| format!("{b:?}").contains("for another host"))
         })
         .await;
@@ -138,7 +143,8 @@ async fn browsers_are_led_to_https() {
         .unwrap();
     tokio::spawn(connection);
     let stream = connector(Alpn::Http2).connect(&url).await.unwrap();
-    let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
+    let handshake =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
     let (mut http2, connection) = handshake.await.unwrap();
     tokio::spawn(connection);
     let request = http::Request::get("https://balancer.test/")

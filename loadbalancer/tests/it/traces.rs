@@ -1,4 +1,5 @@
-//! Traces and request IDs. A process has only one exporter, so tests/system/traces.rs tries its settings.
+//! Traces and request IDs. A process has only one exporter, so tests/system/traces.rs tries its
+//! settings.
 
 use http_body_util::BodyExt;
 use loadbalancer::Kind;
@@ -45,8 +46,19 @@ async fn backend_and_client_get_the_same_plain_id() {
     ] {
         assert_eq!(id_of(&rig, &[parent, ("x-request-id", kept)]).await, kept);
     }
-    for replaced in ["", "two words", "a\"b", "<b>", "a\tb", "é", &"x".repeat(129)] {
-        assert_eq!(id_of(&rig, &[parent, ("x-request-id", replaced)]).await, TRACE);
+    for replaced in [
+        "",
+        "two words",
+        "a\"b",
+        "<b>",
+        "a\tb",
+        "é",
+        &"x".repeat(129),
+    ] {
+        assert_eq!(
+            id_of(&rig, &[parent, ("x-request-id", replaced)]).await,
+            TRACE
+        );
     }
     let twice = [parent, ("x-request-id", "a"), ("x-request-id", "b")];
     assert_eq!(id_of(&rig, &twice).await, TRACE);

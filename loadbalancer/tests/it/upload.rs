@@ -63,9 +63,10 @@ async fn upload(addr: SocketAddr) -> String {
 
 #[tokio::test]
 async fn the_answer_of_a_backend_that_refuses_a_body_gets_through() {
-    let app =
-        refuses(b"HTTP/1.1 413 Payload Too Large\r\ncontent-length: 5\r\nconnection: close\r\n\r\nlarge")
-            .await;
+    let app = refuses(
+        b"HTTP/1.1 413 Payload Too Large\r\ncontent-length: 5\r\nconnection: close\r\n\r\nlarge",
+    )
+    .await;
     let rig = in_front_of(app).await;
     for _ in 0..20 {
         let answer = upload(rig.addr(Kind::Web)).await;
@@ -75,7 +76,10 @@ async fn the_answer_of_a_backend_that_refuses_a_body_gets_through() {
         );
     }
     let shown = rig.backend(Kind::Web, app).unwrap();
-    assert_eq!((shown.errors, shown.ejections, shown.state), (0, 0, State::Up));
+    assert_eq!(
+        (shown.errors, shown.ejections, shown.state),
+        (0, 0, State::Up)
+    );
 }
 
 #[tokio::test]
@@ -87,7 +91,10 @@ async fn a_backend_that_closes_during_an_upload_is_not_ejected() {
         assert!(answer.starts_with("HTTP/1.1 502 "), "{answer}");
     }
     let shown = rig.backend(Kind::Web, app).unwrap();
-    assert_eq!((shown.errors, shown.ejections, shown.state), (0, 0, State::Up));
+    assert_eq!(
+        (shown.errors, shown.ejections, shown.state),
+        (0, 0, State::Up)
+    );
 }
 
 #[tokio::test]

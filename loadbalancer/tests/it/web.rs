@@ -1,4 +1,5 @@
-//! What the balancer does for web services besides forwarding: static files, redirects, and protection against failures.
+//! What the balancer does for web services besides forwarding: static files, redirects, and
+//! protection against failures.
 
 use std::fs;
 
@@ -59,8 +60,10 @@ async fn files_are_served_below_their_path() {
     let other = "Thu, 01 Jan 1970 00:00:00 GMT";
     for (known, expected) in [(modified, (206, "xt")), (other, (200, "text"))] {
         let mut rest = get("/assets/a%20b.txt");
-        rest.headers_mut().insert("range", "bytes=2-".parse().unwrap());
-        rest.headers_mut().insert("if-range", known.parse().unwrap());
+        rest.headers_mut()
+            .insert("range", "bytes=2-".parse().unwrap());
+        rest.headers_mut()
+            .insert("if-range", known.parse().unwrap());
         let (response, text) = rig.http1(Kind::Web, rest).await;
         assert_eq!((response.status().as_u16(), &*text), expected);
     }
@@ -92,7 +95,9 @@ async fn a_page_for_everybody_is_rendered_once() {
     ] {
         let mut request = get(path);
         if let Some(cookie) = cookie {
-            request.headers_mut().insert("cookie", cookie.parse().unwrap());
+            request
+                .headers_mut()
+                .insert("cookie", cookie.parse().unwrap());
         }
         let before = backend.count();
         let (response, text) = rig.http1(Kind::Web, request).await;
@@ -152,6 +157,9 @@ async fn a_path_is_not_called_unknown_before_the_routes_have_been_read() {
     web.seeds = Vec::new();
     let store = kv_client::Config::new([format!("http://{}", unused_addresses()[0])]);
     config.store = Some(kv_client::Client::new(store).unwrap());
-    let (response, text) = Rig::start(config).await.http1(Kind::Web, get("/orders/7")).await;
+    let (response, text) = Rig::start(config)
+        .await
+        .http1(Kind::Web, get("/orders/7"))
+        .await;
     assert_eq!(response.status(), 503, "{text}");
 }

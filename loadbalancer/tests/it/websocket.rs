@@ -8,10 +8,8 @@ use tokio::io::AsyncWriteExt;
 use crate::connections::{Stage, Wire};
 use crate::support::*;
 
-pub(crate) const HANDSHAKE: &str =
-    "GET /chat HTTP/1.1|host: a|connection: keep-alive, Upgrade|upgrade: WebSocket|sec-websocket-key: k||";
-const ACCEPTED: &str =
-    "HTTP/1.1 101 Switching Protocols|connection: upgrade|upgrade: websocket|sec-websocket-accept: a||";
+pub(crate) const HANDSHAKE: &str = "GET /chat HTTP/1.1|host: a|connection: keep-alive, Upgrade|upgrade: WebSocket|sec-websocket-key: k||";
+const ACCEPTED: &str = "HTTP/1.1 101 Switching Protocols|connection: upgrade|upgrade: websocket|sec-websocket-accept: a||";
 
 /// The ends of the client and of the backend.
 async fn open(stage: &mut Stage) -> (Wire, Wire) {
@@ -32,7 +30,9 @@ async fn talk(client: &mut Wire, backend: &mut Wire) {
 async fn until_in_flight(stage: &Stage, count: usize) {
     stage
         .rig
-        .until(Kind::Web, "in flight", |pool| pool.backends[0].in_flight == count)
+        .until(Kind::Web, "in flight", |pool| {
+            pool.backends[0].in_flight == count
+        })
         .await;
 }
 
@@ -44,8 +44,15 @@ async fn bytes_may_follow_the_handshake_at_once() {
     backend.send(&format!("{ACCEPTED}welcome")).await;
     let response = client.until("||").await;
     for head in [&request, &response] {
-        let expected = ["|connection: Upgrade|", "|upgrade: websocket|", "|sec-websocket-"];
-        assert!(expected.iter().all(|header| head.contains(header)), "{head}");
+        let expected = [
+            "|connection: Upgrade|",
+            "|upgrade: websocket|",
+            "|sec-websocket-",
+        ];
+        assert!(
+            expected.iter().all(|header| head.contains(header)),
+            "{head}"
+        );
     }
     assert_eq!(backend.until("early").await, "early");
     assert_eq!(client.until("welcome").await, "welcome");
@@ -104,7 +111,9 @@ async fn after_a_refusal_the_client_stays_behind_the_balancer() {
         .request(&format!("{HANDSHAKE}GET /next HTTP/1.1|host: a||"))
         .await;
     backend.until("||").await;
-    backend.send("HTTP/1.1 403 Forbidden|content-length: 2||no").await;
+    backend
+        .send("HTTP/1.1 403 Forbidden|content-length: 2||no")
+        .await;
     assert!(client.until("||no").await.starts_with("HTTP/1.1 403 "));
     assert_eq!(backend.until("").await, "");
     let next = stage.accept().await.until("||").await;
@@ -189,6 +198,7 @@ async fn a_socket_ends_when_its_node_freezes() {
     );
     client.send(HANDSHAKE).await;
     assert!(client.until("||").await.starts_with("HTTP/1.1 101 "));
-    node.ready.store(SILENT, std::sync::atomic::Ordering::SeqCst);
+    node.ready
+        .store(SILENT, std::sync::atomic::Ordering::SeqCst);
     assert_eq!(client.until("").await, "");
 }

@@ -9,7 +9,10 @@ WIDTH, LEFT, RIGHT, TOP, ROW = 820, 300, 70, 56, 26
 
 
 def chart(other_title: str, other: Results, this: Results) -> str:
-    rates = {load: Ratio.of(*([row["ops_per_s"] for row in side.loads[load]] for side in (other, this))) for load in this.loads}
+    rates = {
+        load: Ratio.of(*([row["ops_per_s"] for row in side.loads[load]] for side in (other, this)))
+        for load in this.loads
+    }
     ratios = {load: ratio for load, ratio in rates.items() if ratio}
     highest = math.ceil(max([1.0, *(ratio.highest for ratio in ratios.values())]))
     unit = (WIDTH - LEFT - RIGHT) / highest
@@ -21,8 +24,14 @@ def chart(other_title: str, other: Results, this: Results) -> str:
         '<rect width="100%" height="100%" fill="#fff"/>',
         f'<text x="16" y="22" font-size="15" font-weight="bold">{escape(title)}</text>',
         '<text x="16" y="41" fill="#555">Bars compare the medians. Lines span the lowest and the highest round.</text>',
-        *(_grid_line(number, LEFT + number * unit, bottom) for number in range(0, highest + 1, math.ceil(highest / 10))),
-        *(_bar(load, ratio, TOP + ROW * number, unit) for number, (load, ratio) in enumerate(ratios.items())),
+        *(
+            _grid_line(number, LEFT + number * unit, bottom)
+            for number in range(0, highest + 1, math.ceil(highest / 10))
+        ),
+        *(
+            _bar(load, ratio, TOP + ROW * number, unit)
+            for number, (load, ratio) in enumerate(ratios.items())
+        ),
         f'<path d="M{LEFT + unit:.0f} {TOP}V{bottom}" stroke="#b4400f" stroke-width="2"/>',
         "</svg>\n",
     ]

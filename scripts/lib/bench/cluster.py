@@ -17,12 +17,21 @@ from .usage import Usage, context_switches, cpu_seconds, proc_field
 READY_KEY = "quorate-bench/ready"
 ENDLESS = 1 << 60
 LEASE_TTL_SECONDS = 10
-# Stores write in the background. After a short load, most of that work would otherwise not be counted.
+# Stores write in the background. After a short load, most of that work would otherwise not be
+# counted.
 WRITE_BACK_SECONDS = 2
 
 
 class MeasuredCluster(Cluster):
-    def __init__(self, processes: Processes, node_command: list[str], nodes: list[Node], client: Path, *, joins: bool = False) -> None:
+    def __init__(
+        self,
+        processes: Processes,
+        node_command: list[str],
+        nodes: list[Node],
+        client: Path,
+        *,
+        joins: bool = False,
+    ) -> None:
         super().__init__(processes, [*node_command, "--log-level=error"], nodes, joins=joins)
         self._client = client
         self._login: list[str] = []
@@ -32,15 +41,22 @@ class MeasuredCluster(Cluster):
         return [node.process.pid for node in self.nodes]
 
     def command(self, *words: object, without: Node | None = None) -> list[str]:
-        return [str(word) for word in (self._client, *words, *self.client_flags(without), *self._login)]
+        return [
+            str(word) for word in (self._client, *words, *self.client_flags(without), *self._login)
+        ]
 
     def succeeds(self, *words: object) -> bool:
-        return subprocess.run(self.command(*words), capture_output=True, check=False).returncode == 0
+        return (
+            subprocess.run(self.command(*words), capture_output=True, check=False).returncode == 0
+        )
 
     def lead_from_last_node(self) -> None:
         """A single client talks to the first node. Whether that one leads would change its results by a third."""
         if len(self.nodes) > 1:
-            members = [line.split(", ") for line in output_of(self.command("member", "list", "-w", "simple")).splitlines()]
+            members = [
+                line.split(", ")
+                for line in output_of(self.command("member", "list", "-w", "simple")).splitlines()
+            ]
             (member_id,) = (cells[0] for cells in members if self.nodes[-1].peer_url in cells)
             output_of(self.command("move-leader", member_id))
 
@@ -65,8 +81,14 @@ class MeasuredCluster(Cluster):
         with ExitStack() as stack:
             clients = []
             for _ in range(count):
-                lease = output_of(self.command("lease", "grant", LEASE_TTL_SECONDS, "-w", "simple")).split()[1]
-                client = stack.enter_context(subprocess.Popen(self.command("lease", "keep-alive", lease), stdout=subprocess.PIPE))
+                lease = output_of(
+                    self.command("lease", "grant", LEASE_TTL_SECONDS, "-w", "simple")
+                ).split()[1]
+                client = stack.enter_context(
+                    subprocess.Popen(
+                        self.command("lease", "keep-alive", lease), stdout=subprocess.PIPE
+                    )
+                )
                 stack.callback(client.kill)
                 assert client.stdout
                 # Connecting and logging in are not part of the load.
@@ -98,31 +120,49 @@ class MeasuredCluster(Cluster):
                 if has_total:
                     time.sleep(WRITE_BACK_SECONDS)
             # Before an endless load cleans up.
-            cpu_seconds_used, switches_after = self.cpu_seconds() - cpu_before, self._context_switches()
+            cpu_seconds_used, switches_after = (
+                self.cpu_seconds() - cpu_before,
+                self._context_switches(),
+            )
             running.interrupt()
             row = running.result()
         operations = max(row["ops"], 1)
-        switches = sum(count - switches_before.get(thread, 0) for thread, count in switches_after.items())
-        return row | {"cpu_us": cpu_seconds_used * 1e6 / operations, "switches": switches / operations}
+        switches = sum(
+            count - switches_before.get(thread, 0) for thread, count in switches_after.items()
+        )
+        return row | {
+            "cpu_us": cpu_seconds_used * 1e6 / operations,
+            "switches": switches / operations,
+        }
 
     def leads(self, node: Node) -> bool:
         """Asks through the command line, which can log in. etcd reports its status only to the root role."""
         login = ["--user=root:root"] if self._login else []
-        (report,) = json.loads(output_of([self._client, "endpoint", "status", "-w", "json", *self._flags_of(node), *login]))
+        (report,) = json.loads(
+            output_of(
+                [self._client, "endpoint", "status", "-w", "json", *self._flags_of(node), *login]
+            )
+        )
         return bool(report["Status"].get("leader") == report["Status"]["header"]["member_id"])
 
     @staticmethod
     def _flags_of(node: Node) -> list[str]:
-        return as_words({"endpoints": node.client_url, **(node.credentials.flags if node.credentials else {})})
+        return as_words(
+            {"endpoints": node.client_url, **(node.credentials.flags if node.credentials else {})}
+        )
 
     def _context_switches(self) -> dict[str, int]:
-        return {thread: count for pid in self.pids for thread, count in context_switches(pid).items()}
+        return {
+            thread: count for pid in self.pids for thread, count in context_switches(pid).items()
+        }
 
     def cpu_seconds(self) -> float:
         return sum(map(cpu_seconds, self.pids))
 
     def usage(self) -> Usage:
-        return Usage(self.cpu_seconds(), sum(proc_field(pid, "io", "write_bytes") for pid in self.pids))
+        return Usage(
+            self.cpu_seconds(), sum(proc_field(pid, "io", "write_bytes") for pid in self.pids)
+        )
 
     def memory_kib(self, field: str) -> int:
         """Of the largest node."""
@@ -134,11 +174,19 @@ class MeasuredCluster(Cluster):
 
 @contextmanager
 def empty_cluster(
-    node_command: list[str], client: Path, *, size: int = 3, host: str = HOST, credentials: Credentials | None = None, joins: bool = False
+    node_command: list[str],
+    client: Path,
+    *,
+    size: int = 3,
+    host: str = HOST,
+    credentials: Credentials | None = None,
+    joins: bool = False,
 ) -> Iterator[MeasuredCluster]:
     """A new cluster that accepts writes. It is killed and deleted afterwards."""
     with temporary_processes("bench") as processes:
-        nodes = [Node.on_fixed_ports(number + 1, processes, credentials, host) for number in range(size)]
+        nodes = [
+            Node.on_fixed_ports(number + 1, processes, credentials, host) for number in range(size)
+        ]
         cluster = MeasuredCluster(processes, node_command, nodes, client, joins=joins)
         cluster.start(None if joins else {"initial-cluster-token": "bench"})
         cluster.wait_until("a write succeeds", lambda: cluster.succeeds("put", READY_KEY, "yes"))

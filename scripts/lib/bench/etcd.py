@@ -92,7 +92,9 @@ def parse(description: str, words: list[str]) -> Namespace:
     filters = args.loads or [""]
     args.loads = [name for name in LOADS if any(text in name for text in filters)]
     if not args.loads:
-        parser.error(f'no load contains "{" ".join(filters)}" in its name. There are: {"; ".join(LOADS)}')
+        parser.error(
+            f'no load contains "{" ".join(filters)}" in its name. There are: {"; ".join(LOADS)}'
+        )
     return args
 
 
@@ -115,7 +117,9 @@ def _compare(args: Namespace) -> None:
         other = Side(title, [str(program), "node"], quorate, OTHER_HOST)
     else:
         program = binaries.etcd(version=None)
-        other = Side(f"etcd {binaries.version_of_etcd(program)}", [str(program)], quorate, OTHER_HOST)
+        other = Side(
+            f"etcd {binaries.version_of_etcd(program)}", [str(program)], quorate, OTHER_HOST
+        )
     for side in (other, this):
         side.has_users = args.users
     with temporary_folder("bench") as folder:
@@ -153,7 +157,15 @@ def _train(args: Namespace) -> None:
 
 def _use_tls(sides: list[Side], quorate: Path, certs: Path) -> None:
     """The nodes require certificates, from clients and from each other."""
-    output_of([quorate, "certs", certs, "--host", ",".join(["localhost", *SPARE_HOSTS, *SPARE_HOSTS.values()])])
+    output_of(
+        [
+            quorate,
+            "certs",
+            certs,
+            "--host",
+            ",".join(["localhost", *SPARE_HOSTS, *SPARE_HOSTS.values()]),
+        ]
+    )
     files = {
         "cert-file": certs / "server.pem",
         "key-file": certs / "server-key.pem",
@@ -164,7 +176,9 @@ def _use_tls(sides: list[Side], quorate: Path, certs: Path) -> None:
     }
     for side in sides:
         side.node_command += [*as_words(files), "--client-cert-auth", "--peer-client-cert-auth"]
-        side.credentials = Credentials(certs / "client-ca.pem", certs / "user-root.pem", certs / "user-root-key.pem")
+        side.credentials = Credentials(
+            certs / "client-ca.pem", certs / "user-root.pem", certs / "user-root-key.pem"
+        )
 
 
 def _rounds(other: Side, this: Side, count: int) -> Iterator[tuple[str, list[Side]]]:
@@ -183,7 +197,11 @@ def _in_turn(other: Side, this: Side, args: Namespace) -> None:
 
 
 def _interleaved(other: Side, this: Side, args: Namespace) -> None:
-    with ThreadPoolExecutor() as pool, _filled_cluster(other) as theirs, _filled_cluster(this) as ours:
+    with (
+        ThreadPoolExecutor() as pool,
+        _filled_cluster(other) as theirs,
+        _filled_cluster(this) as ours,
+    ):
         clusters = {other: theirs, this: ours}
         for title, (first, second) in _rounds(other, this, args.rounds):
             progress(f"{title}: {first.title}, then {second.title}")
@@ -200,9 +218,13 @@ def _interleaved(other: Side, this: Side, args: Namespace) -> None:
 @contextmanager
 def _filled_cluster(side: Side) -> Iterator[MeasuredCluster]:
     """Also notes its memory, before and after the loads."""
-    with empty_cluster(side.node_command, side.client, host=side.host, credentials=side.credentials) as cluster:
+    with empty_cluster(
+        side.node_command, side.client, host=side.host, credentials=side.credentials
+    ) as cluster:
         for number in range(side.consoles):
-            cluster.processes.start(f"console-{number + 1}", *_console(cluster.nodes[number % len(cluster.nodes)]))
+            cluster.processes.start(
+                f"console-{number + 1}", *_console(cluster.nodes[number % len(cluster.nodes)])
+            )
         fill = cluster.command("bench", "put", "--clients", 128, "--total", 1, "--fill")
         try:
             result_of(fill)
@@ -222,7 +244,17 @@ def _filled_cluster(side: Side) -> Iterator[MeasuredCluster]:
 
 def _console(node: Node) -> list[object]:
     """A command that requests what an open console requests."""
-    command: list[object] = ["curl", "--silent", "--show-error", "--fail", "--no-buffer", "--noproxy", "*", "--output", os.devnull]
+    command: list[object] = [
+        "curl",
+        "--silent",
+        "--show-error",
+        "--fail",
+        "--no-buffer",
+        "--noproxy",
+        "*",
+        "--output",
+        os.devnull,
+    ]
     if tls := node.credentials:
         command += ["--cacert", tls.ca, "--cert", tls.cert, "--key", tls.key]
     return [*command, f"{node.client_url}/v1/cluster/events"]
@@ -230,7 +262,12 @@ def _console(node: Node) -> list[object]:
 
 def _run_load(side: Side, cluster: MeasuredCluster, load: str, seconds: str) -> Row:
     if load == LARGE_VALUES:
-        with empty_cluster(side.node_command, side.client, host=SPARE_HOSTS[side.host], credentials=side.credentials) as empty:
+        with empty_cluster(
+            side.node_command,
+            side.client,
+            host=SPARE_HOSTS[side.host],
+            credentials=side.credentials,
+        ) as empty:
             if side.has_users:
                 empty.enable_authentication()
             return empty.measure(LOADS[load], seconds)
@@ -246,7 +283,9 @@ def _run_load(side: Side, cluster: MeasuredCluster, load: str, seconds: str) -> 
 def _measure(side: Side, cluster: MeasuredCluster, load: str, seconds: str) -> None:
     row = _run_load(side, cluster, load, seconds)
     side.results.loads.setdefault(load, []).append(row)
-    progress(f"  {load}: {row['ops_per_s']:,.0f} ops/s, p99 {row['p99_ms']:.1f} ms, CPU {row['cpu_us']:.0f} µs")
+    progress(
+        f"  {load}: {row['ops_per_s']:,.0f} ops/s, p99 {row['p99_ms']:.1f} ms, CPU {row['cpu_us']:.0f} µs"
+    )
     if side.floor and load == LONE_PUT:
         side.floor_rows.append(side.floor.measure(seconds))
         progress(f"  the floor: {side.floor_rows[-1]['ops_per_s']:,.0f} ops/s")

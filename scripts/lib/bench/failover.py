@@ -27,14 +27,18 @@ def _measure(args: Namespace) -> None:
         for kill in range(1, args.kills + 1):
             row = _kill_leader(cluster)
             gaps_ms.append(row["max_ms"])
-            progress(f"kill {kill}: no write for {row['max_ms']:.0f} ms; unknown outcomes: {row['errors']}")
+            progress(
+                f"kill {kill}: no write for {row['max_ms']:.0f} ms; unknown outcomes: {row['errors']}"
+            )
     print(summary(gaps_ms))
 
 
 def _kill_leader(cluster: MeasuredCluster) -> Row:
     cluster.wait_until_ready()
     leader = cluster.leader()
-    with in_background(cluster.command("bench", "put", "--clients", 8, "--duration", "4s", without=leader)) as load:
+    with in_background(
+        cluster.command("bench", "put", "--clients", 8, "--duration", "4s", without=leader)
+    ) as load:
         cluster.processes.sleep(1)
         leader.process.kill()
         row = load.result()

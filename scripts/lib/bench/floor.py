@@ -13,10 +13,21 @@ class Floor:
     def __init__(self, folder: Path) -> None:
         """`folder` has to be on the disk that the nodes use."""
         self._program = folder / "floor"
-        output_of(["rustc", "--edition=2024", "-O", "-o", self._program, ROOT / "crates/wal/examples/floor.rs"])
+        output_of(
+            [
+                "rustc",
+                "--edition=2024",
+                "-O",
+                "-o",
+                self._program,
+                ROOT / "crates/wal/examples/floor.rs",
+            ]
+        )
 
     def measure(self, seconds: str) -> Row:
-        done = subprocess.run([self._program, seconds], cwd=self._program.parent, stdout=subprocess.PIPE, check=False)
+        done = subprocess.run(
+            [self._program, seconds], cwd=self._program.parent, stdout=subprocess.PIPE, check=False
+        )
         if done.returncode != 0:
             raise Failure("the floor could not be measured")
         row: Row = json.loads(done.stdout)

@@ -29,9 +29,15 @@ class Series:
 
 
 SERIES = {
-    "values": Series("bytes per value", "put --clients 32 --key-count 1000 --value-size {}", [10, 256, 4096, 65536, 1048576]),
+    "values": Series(
+        "bytes per value",
+        "put --clients 32 --key-count 1000 --value-size {}",
+        [10, 256, 4096, 65536, 1048576],
+    ),
     "nodes": Series("nodes", "put --clients 128", [1, 3, 5], varies_nodes=True),
-    "watchers": Series("watchers, events", "watch --writers 32 --watchers {}", [1, 10, 100, 1000, 10000]),
+    "watchers": Series(
+        "watchers, events", "watch --writers 32 --watchers {}", [1, 10, 100, 1000, 10000]
+    ),
 }
 KINDS = [*SERIES, "keys"]
 
@@ -59,7 +65,10 @@ def key_counts(highest: int) -> list[int]:
 
 def _measure(args: Namespace) -> None:
     quorate = binaries.quorate()
-    commands = {"etcd": [str(binaries.etcd(version=None)), QUOTA], "quorate": [str(quorate), "node", QUOTA]}
+    commands = {
+        "etcd": [str(binaries.etcd(version=None)), QUOTA],
+        "quorate": [str(quorate), "node", QUOTA],
+    }
     for kind in args.kinds or KINDS:
         if kind == "keys":
             lines = _table_of_keys(args.keys, commands, quorate)
@@ -69,12 +78,16 @@ def _measure(args: Namespace) -> None:
             print(line, flush=True)
 
 
-def _table(series: Series, seconds: str, commands: dict[str, list[str]], client: Path) -> Iterator[str]:
+def _table(
+    series: Series, seconds: str, commands: dict[str, list[str]], client: Path
+) -> Iterator[str]:
     yield f"\n| {series.title} | etcd ops/s | p99 ms | CPU µs/op | Quorate ops/s | p99 ms | CPU µs/op |\n{RULE}"
     for point in series.points:
         line = f"| {point} |"
         for command in commands.values():
-            with empty_cluster(command, client, size=point if series.varies_nodes else 3) as cluster:
+            with empty_cluster(
+                command, client, size=point if series.varies_nodes else 3
+            ) as cluster:
                 line += f" {cells(cluster.measure(series.load.format(point), seconds))} |"
         yield line
 
@@ -100,5 +113,7 @@ def _restart(cluster: MeasuredCluster) -> str:
     started = time.monotonic()
     cluster.nodes[0].process.start()
     # However long it takes, that is the result. A node that exits still ends the wait.
-    cluster.processes.wait_until("a read succeeds", lambda: cluster.succeeds("get", READY_KEY), READ_POLL_SECONDS, math.inf)
+    cluster.processes.wait_until(
+        "a read succeeds", lambda: cluster.succeeds("get", READY_KEY), READ_POLL_SECONDS, math.inf
+    )
     return f"{time.monotonic() - started:.1f} | {cluster.memory_mib()}"

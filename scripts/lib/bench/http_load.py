@@ -20,7 +20,9 @@ class Sample:
 
 
 def wrk(name: str, clients: int, seconds: int, *arguments: str) -> Sample:
-    return parse_wrk(name, output_of(["wrk", "--latency", "-t1", f"-c{clients}", f"-d{seconds}s", *arguments]))
+    return parse_wrk(
+        name, output_of(["wrk", "--latency", "-t1", f"-c{clients}", f"-d{seconds}s", *arguments])
+    )
 
 
 def parse_wrk(name: str, output: str) -> Sample:
@@ -37,7 +39,9 @@ def alternate(addresses: dict[str, str], seconds: float) -> dict[str, float]:
     """The median latency in microseconds of the home page at each address."""
     times: dict[str, list[float]] = {name: [] for name in addresses}
     with ExitStack() as stack:
-        clients = {name: stack.enter_context(_connect(address)) for name, address in addresses.items()}
+        clients = {
+            name: stack.enter_context(_connect(address)) for name, address in addresses.items()
+        }
         end = time.monotonic() + seconds
         while time.monotonic() < end:
             for name, client in clients.items():

@@ -16,7 +16,9 @@ Row = dict[str, Any]
 class Load:
     def __init__(self, command: list[str]) -> None:
         self._command = [*command, "-w", "json"]
-        self.child = subprocess.Popen(self._command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True)
+        self.child = subprocess.Popen(
+            self._command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True
+        )
 
     def has_ended(self) -> bool:
         return self.child.poll() is not None

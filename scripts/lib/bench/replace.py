@@ -47,7 +47,11 @@ def live_data(mib: int, pods: int | None) -> Data:
     if pods:
         return Data(f"{pods} pods", pods * 3 // 1024, f"kube create --pods {pods} --watchers 0")
     keys = (mib << 20) // VALUE_BYTES
-    return Data(f"{mib} MiB", mib, f"put --clients 32 --key-count {keys} --value-size {VALUE_BYTES} --fill --total 1")
+    return Data(
+        f"{mib} MiB",
+        mib,
+        f"put --clients 32 --key-count {keys} --value-size {VALUE_BYTES} --fill --total 1",
+    )
 
 
 def is_replaced(before: list[Any], now: list[Any]) -> bool:
@@ -63,26 +67,44 @@ def summary(data: Data, seconds: float, rows: dict[str, Row]) -> str:
             f"{row['ops']:6} writes {name + ':':10} p50 {row['p50_ms']:4.1f} ms, p99 {row['p99_ms']:4.1f} ms, "
             f"p99.9 {row['p999_ms']:5.1f} ms, max {row['max_ms']:3.0f} ms"
         )
-    lines.append(f"p99 meanwhile is {rows['meanwhile']['p99_ms'] / rows['before']['p99_ms']:.2f} times what it was before")
+    lines.append(
+        f"p99 meanwhile is {rows['meanwhile']['p99_ms'] / rows['before']['p99_ms']:.2f} times what it was before"
+    )
     return "\n".join(lines)
 
 
 def _measure(args: Namespace) -> None:
     data = live_data(args.mib, args.pods)
     quorate = binaries.quorate()
-    command = [str(quorate), "node", f"--quota-backend-bytes={(8192 + 2 * data.mib) << 20}", f"--reap-after={SILENT_SECONDS}s"]
+    command = [
+        str(quorate),
+        "node",
+        f"--quota-backend-bytes={(8192 + 2 * data.mib) << 20}",
+        f"--reap-after={SILENT_SECONDS}s",
+    ]
     other_disk = temporary_folder("replace", args.newcomer) if args.newcomer else nullcontext()
     with other_disk as new_folder, empty_cluster(command, quorate, joins=True) as cluster:
         leader = cluster.leader()
         victim = cluster.nodes[(cluster.nodes.index(leader) + 1) % len(cluster.nodes)]
         progress(f"writing {data.title} …")
-        output_of(cluster.command("bench", *data.fill.split(), "--prefix", "quorate-bench/live/", "--command-timeout", "60s"))
+        output_of(
+            cluster.command(
+                "bench",
+                *data.fill.split(),
+                "--prefix",
+                "quorate-bench/live/",
+                "--command-timeout",
+                "60s",
+            )
+        )
         progress(f"the leader has {disk_mib(leader.data)} MiB on disk")
         writes = _writes(cluster, victim, args.rate, args.seconds)
-        # Lets the nodes finish background work, such as deleting old log segments, before the measurement.
+        # Lets the nodes finish background work, such as deleting old log segments, before the
+        # measurement.
         result_of(writes)
         before = result_of(writes)
-        # The old folder stays, because deleting many files would slow down the disk during the measurement.
+        # The old folder stays, because deleting many files would slow down the disk during the
+        # measurement.
         victim.data = new_folder or cluster.processes.folder / "newcomer"
         seconds, meanwhile = _replace(cluster, victim, args.rate, seconds_max=300 + data.mib // 4)
         after = result_of(writes)
@@ -90,11 +112,22 @@ def _measure(args: Namespace) -> None:
 
 
 def _writes(cluster: MeasuredCluster, victim: Node, rate: str, seconds: object) -> list[str]:
-    flags = ["--clients", 16, "--rate", rate, "--duration", f"{seconds}s", "--prefix", "quorate-bench/load/"]
+    flags = [
+        "--clients",
+        16,
+        "--rate",
+        rate,
+        "--duration",
+        f"{seconds}s",
+        "--prefix",
+        "quorate-bench/load/",
+    ]
     return cluster.command("bench", "put", *flags, without=victim)
 
 
-def _replace(cluster: MeasuredCluster, victim: Node, rate: str, seconds_max: int) -> tuple[float, Row]:
+def _replace(
+    cluster: MeasuredCluster, victim: Node, rate: str, seconds_max: int
+) -> tuple[float, Row]:
     """Returns the seconds from the start of the empty node until it votes, and the writes during that time."""
     survivor = cluster.other_than(victim)
     before = members(survivor)

@@ -51,18 +51,36 @@ class Shop:
         processes = self._processes
         require_free(HOST, STORE_PORT, BALANCER_PORT, STATIC_PORT, HAPROXY_PORT, PLAIN_HAPROXY_PORT)
         flags = ["--data-dir", self._data, "--base-port", STORE_PORT]
-        example = processes.start("shop", ROOT / "scripts/example", "shop", *flags, EXAMPLE_BINARIES=str(self._binaries))
+        example = processes.start(
+            "shop", ROOT / "scripts/example", "shop", *flags, EXAMPLE_BINARIES=str(self._binaries)
+        )
         processes.cleanups.append(example.terminate)
         page = processes.folder / "page.html"
-        processes.wait_until("the shop shows its products", lambda: _has_products() and _save_home_page(page))
+        processes.wait_until(
+            "the shop shows its products", lambda: _has_products() and _save_home_page(page)
+        )
         # The second storefront may log in later than the first.
-        processes.wait_until("both storefronts are announced", lambda: all("announced" in self._log(number) for number in (1, 2)))
+        processes.wait_until(
+            "both storefronts are announced",
+            lambda: all("announced" in self._log(number) for number in (1, 2)),
+        )
 
-        processes.start("static-page", self._binaries / "examples/static_page", f"{HOST}:{STATIC_PORT}", page)
+        processes.start(
+            "static-page", self._binaries / "examples/static_page", f"{HOST}:{STATIC_PORT}", page
+        )
         config = processes.folder / "haproxy.cfg"
-        config.write_text(HAPROXY_CONFIG + "".join(f"  server storefront-{number} {self.storefront(number)} check\n" for number in (1, 2)))
+        config.write_text(
+            HAPROXY_CONFIG
+            + "".join(
+                f"  server storefront-{number} {self.storefront(number)} check\n"
+                for number in (1, 2)
+            )
+        )
         processes.start("haproxy", "haproxy", "-f", config)
-        processes.wait_until("HAProxy and the static page answer", lambda: _get(STATIC_PORT, "/").is_ok and _get(HAPROXY_PORT, "/").is_ok)
+        processes.wait_until(
+            "HAProxy and the static page answer",
+            lambda: _get(STATIC_PORT, "/").is_ok and _get(HAPROXY_PORT, "/").is_ok,
+        )
 
     def storefront(self, number: int) -> str:
         """Its address, as it logs it."""
@@ -77,9 +95,18 @@ class Shop:
         _post("/register", customer | {"email": "bench@example.com"})
         account = _post("/login", customer)
         staff = _post("/login", {"username": "staff", "password": self.password("staff")})
-        product = {"name": "Button", "category": "Parts", "price": 0.01, "quantity": 1_000_000, "picture": "/pictures/shirt.svg"}
+        product = {
+            "name": "Button",
+            "category": "Parts",
+            "price": 0.01,
+            "quantity": 1_000_000,
+            "picture": "/pictures/shirt.svg",
+        }
         _post("/admin/products", product, staff["access_token"])
-        order = {"user_id": account["user_id"], "products": [{"product_id": "button", "quantity": 1}]}
+        order = {
+            "user_id": account["user_id"],
+            "products": [{"product_id": "button", "quantity": 1}],
+        }
         script = self._processes.folder / "order.lua"
         script.write_text(f"""\
 wrk.method = "POST"

@@ -25,7 +25,11 @@ HEAD_LINES = 3
 def main(description: str) -> int:
     parser = Parser(description)
     add = parser.add_argument
-    add("--mib", type=lambda text: [at_least(1)(size) for size in text.split(",")], default=[256, 1024])
+    add(
+        "--mib",
+        type=lambda text: [at_least(1)(size) for size in text.split(",")],
+        default=[256, 1024],
+    )
     add("--rate", type=decimal, default="500")
     add("--seconds", type=decimal, default="20")
     add("--kill-leader", action="store_true")
@@ -44,7 +48,9 @@ def summary(mib: int, seconds: float, memory_mib: int, before: Row, meanwhile: R
 def _measure_all(args: Namespace) -> None:
     quorate = binaries.quorate()
     for mib in args.mib:
-        with empty_cluster([str(quorate), "node", f"--quota-backend-bytes={(2048 + 3 * mib) << 20}"], quorate) as cluster:
+        with empty_cluster(
+            [str(quorate), "node", f"--quota-backend-bytes={(2048 + 3 * mib) << 20}"], quorate
+        ) as cluster:
             _measure(cluster, mib, args)
 
 
@@ -54,12 +60,16 @@ def _measure(cluster: MeasuredCluster, mib: int, args: Namespace) -> None:
     fill = f"put --clients 32 --key-count {keys} --value-size {VALUE_BYTES} --fill --total 1 --command-timeout 60s"
     output_of(cluster.command("bench", *fill.split(), "--prefix", PREFIX))
     original = _export(cluster, file)
-    mistake = json.loads(output_of(cluster.command("del", PREFIX, "--prefix", "-w", "json")))["header"]["revision"]
+    mistake = json.loads(output_of(cluster.command("del", PREFIX, "--prefix", "-w", "json")))[
+        "header"
+    ]["revision"]
     # Lets the nodes finish background work, such as compressing the values, before the measurement.
     result_of(_writes(cluster, args.rate, args.seconds))
     before = result_of(_writes(cluster, args.rate, args.seconds))
     progress("bringing it back …")
-    command = cluster.command(*(("import", file) if args.imports else ("undo", mistake)), "--yes", "--in-parts")
+    command = cluster.command(
+        *(("import", file) if args.imports else ("undo", mistake)), "--yes", "--in-parts"
+    )
     with in_background(_writes(cluster, args.rate, 600 + mib)) as load:
         seconds, memory_mib = _run(cluster, command, keys // 3 if args.kill_leader else None)
         load.interrupt()
@@ -70,7 +80,18 @@ def _measure(cluster: MeasuredCluster, mib: int, args: Namespace) -> None:
 
 
 def _writes(cluster: MeasuredCluster, rate: str, seconds: object) -> list[str]:
-    return cluster.command("bench", "put", "--clients", 16, "--rate", rate, "--duration", f"{seconds}s", "--prefix", "quorate-bench/load/")
+    return cluster.command(
+        "bench",
+        "put",
+        "--clients",
+        16,
+        "--rate",
+        rate,
+        "--duration",
+        f"{seconds}s",
+        "--prefix",
+        "quorate-bench/load/",
+    )
 
 
 def _export(cluster: MeasuredCluster, file: Path) -> bytes:
@@ -85,12 +106,17 @@ def _export(cluster: MeasuredCluster, file: Path) -> bytes:
         return hashlib.file_digest(out, "sha256").digest()
 
 
-def _run(cluster: MeasuredCluster, command: list[str], kill_after_keys: int | None) -> tuple[float, int]:
+def _run(
+    cluster: MeasuredCluster, command: list[str], kill_after_keys: int | None
+) -> tuple[float, int]:
     """Returns the seconds that the command takes, and the most memory that it has had, in MiB."""
     started = time.monotonic()
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
         if kill_after_keys is not None:
-            while int(output_of(cluster.command("get", PREFIX, "--prefix", "--count-only"))) < kill_after_keys:
+            while (
+                int(output_of(cluster.command("get", PREFIX, "--prefix", "--count-only")))
+                < kill_after_keys
+            ):
                 if process.poll() is not None:
                     raise Failure("the command has ended before the leader was killed")
                 cluster.processes.sleep(POLL_SECONDS)

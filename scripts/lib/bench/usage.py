@@ -17,7 +17,9 @@ class Usage:
     written_bytes: int
 
     def __sub__(self, earlier: "Usage") -> "Usage":
-        return Usage(self.cpu_seconds - earlier.cpu_seconds, self.written_bytes - earlier.written_bytes)
+        return Usage(
+            self.cpu_seconds - earlier.cpu_seconds, self.written_bytes - earlier.written_bytes
+        )
 
 
 def cpu_seconds(pid: int) -> float:
@@ -33,7 +35,9 @@ def context_switches(pid: int) -> dict[str, int]:
             lines = (thread / "status").read_text().splitlines()
         except (FileNotFoundError, ProcessLookupError):
             continue
-        counts[thread.name] = sum(int(line.split()[1]) for line in lines if "voluntary_ctxt_switches:" in line)
+        counts[thread.name] = sum(
+            int(line.split()[1]) for line in lines if "voluntary_ctxt_switches:" in line
+        )
     return counts
 
 

@@ -22,7 +22,11 @@ from .shop import (
 )
 
 BUILD = "cargo build --profile dist --locked -p quorate -p example-shop -p example-service --bins --example static_page"
-PROXIES = {"haproxy-plain": f"{HOST}:{PLAIN_HAPROXY_PORT}", "haproxy": f"{HOST}:{HAPROXY_PORT}", "quorate": f"{HOST}:{BALANCER_PORT}"}
+PROXIES = {
+    "haproxy-plain": f"{HOST}:{PLAIN_HAPROXY_PORT}",
+    "haproxy": f"{HOST}:{HAPROXY_PORT}",
+    "quorate": f"{HOST}:{BALANCER_PORT}",
+}
 
 # A sample of each round, by the name of what was measured.
 Samples = dict[str, list[Sample]]
@@ -42,11 +46,20 @@ def summary(pages: dict[int, Samples], writes: Samples, alternating_us: dict[str
     def latency(samples: list[Sample]) -> str:
         return _spread([sample.median_us for sample in samples])
 
-    lines = ["| through | pages/s, 32 clients | median latency in µs, 1 client |", "| --- | --- | --- |"]
+    lines = [
+        "| through | pages/s, 32 clients | median latency in µs, 1 client |",
+        "| --- | --- | --- |",
+    ]
     for name, samples in pages[32].items():
-        lines.append(f"| {name} | {_spread([sample.per_second for sample in samples])} | {latency(pages[1][name])} |")
-    lines.append(f"\nMedian time in µs of an order: {latency(writes['order'])}; of a put: {latency(writes['put'])}")
-    added = ", ".join(f"{name} {alternating_us[name] - alternating_us['storefront']:.1f}" for name in PROXIES)
+        lines.append(
+            f"| {name} | {_spread([sample.per_second for sample in samples])} | {latency(pages[1][name])} |"
+        )
+    lines.append(
+        f"\nMedian time in µs of an order: {latency(writes['order'])}; of a put: {latency(writes['put'])}"
+    )
+    added = ", ".join(
+        f"{name} {alternating_us[name] - alternating_us['storefront']:.1f}" for name in PROXIES
+    )
     lines.append(f"Added latency in µs, one client that alternates: {added}")
     return "\n".join(lines)
 
@@ -67,7 +80,8 @@ def _measure(args: Namespace) -> None:
         pages = _pages(addresses, args)
         # The proxies differ by less than the rounds do.
         alternating_us = alternate(addresses, args.seconds * args.rounds * 2)
-        # Only now, because the page has one more product afterwards, and payments works on the orders for a while.
+        # Only now, because the page has one more product afterwards, and payments works on the
+        # orders for a while.
         writes = _writes(shop, binaries / "quorate", args)
         print(summary(pages, writes, alternating_us))
 
@@ -82,7 +96,10 @@ def _pages(addresses: dict[str, str], args: Namespace) -> dict[int, Samples]:
     requests = {
         "axum": [f"http://{HOST}:{STATIC_PORT}/"],
         # The balancer caches the page only for visitors without cookies.
-        **{name: ["-H", "Cookie: seen=1", f"http://{address}/"] for name, address in addresses.items()},
+        **{
+            name: ["-H", "Cookie: seen=1", f"http://{address}/"]
+            for name, address in addresses.items()
+        },
         "quorate-cache": [f"http://{HOST}:{BALANCER_PORT}/"],
     }
     pages: dict[int, Samples] = {1: defaultdict(list), 32: defaultdict(list)}
@@ -96,11 +113,23 @@ def _pages(addresses: dict[str, str], args: Namespace) -> dict[int, Samples]:
 
 def _writes(shop: Shop, quorate: Path, args: Namespace) -> Samples:
     script = shop.prepare_orders()
-    client = [str(quorate), "--user", f"root:{shop.password('root')}", "--endpoints", f"{HOST}:{STORE_PORT}"]
+    client = [
+        str(quorate),
+        "--user",
+        f"root:{shop.password('root')}",
+        "--endpoints",
+        f"{HOST}:{STORE_PORT}",
+    ]
     samples: Samples = defaultdict(list)
     for number in range(1, args.rounds + 1):
         progress(f"orders, round {number} of {args.rounds}")
-        puts = result_of([*client, "bench", "put", "--clients", "1", "--duration", f"{args.seconds}s"])
+        puts = result_of(
+            [*client, "bench", "put", "--clients", "1", "--duration", f"{args.seconds}s"]
+        )
         samples["put"].append(Sample(puts["ops_per_s"], puts["p50_ms"] * 1000))
-        samples["order"].append(wrk("order", 1, args.seconds, "-s", str(script), f"http://{HOST}:{BALANCER_PORT}/orders"))
+        samples["order"].append(
+            wrk(
+                "order", 1, args.seconds, "-s", str(script), f"http://{HOST}:{BALANCER_PORT}/orders"
+            )
+        )
     return samples

@@ -18,7 +18,13 @@ def archive(trial: Trial) -> None:
     minio.start()
     url = minio.url("archive")
     access = minio.access()
-    namespace.kubectl("create", "secret", "generic", "s3", *(f"--from-literal={name}={value}" for name, value in access.items()))
+    namespace.kubectl(
+        "create",
+        "secret",
+        "generic",
+        "s3",
+        *(f"--from-literal={name}={value}" for name, value in access.items()),
+    )
     values = variables(QUORATE_ARCHIVE=url) | {"extraEnvVarsSecret": "s3"}
     release = trial.install(trial.release(values))
     archived = _wait_until_archived(trial, release)
@@ -28,16 +34,22 @@ def archive(trial: Trial) -> None:
     trial.load.stop()
     trial.check_history()
 
-    (timeline,) = json.loads(namespace.run(binaries.quorate(), "archive", "list", url, "-w", "json", **access))["timelines"]
+    (timeline,) = json.loads(
+        namespace.run(binaries.quorate(), "archive", "list", url, "-w", "json", **access)
+    )["timelines"]
     last, lost = timeline["spans"][-1]["last"]["revision"], trial.history
     if last < archived:
         raise Failure(f"the archive ends at revision {last}, but the status had said {archived}")
-    say(f"  the archive ends at revision {last}, and the last acknowledged write has {max(lost.acknowledged.values())}")
+    say(
+        f"  the archive ends at revision {last}, and the last acknowledged write has {max(lost.acknowledged.values())}"
+    )
     source = {"startFromArchive": {"enabled": True, "url": url, "to": last}}
     restored = trial.release(values | source | _passwords_of(release), "quorate-restored")
     trial.begin_history("restored/")
     trial.install(restored)
-    found = restored.wait_for("the old keys are read", partial(restored.service().call, "kv/range", lost.all_keys))
+    found = restored.wait_for(
+        "the old keys are read", partial(restored.service().call, "kv/range", lost.all_keys)
+    )
     lost.require_writes(restored.name, found, up_to=last)
     if min(trial.history.acknowledged.values()) <= max(lost.acknowledged.values()) + 1_000_000:
         raise Failure("the revision has not jumped, so watchers would trust what they have seen")
@@ -71,18 +83,31 @@ def _passwords_of(release: Release) -> Values:
 
 
 def _following(primary: Release, secret: str) -> Values:
-    password = {"name": "ROOT_PASSWORD_OF_PRIMARY", "valueFrom": {"secretKeyRef": {"name": secret, "key": "etcd-root-password"}}}
-    flags = variables(QUORATE_STANDBY_OF=primary.url, QUORATE_STANDBY_USER="root:$(ROOT_PASSWORD_OF_PRIMARY)")
+    password = {
+        "name": "ROOT_PASSWORD_OF_PRIMARY",
+        "valueFrom": {"secretKeyRef": {"name": secret, "key": "etcd-root-password"}},
+    }
+    flags = variables(
+        QUORATE_STANDBY_OF=primary.url, QUORATE_STANDBY_USER="root:$(ROOT_PASSWORD_OF_PRIMARY)"
+    )
     return {"extraEnvVars": [password, *flags["extraEnvVars"]]}
 
 
 def _wait_until_following(release: Release) -> None:
-    release.wait_for_status("standby", "follows", lambda report: report["state"] == "following" and report["complete_unix_ms"])
+    release.wait_for_status(
+        "standby",
+        "follows",
+        lambda report: report["state"] == "following" and report["complete_unix_ms"],
+    )
 
 
 def _wait_until_archived(trial: Trial, release: Release) -> int:
     written = max(list(trial.history.acknowledged.values()))
     what = f"has archived revision {written}"
     return int(
-        release.wait_for_status("archive", what, lambda report: report.get("backup_unix_ms") and report["revision"] >= written)["revision"]
+        release.wait_for_status(
+            "archive",
+            what,
+            lambda report: report.get("backup_unix_ms") and report["revision"] >= written,
+        )["revision"]
     )

@@ -23,7 +23,9 @@ class Gateway:
     def log_in(self) -> Response | None:
         """Returns what has prevented it. Does nothing while it has a token."""
         if self._password and not self._token:
-            response = self._send("POST", "/v3/auth/authenticate", {"name": "root", "password": self._password})
+            response = self._send(
+                "POST", "/v3/auth/authenticate", {"name": "root", "password": self._password}
+            )
             if not response.is_ok:
                 return replace(response, is_failed_login=True)
             self._token = response.json()["token"]
@@ -36,7 +38,9 @@ class Gateway:
         return self.log_in() or self._send("GET", path, None)
 
     def _send(self, method: str, path: str, body: object) -> Response:
-        response = Client(PORT, self._tls, CALL_SECONDS_MAX, self.host).call_once(method, path, body, self._token)
+        response = Client(PORT, self._tls, CALL_SECONDS_MAX, self.host).call_once(
+            method, path, body, self._token
+        )
         if response.status == 401:
             self._token = None
         return response

@@ -35,9 +35,27 @@ def build(tag: str, tree: Path, program: Path) -> None:
     base = printed_by([ROOT / "scripts/base-images", "for", program], ROOT)
     with temporary_folder("image") as context:
         # That of the earlier release has no argument for its base.
-        (context / "Dockerfile").write_text(dockerfile.replace("FROM debian:bookworm-slim", f"FROM {base}"))
+        (context / "Dockerfile").write_text(
+            dockerfile.replace("FROM debian:bookworm-slim", f"FROM {base}")
+        )
         # The Dockerfile labels its builder stage with this name.
         shutil.copy(program, context / REPOSITORY)
-        arguments = [f"--build-arg={argument}" for argument in [f"BUILDER={base}", f"RUNTIME={base}", f"PREBUILT={REPOSITORY}"]]
-        output_of(["docker", "build", "--force-rm", "--network=none", f"--tag={name}", f"--label={label}", *arguments, context])
-    output_of(["docker", "image", "prune", "--force", f"--filter=label=quorate-builder={REPOSITORY}"])
+        arguments = [
+            f"--build-arg={argument}"
+            for argument in [f"BUILDER={base}", f"RUNTIME={base}", f"PREBUILT={REPOSITORY}"]
+        ]
+        output_of(
+            [
+                "docker",
+                "build",
+                "--force-rm",
+                "--network=none",
+                f"--tag={name}",
+                f"--label={label}",
+                *arguments,
+                context,
+            ]
+        )
+    output_of(
+        ["docker", "image", "prune", "--force", f"--filter=label=quorate-builder={REPOSITORY}"]
+    )

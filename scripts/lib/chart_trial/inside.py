@@ -24,7 +24,9 @@ from .trial import RESULTS, Trial
 
 def run(python: list[str], names: list[str], found: dict[str, Path]) -> None:
     """`python` enters the namespaces. The scenarios must have one family of addresses. `found` has the variables that name programs."""
-    variables = {name: str(path) for name, path in found.items()} | {"PYTHONPATH": str(ROOT / "scripts/lib")}
+    variables = {name: str(path) for name, path in found.items()} | {
+        "PYTHONPATH": str(ROOT / "scripts/lib")
+    }
     call = "import sys; from chart_trial.inside import main; main(sys.argv[1:])"
     child = subprocess.Popen([*python, "-c", call, *names], env=os.environ | variables)
     try:
@@ -58,7 +60,14 @@ def _start_kubernetes(network: Network, processes: Processes) -> ControlPlane:
     kubeadm = Kubeadm(programs.kubernetes(), processes.folder, processes.reserve_port(), {})
     kubeadm.write_files()
     # With one node, a busy machine causes no elections. scripts/kubernetes breaks a store of three.
-    urls = Store(Kind("quorate", "Quorate", [str(binaries.quorate()), "node"], {}), kubeadm, processes, size=1).serve()
+    urls = Store(
+        Kind("quorate", "Quorate", [str(binaries.quorate()), "node"], {}),
+        kubeadm,
+        processes,
+        size=1,
+    ).serve()
     plane = ControlPlane(kubeadm, processes)
-    plane.start(urls, {"advertise-address": family.machine, "service-cluster-ip-range": family.services})
+    plane.start(
+        urls, {"advertise-address": family.machine, "service-cluster-ip-range": family.services}
+    )
     return plane

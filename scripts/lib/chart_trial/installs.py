@@ -28,10 +28,18 @@ def tls(trial: Trial) -> None:
     hosts = f"quorate,quorate-balancer,*.{services},*.{services}.cluster.local,*.quorate-headless.{services}.cluster.local"
     namespace.run(binaries.quorate(), "certs", certs, f"--host={hosts}")
     for secret, files in SECRETS.items():
-        namespace.kubectl("create", "secret", "generic", secret, *(f"--from-file={certs / file}.pem" for file in files))
+        namespace.kubectl(
+            "create",
+            "secret",
+            "generic",
+            secret,
+            *(f"--from-file={certs / file}.pem" for file in files),
+        )
     release = trial.release()
     release.files = [CHART.parent / "examples/production.yaml"]
-    release.tls = tls_context(certs / "client-ca.pem", certs / "client.pem", certs / "client-key.pem")
+    release.tls = tls_context(
+        certs / "client-ca.pem", certs / "client.pem", certs / "client-key.pem"
+    )
     trial.install(release)
     _use_front(trial, release)
     if Gateway(release.service().host, None, release.password).call("maintenance/status", {}).is_ok:
@@ -43,7 +51,9 @@ def tls(trial: Trial) -> None:
 
 def ipv6(trial: Trial) -> None:
     """nodes, balancers and web apps in a cluster that has only IPv6; a rolling update"""
-    release = trial.install(trial.release({"balancer": {"enabled": True}, "webapp": {"enabled": True}}))
+    release = trial.install(
+        trial.release({"balancer": {"enabled": True}, "webapp": {"enabled": True}})
+    )
     addresses = [address["ip"] for pod in release.pods() for address in pod["status"]["podIPs"]]
     if not all(":" in address for address in addresses):
         raise Failure(f"the pods have addresses of IPv4: {addresses}")
@@ -54,14 +64,21 @@ def ipv6(trial: Trial) -> None:
 
 def _use_front(trial: Trial, release: Release) -> None:
     def are_ready(component: str) -> bool:
-        return [is_ready(pod) for pod in trial.namespace.pods(f"app.kubernetes.io/component={component}")] == [True, True]
+        return [
+            is_ready(pod)
+            for pod in trial.namespace.pods(f"app.kubernetes.io/component={component}")
+        ] == [True, True]
 
     with trial.step("using balancers and web apps"):
         for component in ["webapp", "balancer"]:
-            trial.processes.wait_until(f"two pods of {component} are ready", partial(are_ready, component), POLL_SECONDS)
+            trial.processes.wait_until(
+                f"two pods of {component} are ready", partial(are_ready, component), POLL_SECONDS
+            )
         trial.load.add_writers(partial(release.service, "-balancer"))
         balancer = release.service("-balancer")
-        release.wait_for("a balancer passes a write on", partial(trial.history.put, 0, balancer, "balancer"))
+        release.wait_for(
+            "a balancer passes a write on", partial(trial.history.put, 0, balancer, "balancer")
+        )
         page = Client(WEB_PORT, release.tls, CALL_SECONDS_MAX, balancer.host).call_once("GET", "/")
         if not page.is_ok:
             raise Failure(f"the balancer does not lead to a web app: {page}")
@@ -75,10 +92,16 @@ def _restore_backup(trial: Trial, release: Release) -> None:
     backup = max(file.name for file in namespace.folder.parent.glob("*/volume-*/quorate-*.db"))
     namespace.helm("uninstall", release.name, "--wait")
     source = {"enabled": True, "existingClaim": "quorate-backup", "snapshotFilename": backup}
-    restored = trial.release({"auth": {"rbac": {"existingSecret": release.name}}, "startFromSnapshot": source}, "quorate-restored")
+    restored = trial.release(
+        {"auth": {"rbac": {"existingSecret": release.name}}, "startFromSnapshot": source},
+        "quorate-restored",
+    )
     trial.begin_history("restored/")
     trial.install(restored)
     saved.require_writes(
-        restored.name, restored.wait_for("the old keys are read", partial(restored.service().call, "kv/range", saved.all_keys))
+        restored.name,
+        restored.wait_for(
+            "the old keys are read", partial(restored.service().call, "kv/range", saved.all_keys)
+        ),
     )
     trial.verify(restored)

@@ -35,7 +35,8 @@ def scale(trial: Trial) -> None:
     release = trial.install(trial.release(variables(QUORATE_REAP_AFTER="45s")))
     first = release.uids()
     for size, returning in [(5, []), (3, []), (5, ["quorate-3", "quorate-4"])]:
-        # A member that was removed while it was down exits when it learns that, and joins anew at its next start.
+        # A member that was removed while it was down exits when it learns that, and joins anew at
+        # its next start.
         trial.expected_restarts += [f"quorate of {pod}, after exit code 1" for pod in returning]
         with trial.step(f"scaling to {size}"):
             release.apply({"replicaCount": size})
@@ -55,7 +56,9 @@ def lost_volume(trial: Trial) -> None:
             trial.namespace.kubectl("delete", f"pvc/data-{pod}", f"pod/{pod}")
             release.wait_until_ready()
             if release.wait_for_members()[pod] == before[pod]:
-                raise Failure(f"{pod} is the same member, although it has lost its log and its vote")
+                raise Failure(
+                    f"{pod} is the same member, although it has lost its log and its vote"
+                )
     trial.verify(release)
 
 
@@ -63,7 +66,10 @@ def all_pods(trial: Trial) -> None:
     """all pods are deleted at once, then by force, and then stopped with replicaCount 0"""
     release = trial.install(trial.release())
     members = release.wait_for_members()
-    for what, flags in {"deleting all pods": [], "deleting all pods by force": ["--force", "--grace-period=0"]}.items():
+    for what, flags in {
+        "deleting all pods": [],
+        "deleting all pods by force": ["--force", "--grace-period=0"],
+    }.items():
         with trial.step(what):
             old = release.uids()
             trial.namespace.kubectl("delete", "pods", "--all", "--wait=false", *flags)
@@ -101,4 +107,6 @@ def _versions(trial: Trial, release: Release) -> set[str]:
 
 def _require_members(release: Release, expected: dict[str, str]) -> None:
     if (members := release.wait_for_members()) != expected:
-        raise Failure(f"pods that have kept their volumes are other members now: {members}, instead of {expected}")
+        raise Failure(
+            f"pods that have kept their volumes are other members now: {members}, instead of {expected}"
+        )

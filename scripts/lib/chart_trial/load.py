@@ -28,7 +28,9 @@ class Load(Workers):
 
     def add_stranger(self, gateway: Gateway) -> None:
         def read() -> None:
-            if gateway.call("kv/range", {"key": encoded(self._history.prefix), "serializable": True}).is_ok:
+            if gateway.call(
+                "kv/range", {"key": encoded(self._history.prefix), "serializable": True}
+            ).is_ok:
                 raise Failure(f"{gateway.host} has answered a client without a password")
 
         self.repeat(PERIOD_SECONDS, read)

@@ -18,7 +18,9 @@ from .trial import RESULTS
 
 
 def main(description: str) -> int:
-    listed = "".join(f"\n  {name:12} {scenario.run.__doc__}" for name, scenario in SCENARIOS.items())
+    listed = "".join(
+        f"\n  {name:12} {scenario.run.__doc__}" for name, scenario in SCENARIOS.items()
+    )
     parser = arguments.parser(description, f"scenarios:{listed}")
     parser.add_argument("names", nargs="*", metavar="SCENARIO", type=arguments.one_of(SCENARIOS))
     return exit_code(partial(_run, list(dict.fromkeys(parser.parse_args().names or SCENARIOS))))
@@ -35,7 +37,10 @@ def _run(names: list[str]) -> int:
     # Building or fetching them needs the machine's network.
     for install in [programs.kubernetes, programs.helm, programs.coredns, programs.network_plugins]:
         install()
-    found = {"QUORATE_BINARY": binaries.quorate(), **({"MINIO": binaries.minio()} if "archive" in names else {})}
+    found = {
+        "QUORATE_BINARY": binaries.quorate(),
+        **({"MINIO": binaries.minio()} if "archive" in names else {}),
+    }
     images.build("today", ROOT, found["QUORATE_BINARY"])
     if "upgrade" in names:
         with temporary_folder("release") as tree:
@@ -50,4 +55,8 @@ def _run(names: list[str]) -> int:
 
 def _verdict(name: str) -> str:
     file = RESULTS / name / "verdict.txt"
-    return file.read_text().partition("\n")[0] if file.exists() else "FAILED: it did not run to its end"
+    return (
+        file.read_text().partition("\n")[0]
+        if file.exists()
+        else "FAILED: it did not run to its end"
+    )

@@ -17,7 +17,9 @@ VOLUMES = 10
 
 
 class Namespace:
-    def __init__(self, name: str, plane: ControlPlane, machine: Machine, processes: Processes) -> None:
+    def __init__(
+        self, name: str, plane: ControlPlane, machine: Machine, processes: Processes
+    ) -> None:
         self.machine = machine
         self.name = name
         self.processes = processes
@@ -27,16 +29,28 @@ class Namespace:
 
     def create(self) -> None:
         self._plane.create_namespace(self.name)
-        anywhere = {"required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}]}}
+        anywhere = {
+            "required": {
+                "nodeSelectorTerms": [
+                    {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
+                ]
+            }
+        }
         for number in range(VOLUMES):
             # It belongs to root, like a new disk.
             path = self.folder / f"volume-{number}"
             (path / "lost+found").mkdir(mode=0o700, parents=True)
-            self._plane.create_volume(f"{self.name}-{number}", {"local": {"path": str(path)}, "nodeAffinity": anywhere})
+            self._plane.create_volume(
+                f"{self.name}-{number}", {"local": {"path": str(path)}, "nodeAffinity": anywhere}
+            )
 
     def delete(self) -> None:
         self.kubectl("delete", "namespace", self.name, "--wait=false")
-        self.processes.wait_until(f"{self.name} has no pods", lambda: not self.pods() and not self.machine.runs_pods(), POLL_SECONDS)
+        self.processes.wait_until(
+            f"{self.name} has no pods",
+            lambda: not self.pods() and not self.machine.runs_pods(),
+            POLL_SECONDS,
+        )
 
     def get(self, path: str, group: str = "/api/v1") -> Any:
         return self._plane.get(f"{group}/namespaces/{self.name}/{path}")
@@ -53,7 +67,9 @@ class Namespace:
     def run(self, *command: str | Path, **env: str) -> str:
         """Runs a program that must succeed, and looks after the others meanwhile."""
         name = f"{self.name}/command-{next(self._commands)}"
-        process = self.processes.start(name, *command, KUBECONFIG=str(self._plane.kubeconfig), HOME=str(self.folder), **env)
+        process = self.processes.start(
+            name, *command, KUBECONFIG=str(self._plane.kubeconfig), HOME=str(self.folder), **env
+        )
         process.may_exit = True
         line = " ".join(map(str, command))
         self.processes.wait_until(f"{line} ends", process.has_exited)
@@ -64,4 +80,6 @@ class Namespace:
 
     def execute(self, pod: str, *command: str) -> str:
         """What `kubectl exec` does."""
-        return self.run(DOCKER, "exec", self.machine.container_id(self.name, pod, "quorate"), *command)
+        return self.run(
+            DOCKER, "exec", self.machine.container_id(self.name, pod, "quorate"), *command
+        )

@@ -10,7 +10,8 @@ from pathlib import Path
 from kube import programs
 from launcher.processes import Failure, Processes, output_of
 
-# Like most clusters, it keeps answers for 30 s, including that a name does not exist. No name exists outside the cluster.
+# Like most clusters, it keeps answers for 30 s, including that a name does not exist. No name
+# exists outside the cluster.
 COREDNS = """cluster.local {{
     bind {address}
     errors
@@ -66,12 +67,27 @@ class Network:
         folder, address = self._processes.folder, self.family.machine
         # Some kernels lack what the newer iptables needs for kube-proxy's rules.
         (folder / "bin").mkdir()
-        for name in [f"{program}{suffix}" for program in ["iptables", "ip6tables"] for suffix in ["", "-save", "-restore"]]:
+        for name in [
+            f"{program}{suffix}"
+            for program in ["iptables", "ip6tables"]
+            for suffix in ["", "-save", "-restore"]
+        ]:
             (folder / "bin" / name).symlink_to(shutil.which("iptables-legacy") or "")
-        flags = [f"--kubeconfig={kubeconfig}", f"--hostname-override={machine_name}", f"--bind-address={address}"]
-        # It would change the size of that table for the whole host, and make itself the last to be killed.
-        flags += ["--conntrack-max-per-core=0", "--oom-score-adj=0", f"--cluster-cidr={self.family.pods}"]
-        self._processes.start("kube-proxy", programs.kubernetes() / "kube-proxy", *flags, PATH=str(folder / "bin"))
+        flags = [
+            f"--kubeconfig={kubeconfig}",
+            f"--hostname-override={machine_name}",
+            f"--bind-address={address}",
+        ]
+        # It would change the size of that table for the whole host, and make itself the last to be
+        # killed.
+        flags += [
+            "--conntrack-max-per-core=0",
+            "--oom-score-adj=0",
+            f"--cluster-cidr={self.family.pods}",
+        ]
+        self._processes.start(
+            "kube-proxy", programs.kubernetes() / "kube-proxy", *flags, PATH=str(folder / "bin")
+        )
         (folder / "Corefile").write_text(COREDNS.format(address=address, kubeconfig=kubeconfig))
         self._processes.start("coredns", programs.coredns(), f"-conf={folder / 'Corefile'}")
         (folder / "resolv.conf").write_text(f"nameserver {address}\n")
@@ -80,12 +96,24 @@ class Network:
     def connect(self, container: str, pid: int) -> str:
         """Gives the namespace of a process a new address, and returns that. The interface ends with the namespace."""
         addresses = {"type": "host-local", "dataDir": str(self._processes.folder / "addresses")}
-        routes = {"ranges": [[{"subnet": self.family.pods}]], "routes": [{"dst": self.family.everywhere}]}
-        request = json.dumps({"cniVersion": "0.4.0", "name": "pods", "type": "ptp", "ipam": addresses | routes})
+        routes = {
+            "ranges": [[{"subnet": self.family.pods}]],
+            "routes": [{"dst": self.family.everywhere}],
+        }
+        request = json.dumps(
+            {"cniVersion": "0.4.0", "name": "pods", "type": "ptp", "ipam": addresses | routes}
+        )
         plugins = programs.network_plugins()
-        env = {"CNI_COMMAND": "ADD", "CNI_CONTAINERID": container, "CNI_NETNS": f"/proc/{pid}/ns/net", "CNI_IFNAME": "eth0"}
+        env = {
+            "CNI_COMMAND": "ADD",
+            "CNI_CONTAINERID": container,
+            "CNI_NETNS": f"/proc/{pid}/ns/net",
+            "CNI_IFNAME": "eth0",
+        }
         env |= {"CNI_PATH": str(plugins), "PATH": os.environ["PATH"]}
-        done = subprocess.run([plugins / "ptp"], input=request, env=env, text=True, capture_output=True, check=False)
+        done = subprocess.run(
+            [plugins / "ptp"], input=request, env=env, text=True, capture_output=True, check=False
+        )
         if done.returncode != 0:
             raise Failure(f"cannot connect a pod: {done.stdout}{done.stderr}")
         return str(json.loads(done.stdout)["ips"][0]["address"]).partition("/")[0]

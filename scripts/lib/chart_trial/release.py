@@ -45,7 +45,9 @@ class Release:
     @property
     def password(self) -> str:
         secret = self.values.get("auth", {}).get("rbac", {}).get("existingSecret", self.name)
-        return b64decode(self._namespace.get(f"secrets/{secret}")["data"]["etcd-root-password"]).decode()
+        return b64decode(
+            self._namespace.get(f"secrets/{secret}")["data"]["etcd-root-password"]
+        ).decode()
 
     @property
     def url(self) -> str:
@@ -56,10 +58,18 @@ class Release:
         self.values |= changes or {}
         file = self._namespace.folder / f"{self.name}.json"
         file.write_text(json.dumps(self.values))
-        self._namespace.helm("upgrade", "--install", self.name, self.chart, *(f"--values={values}" for values in [*self.files, file]))
+        self._namespace.helm(
+            "upgrade",
+            "--install",
+            self.name,
+            self.chart,
+            *(f"--values={values}" for values in [*self.files, file]),
+        )
 
     def service(self, suffix: str = "", *, is_anonymous: bool = False) -> Gateway:
-        return Gateway(f"{self.name}{suffix}.{self._domain}", self.tls, None if is_anonymous else self.password)
+        return Gateway(
+            f"{self.name}{suffix}.{self._domain}", self.tls, None if is_anonymous else self.password
+        )
 
     def node(self, pod: str) -> Gateway:
         return Gateway(f"{pod}.{self.name}-headless.{self._domain}", self.tls, self.password)
@@ -72,7 +82,9 @@ class Release:
 
     def quorate(self, *arguments: str) -> str:
         """Runs the command line in the first pod, as the chart's notes advise."""
-        return self._namespace.execute(f"{self.name}-0", "quorate", *arguments, f"--user=root:{self.password}")
+        return self._namespace.execute(
+            f"{self.name}-0", "quorate", *arguments, f"--user=root:{self.password}"
+        )
 
     def wait_until_ready(self, gone: set[str] | None = None) -> None:
         """Waits for exactly its pods, of which none may have a UID in `gone`."""
@@ -81,27 +93,40 @@ class Release:
         def is_ready() -> bool:
             nonlocal shown
             states = {pod["metadata"]["name"]: _state(pod, gone or set()) for pod in self.pods()}
-            if (line := ", ".join(f"{name} {state}" for name, state in states.items()) or "no pods") != shown:
+            if (
+                line := ", ".join(f"{name} {state}" for name, state in states.items()) or "no pods"
+            ) != shown:
                 say(f"    {(shown := line)}")
             return states == dict.fromkeys(self.pod_names, "ready")
 
         # Each pod of a rolling update may wait for the cache of DNS.
-        self._namespace.processes.wait_until(f"{self.name} has {self.size} ready pods", is_ready, POLL_SECONDS, 120 * max(self.size, 2))
+        self._namespace.processes.wait_until(
+            f"{self.name} has {self.size} ready pods",
+            is_ready,
+            POLL_SECONDS,
+            120 * max(self.size, 2),
+        )
 
-    def wait_for(self, what: str, ask: Callable[[], Response], is_true: Callable[[Any], object] = bool) -> Any:
+    def wait_for(
+        self, what: str, ask: Callable[[], Response], is_true: Callable[[Any], object] = bool
+    ) -> Any:
         """Asks until the answer meets a condition, and returns it."""
         return self._namespace.processes.poll(
             what,
             ask,
             lambda response: response.is_ok and is_true(response.json()),
             POLL_SECONDS,
-            explain=lambda response: f"; the last response was {response.status} {response.text[:3000]}",
+            explain=lambda response: (
+                f"; the last response was {response.status} {response.text[:3000]}"
+            ),
         ).json()
 
     def wait_for_status(self, field: str, what: str, is_true: Callable[[Any], object]) -> Any:
         service = self.service()
         status = self.wait_for(
-            f"{self.name} {what}", lambda: service.get("/v1/cluster"), lambda all: all.get(field) and is_true(all[field])
+            f"{self.name} {what}",
+            lambda: service.get("/v1/cluster"),
+            lambda all: all.get(field) and is_true(all[field]),
         )
         return status[field]
 
@@ -109,15 +134,27 @@ class Release:
         """Waits until the members are exactly the pods, and all vote. Returns their IDs."""
 
         def are_the_pods(answer: Any) -> bool:
-            return sorted((member.get("name", ""), "isLearner" in member) for member in answer["members"]) == voters
+            return (
+                sorted(
+                    (member.get("name", ""), "isLearner" in member) for member in answer["members"]
+                )
+                == voters
+            )
 
         voters, service = [(name, False) for name in self.pod_names], self.service()
-        listed = self.wait_for(f"the members are {self.pod_names}, and vote", lambda: service.call("cluster/member/list", {}), are_the_pods)
+        listed = self.wait_for(
+            f"the members are {self.pod_names}, and vote",
+            lambda: service.call("cluster/member/list", {}),
+            are_the_pods,
+        )
         return {member["name"]: member["ID"] for member in listed["members"]}
 
 
 def is_ready(pod: Any) -> bool:
-    return any(condition["type"] == "Ready" and condition["status"] == "True" for condition in pod["status"].get("conditions", []))
+    return any(
+        condition["type"] == "Ready" and condition["status"] == "True"
+        for condition in pod["status"].get("conditions", [])
+    )
 
 
 def _state(pod: Any, gone: set[str]) -> str:

@@ -76,7 +76,10 @@ class Trial:
         errors = self.history.errors(fault)
         noticed = f"longest pause of writes {self.history.longest_pause(fault):.1f} s, {errors.total()} calls failed"
         say(f"    {noticed}")
-        self._steps += [f"{what}: {noticed}", *(f"  {number} times {error}" for error, number in errors.most_common())]
+        self._steps += [
+            f"{what}: {noticed}",
+            *(f"  {number} times {error}" for error, number in errors.most_common()),
+        ]
 
     def verify(self, *releases: Release) -> None:
         """Stops the load. The first release is the primary; others are its standbys."""
@@ -85,27 +88,42 @@ class Trial:
         self.load.check()
         primary, history = releases[0], self.history
         for pod in primary.pod_names:
-            found = primary.wait_for(f"{pod} returns all keys", partial(history.read_all, 0, primary.node(pod)))
+            found = primary.wait_for(
+                f"{pod} returns all keys", partial(history.read_all, 0, primary.node(pod))
+            )
             history.require_writes(pod, found)
         revision = int(found["header"]["revision"])
         hashes = {}
         for release in releases:
             release.wait_for_members()
             for pod in release.pod_names:
-                hashes[pod] = release.wait_for(f"{pod} has revision {revision}", partial(history.hash, 0, release.node(pod), revision))[
-                    "hash"
-                ]
+                hashes[pod] = release.wait_for(
+                    f"{pod} has revision {revision}",
+                    partial(history.hash, 0, release.node(pod), revision),
+                )["hash"]
         if len(set(hashes.values())) != 1:
             raise Failure(f"the hashes of revision {revision} differ: {hashes}")
         self.check_history(len(releases))
 
     def check_history(self, clusters: int = 1) -> None:
         if len(self.history.cluster_ids) != clusters:
-            raise Failure(f"expected {clusters} cluster ID(s), but the responses had {sorted(self.history.cluster_ids)}")
+            raise Failure(
+                f"expected {clusters} cluster ID(s), but the responses had {sorted(self.history.cluster_ids)}"
+            )
         folder = self._results / f"history-{self.history.prefix}"
         # Web apps write to the store too, and a restore skips revisions.
-        if self.history.check(binaries.quorate(), folder, has_other_writers=True, has_older_release=self.has_older_release) != 0:
-            raise Failure(f"the checkers do not accept the history:\n{(folder / 'checks.txt').read_text()}")
+        if (
+            self.history.check(
+                binaries.quorate(),
+                folder,
+                has_other_writers=True,
+                has_older_release=self.has_older_release,
+            )
+            != 0
+        ):
+            raise Failure(
+                f"the checkers do not accept the history:\n{(folder / 'checks.txt').read_text()}"
+            )
         self._writes += len(self.history.acknowledged)
 
     def begin_history(self, prefix: str) -> None:
@@ -115,5 +133,7 @@ class Trial:
 
     def _check(self) -> None:
         self.load.check()
-        if restarted := Counter(self.namespace.machine.restarted(self.namespace.name)) - Counter(self.expected_restarts):
+        if restarted := Counter(self.namespace.machine.restarted(self.namespace.name)) - Counter(
+            self.expected_restarts
+        ):
             raise Failure(f"containers were restarted: {'; '.join(restarted)}")

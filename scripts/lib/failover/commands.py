@@ -39,8 +39,13 @@ class Commands:
         return process
 
     def finish(self, process: Process) -> Outcome:
-        self.processes.wait_until(f"`{' '.join(process.command[1:])}` ends", process.has_exited, 0.02, COMMAND_SECONDS_MAX)
-        return Outcome(process.exit_code == 0, process.log.read_text(errors="replace").partition("\n")[2].strip())
+        self.processes.wait_until(
+            f"`{' '.join(process.command[1:])}` ends", process.has_exited, 0.02, COMMAND_SECONDS_MAX
+        )
+        return Outcome(
+            process.exit_code == 0,
+            process.log.read_text(errors="replace").partition("\n")[2].strip(),
+        )
 
     def run(self, *words: str) -> Outcome:
         return self.finish(self.begin(*words))
@@ -48,6 +53,13 @@ class Commands:
     def status(self, client_flags: list[str]) -> dict[str, Any]:
         """Empty during an outage. It is asked too often to get a log."""
         command = [str(self.program), "status", "-w", "json", *client_flags]
-        done = subprocess.run(command, env=self.environment, capture_output=True, text=True, timeout=COMMAND_SECONDS_MAX, check=False)
+        done = subprocess.run(
+            command,
+            env=self.environment,
+            capture_output=True,
+            text=True,
+            timeout=COMMAND_SECONDS_MAX,
+            check=False,
+        )
         # The exit code also tells of problems that the report describes.
         return dict(json.loads(done.stdout)) if done.stdout.strip() else {}

@@ -4,7 +4,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from threading import Lock
 
-# Items such as "key east/7" or "lease 7". A key has the revision of its write, and the others have 0.
+# Items such as "key east/7" or "lease 7". A key has the revision of its write, and the others
+# have 0.
 Contents = Mapping[str, int]
 
 
@@ -57,7 +58,11 @@ class Ledger:
     def writes(self, site: str | None = None, since: float = 0) -> list[Write]:
         """Those that have not been written off. Take them before reading the contents to compare them with."""
         with self._lock:
-            return [write for write in self._writes if site in (None, write.site) and write.began >= since]
+            return [
+                write
+                for write in self._writes
+                if site in (None, write.site) and write.began >= since
+            ]
 
     def write_off(self, writes: Iterable[Write], why: str | None) -> None:
         """They are no longer expected. With a reason, they must not appear either."""
@@ -74,7 +79,11 @@ class Ledger:
 
     def differences(self, expected: Iterable[Write], found: Contents) -> list[str]:
         with self._lock:
-            strays = [f"{item} is there, although {self._void[item]}" for item in found if item in self._void]
+            strays = [
+                f"{item} is there, although {self._void[item]}"
+                for item in found
+                if item in self._void
+            ]
         return [*missing(expected, found), *strays]
 
 
@@ -100,10 +109,18 @@ def holes(writes: Iterable[Write], found: Contents) -> list[str]:
     """The keys that keep the survivors from being a prefix. Leases and roles have no revisions, and so no order."""
     keys = keys_of(writes)
     end = last_revision(write for write in keys if write.item in found)
-    return [f"{write} is missing, although revision {end} is there" for write in keys if write.revision < end and write.item not in found]
+    return [
+        f"{write} is missing, although revision {end} is there"
+        for write in keys
+        if write.revision < end and write.item not in found
+    ]
 
 
 def late(of_old: Iterable[Write], of_new: Iterable[Write], promoted_at: float) -> list[str]:
     """The writes that the old primary has accepted after a promotion. The new one's first response can precede the command's."""
     end = min([promoted_at, *(write.ended for write in of_new)])
-    return [f"{write} began {write.began - end:.3f} s after the promotion" for write in of_old if write.began > end]
+    return [
+        f"{write} began {write.began - end:.3f} s after the promotion"
+        for write in of_old
+        if write.began > end
+    ]

@@ -27,7 +27,12 @@ class Load(Workers):
 
     def start(self) -> None:
         for number, site in enumerate(self._locks, start=1):
-            self.repeat(PAUSE_SECONDS, partial(self._step, site, itertools.count(number * 10**9), Random(self._random.random())))
+            self.repeat(
+                PAUSE_SECONDS,
+                partial(
+                    self._step, site, itertools.count(number * 10**9), Random(self._random.random())
+                ),
+            )
 
     @contextmanager
     def holding(self, site: Site) -> Iterator[None]:

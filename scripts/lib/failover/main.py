@@ -21,11 +21,23 @@ SOURCES = ["cluster", "archive"]
 
 def main(description: str) -> int:
     parser = arguments.parser(description)
-    parser.add_argument("--rounds", type=int, default=8, metavar="N", help="number of drills (default: 8)")
+    parser.add_argument(
+        "--rounds", type=int, default=8, metavar="N", help="number of drills (default: 8)"
+    )
     drills = arguments.some_of(DRILLS, keeps_repeats=True)
-    parser.add_argument("--drills", type=drills, default=list(DRILLS), metavar="A,B", help=f"some of {', '.join(DRILLS)}")
-    parser.add_argument("--nodes", type=int, choices=[1, 3], default=3, help="size of each cluster (default: 3)")
-    parser.add_argument("--source", choices=SOURCES, help="what the standby follows (default: the seed decides)")
+    parser.add_argument(
+        "--drills",
+        type=drills,
+        default=list(DRILLS),
+        metavar="A,B",
+        help=f"some of {', '.join(DRILLS)}",
+    )
+    parser.add_argument(
+        "--nodes", type=int, choices=[1, 3], default=3, help="size of each cluster (default: 3)"
+    )
+    parser.add_argument(
+        "--source", choices=SOURCES, help="what the standby follows (default: the seed decides)"
+    )
     args = arguments.parse_with_seed(parser)
     args.source = args.source or SOURCES[args.seed % len(SOURCES)]
     return conclude(partial(_run, args))
@@ -35,13 +47,23 @@ def _run(args: argparse.Namespace, report: Report) -> None:
     program = binaries.quorate_for_chaos()
     minio_program = binaries.minio()
     out = report.create_folder(args.out, "failover", args.seed)
-    print(f"failover: {args.rounds} drills of {program}, --nodes {args.nodes} --source {args.source} --seed {args.seed}", flush=True)
+    print(
+        f"failover: {args.rounds} drills of {program}, --nodes {args.nodes} --source {args.source} --seed {args.seed}",
+        flush=True,
+    )
     begun: list[str] = []
     ledger = Ledger()
     with temporary_processes("failover", logs=out) as processes:
         minio = Minio(minio_program, processes)
         commands = Commands(program, processes, minio.environment())
-        pair = Pair(commands, minio, args.nodes, args.source == "archive", ledger, Random(f"{args.seed}/load"))
+        pair = Pair(
+            commands,
+            minio,
+            args.nodes,
+            args.source == "archive",
+            ledger,
+            Random(f"{args.seed}/load"),
+        )
         try:
             minio.start()
             with pair.load.running():
@@ -53,13 +75,24 @@ def _run(args: argparse.Namespace, report: Report) -> None:
         except Failure as failure:
             # Files must not change while they are copied.
             processes.close()
-            shutil.copytree(processes.folder, out / "evidence", ignore=shutil.ignore_patterns("*.reserve", "*.log"))
+            shutil.copytree(
+                processes.folder,
+                out / "evidence",
+                ignore=shutil.ignore_patterns("*.reserve", "*.log"),
+            )
             if not begun:
                 raise Undecided(f"before the first drill, {failure}") from None
             raise Violation(f"in drill {len(begun)} ({begun[-1]}), {failure}") from None
         finally:
-            report.figures = {"seed": args.seed, "source": args.source, "drills": begun, "acknowledged": ledger.acknowledged}
-            report.summary = [f"Drills: {len(begun)}. Acknowledged requests: {ledger.acknowledged}. Files: {out}"]
+            report.figures = {
+                "seed": args.seed,
+                "source": args.source,
+                "drills": begun,
+                "acknowledged": ledger.acknowledged,
+            }
+            report.summary = [
+                f"Drills: {len(begun)}. Acknowledged requests: {ledger.acknowledged}. Files: {out}"
+            ]
 
 
 def _run_drill(pair: Pair, name: str, number: int, seed: int) -> None:
@@ -69,4 +102,6 @@ def _run_drill(pair: Pair, name: str, number: int, seed: int) -> None:
     pair.wait_for_writes()
     remark = DRILLS[name](pair, random)
     pair.settle()
-    say(f"{number}. {name} in {time.monotonic() - began:.0f} s: {remark}; {pair.primary.name} is the primary")
+    say(
+        f"{number}. {name} in {time.monotonic() - began:.0f} s: {remark}; {pair.primary.name} is the primary"
+    )

@@ -20,7 +20,9 @@ RETRY_SECONDS = 1
 
 def require_none(what: str, differences: list[str]) -> None:
     if differences:
-        raise Failure("\n  ".join([f"{what} ({len(differences)} in all):", *differences[:DIFFERENCES_SHOWN]]))
+        raise Failure(
+            "\n  ".join([f"{what} ({len(differences)} in all):", *differences[:DIFFERENCES_SHOWN]])
+        )
 
 
 def require_ok(what: str, outcome: Outcome) -> None:
@@ -29,7 +31,15 @@ def require_ok(what: str, outcome: Outcome) -> None:
 
 
 class Pair:
-    def __init__(self, commands: Commands, minio: Minio, size: int, follows_archive: bool, ledger: Ledger, random: Random) -> None:
+    def __init__(
+        self,
+        commands: Commands,
+        minio: Minio,
+        size: int,
+        follows_archive: bool,
+        ledger: Ledger,
+        random: Random,
+    ) -> None:
         self.commands = commands
         self.processes = commands.processes
         self.minio = minio
@@ -70,7 +80,10 @@ class Pair:
         self.primary, self.standby = self.standby, self.primary
 
     def start_standby(self) -> None:
-        self.standby.flags = {"archive": self.url, "standby-of": self.url if self.follows_archive else self.primary.endpoints}
+        self.standby.flags = {
+            "archive": self.url,
+            "standby-of": self.url if self.follows_archive else self.primary.endpoints,
+        }
         self.standby.launch()
 
     def rebuild_standby(self) -> None:
@@ -81,7 +94,9 @@ class Pair:
         """Waits until the primary has acknowledged so many more keys."""
         name, since = self.primary.name, time.monotonic()
         self.processes.wait_until(
-            f"{name} accepts writes", lambda: len(keys_of(self.ledger.writes(name, since))) >= count, seconds_max=TIMEOUT_SECONDS
+            f"{name} accepts writes",
+            lambda: len(keys_of(self.ledger.writes(name, since))) >= count,
+            seconds_max=TIMEOUT_SECONDS,
         )
 
     def wait_for_archive(self, writes: list[Write]) -> Report:
@@ -89,7 +104,9 @@ class Pair:
         return self.primary.wait_for_status(
             "archive",
             f"has revision {revision} in the archive",
-            lambda archive: archive.get("backup_unix_ms") and (archive.get("revision") or 0) >= revision,
+            lambda archive: (
+                archive.get("backup_unix_ms") and (archive.get("revision") or 0) >= revision
+            ),
         )
 
     def wait_for_standby(self, writes: list[Write]) -> None:
@@ -97,7 +114,11 @@ class Pair:
         self.standby.wait_for_status(
             "standby",
             f"follows at revision {revision}",
-            lambda standby: standby["state"] == "following" and not standby.get("error") and standby["revision"] >= revision,
+            lambda standby: (
+                standby["state"] == "following"
+                and not standby.get("error")
+                and standby["revision"] >= revision
+            ),
         )
 
     def settle(self) -> None:
@@ -123,7 +144,9 @@ class Pair:
         require_none(f"{who} has wrong items", self.ledger.differences(writes, found))
 
     def verify(self) -> Outcome:
-        return self.commands.run("archive", "verify", self.url, "--against-cluster", *self.primary.client_flags())
+        return self.commands.run(
+            "archive", "verify", self.url, "--against-cluster", *self.primary.client_flags()
+        )
 
     def check_restore(self, writes: list[Write], may_ask_for_timeline: bool = False) -> None:
         """Restores the newest point on a node of its own, which must then have these keys."""
@@ -148,7 +171,10 @@ class Pair:
             self.processes.sleep(RETRY_SECONDS)
 
     def force(self, site: Site) -> None:
-        require_ok(f"`standby promote --force` on {site.name}", self.commands.finish(site.begin_promotion("--force", "--yes")))
+        require_ok(
+            f"`standby promote --force` on {site.name}",
+            self.commands.finish(site.begin_promotion("--force", "--yes")),
+        )
 
     def take_over_by_force(self, archived: int) -> None:
         """Promotes the standby of a primary that is down, and writes off what that may lose. `archived` is from the primary's status."""
@@ -157,12 +183,20 @@ class Pair:
         self.force(self.standby)
         self.swap()
         found, name = self.primary.contents(), self.primary.name
-        require_none(f"{name} has lost keys that it had", [item for item, revision in had.items() if found.get(item) != revision])
+        require_none(
+            f"{name} has lost keys that it had",
+            [item for item, revision in had.items() if found.get(item) != revision],
+        )
         require_none(f"{name} has lost writes of earlier drills", missing(self._settled, found))
         if self.follows_archive:
-            require_none(f"{name} lacks archived keys", missing((write for write in keys_of(writes) if write.revision <= archived), found))
+            require_none(
+                f"{name} lacks archived keys",
+                missing((write for write in keys_of(writes) if write.revision <= archived), found),
+            )
         require_none(f"the keys of {name} are no prefix of the old primary's", holes(writes, found))
-        self.ledger.write_off([write for write in writes if write.item not in found], "a forced promotion had lost it")
+        self.ledger.write_off(
+            [write for write in writes if write.item not in found], "a forced promotion had lost it"
+        )
 
 
 Drill = Callable[[Pair, Random], str]

@@ -12,13 +12,19 @@ from .site import TIMEOUT_SECONDS
 PROMOTION_ATTEMPTS = 5
 # A fence lasts only milliseconds before a standby of a cluster takes over.
 FENCE_POLL_SECONDS = 0.001
-# Nodes look at the archive and at the other cluster every second, so a stale fence would take effect in this time.
+# Nodes look at the archive and at the other cluster every second, so a stale fence would take
+# effect in this time.
 WRITABLE_SECONDS = 5
 
 
 @drill
 def switchover(pair: Pair, random: Random) -> str:
-    faults = [random.choice(["no fault", "primary's leader killed", "standby's leader killed", "MinIO paused"]) for _ in range(2)]
+    faults = [
+        random.choice(
+            ["no fault", "primary's leader killed", "standby's leader killed", "MinIO paused"]
+        )
+        for _ in range(2)
+    ]
     del faults[random.choice([1, 2]) :]
     for fault in faults:
         _switch(pair, fault, random)
@@ -41,7 +47,9 @@ def _switch(pair: Pair, fault: str, random: Random) -> None:
     promoted_at = _finish_promotion(pair, command, PROMOTION_ATTEMPTS if fault != "no fault" else 1)
     pair.swap()
     pair.wait_for_writes()
-    overlap = late(pair.ledger.writes(old.name, began), pair.ledger.writes(new.name, began), promoted_at)
+    overlap = late(
+        pair.ledger.writes(old.name, began), pair.ledger.writes(new.name, began), promoted_at
+    )
     require_none(f"{old.name} has accepted writes as the old primary", overlap)
     pair.require(f"the new primary {new.name}", pair.ledger.writes(), new.contents())
     if "standby-of" not in old.flags:
@@ -72,19 +80,27 @@ def force(pair: Pair, random: Random) -> str:
     if is_lagging:
         pair.minio.pause(random.uniform(2, 4))
         pair.wait_for_writes(20)
-    archived = old.wait_for_status("archive", "reports an archived revision", lambda archive: archive.get("revision"))["revision"]
+    archived = old.wait_for_status(
+        "archive", "reports an archived revision", lambda archive: archive.get("revision")
+    )["revision"]
     old.kill()
     killed_at = pair.load.drain(old)
     pair.take_over_by_force(archived)
     old.launch()
-    old.wait_for_status("standby", "learns that it was replaced", lambda standby: standby["state"] == "diverged")
+    old.wait_for_status(
+        "standby", "learns that it was replaced", lambda standby: standby["state"] == "diverged"
+    )
     diverged_at = time.monotonic()
     pair.wait_for_writes()
-    pair.processes.wait_until(f"{old.name} refuses a write", lambda: pair.ledger.has_refused(old.name, diverged_at))
+    pair.processes.wait_until(
+        f"{old.name} refuses a write", lambda: pair.ledger.has_refused(old.name, diverged_at)
+    )
     old.kill()
     pair.load.drain(old)
     strays = pair.ledger.writes(old.name, killed_at)
-    require_none(f"{old.name} has accepted writes as a diverged cluster", late(strays, [], diverged_at))
+    require_none(
+        f"{old.name} has accepted writes as a diverged cluster", late(strays, [], diverged_at)
+    )
     pair.ledger.write_off(strays, "only the replaced primary had it")
     pair.rebuild_standby()
     return f"{'MinIO paused before, ' if is_lagging else ''}the old primary accepted {len(strays)} more writes"
@@ -97,12 +113,16 @@ def rescue(pair: Pair, _random: Random) -> str:
     began = time.monotonic()
     command = standby.begin_promotion()
     pair.processes.wait_until(
-        f"{primary.name} is fenced", lambda: leader.call("kv/range", {"key": "AA=="}).is_refusal, FENCE_POLL_SECONDS, TIMEOUT_SECONDS
+        f"{primary.name} is fenced",
+        lambda: leader.call("kv/range", {"key": "AA=="}).is_refusal,
+        FENCE_POLL_SECONDS,
+        TIMEOUT_SECONDS,
     )
     standby.kill()
     command.kill()
     pair.load.drain(standby)
-    # If the kill came too late, the standby was the primary for a moment, and the old one may have copied some of its writes.
+    # If the kill came too late, the standby was the primary for a moment, and the old one may have
+    # copied some of its writes.
     of_standby = pair.ledger.writes(standby.name, began)
     pair.ledger.write_off(of_standby, None)
     pair.force(primary)
@@ -112,5 +132,7 @@ def rescue(pair: Pair, _random: Random) -> str:
     if not pair.ledger.has_refused(primary.name, forced_at):
         pair.settle()
     if pair.ledger.has_refused(primary.name, forced_at):
-        raise Failure(f"{primary.name} refuses writes after `standby promote --force` has succeeded")
+        raise Failure(
+            f"{primary.name} refuses writes after `standby promote --force` has succeeded"
+        )
     return f"the standby had accepted {len(of_standby)} writes"

@@ -11,7 +11,8 @@ from .ledger import Write, last_revision
 from .pair import Pair, drill, require_ok
 from .site import BUMP
 
-# An empty cluster can pass this revision in seconds. A forced promotion or a restore jumps far beyond it.
+# An empty cluster can pass this revision in seconds. A forced promotion or a restore jumps far
+# beyond it.
 REACHABLE_REVISION = 2000
 # No event shows that nothing happens. Nodes try again every second.
 OBSERVE_SECONDS = 5
@@ -24,7 +25,10 @@ WRITES_BEFORE_DELETION = 40
 @drill
 def empty_disks(pair: Pair, _random: Random) -> str:
     # With --standby-of, an empty cluster would become a standby, and accept no writes.
-    is_new = "standby-of" in pair.primary.flags or last_revision(pair.ledger.writes()) > REACHABLE_REVISION
+    is_new = (
+        "standby-of" in pair.primary.flags
+        or last_revision(pair.ledger.writes()) > REACHABLE_REVISION
+    )
     if is_new:
         pair.begin()
     impostor, real = pair.primary, pair.ledger.writes()
@@ -43,11 +47,17 @@ def empty_disks(pair: Pair, _random: Random) -> str:
     impostor.kill()
     impostor.flags = flags
     impostor.launch()
-    impostor.wait_for_status("archive", "is refused by the archive, or uses it", lambda archive: archive.get("error") or archive.get("revision"))
+    impostor.wait_for_status(
+        "archive",
+        "is refused by the archive, or uses it",
+        lambda archive: archive.get("error") or archive.get("revision"),
+    )
     pair.processes.sleep(OBSERVE_SECONDS)
     impostor.kill()
     pair.load.drain(impostor)
-    pair.ledger.write_off(pair.ledger.writes(impostor.name, wiped_at), "only the cluster with empty disks had it")
+    pair.ledger.write_off(
+        pair.ledger.writes(impostor.name, wiped_at), "only the cluster with empty disks had it"
+    )
     pair.check_restore(real)
     pair.check_standby(real)
     pair.take_over_by_force(archived)
@@ -69,7 +79,11 @@ def clean_stop(pair: Pair, random: Random) -> str:
     pair.wait_for_archive(pair.ledger.writes())
     # The error from the time without a primary does not count.
     pair.processes.sleep(OBSERVE_SECONDS)
-    pair.standby.wait_for_status("standby", "says that it does not follow the restored cluster", lambda standby: standby.get("error"))
+    pair.standby.wait_for_status(
+        "standby",
+        "says that it does not follow the restored cluster",
+        lambda standby: standby.get("error"),
+    )
     pair.rebuild_standby()
     return f"stopped {'one at a time' if is_one_at_a_time else 'at once'}, restored {'with' if is_bumped else 'without'} a bump"
 
@@ -80,7 +94,9 @@ def practice(pair: Pair, random: Random) -> str:
     require_ok("`snapshot restore`", site.restore(pair.url, *(BUMP if is_bumped else [])))
     site.flags = dict(pair.primary.flags)
     site.launch()
-    timeline = site.wait_for_status("archive", "has a timeline", lambda archive: archive.get("backup_unix_ms"))["timeline"]
+    timeline = site.wait_for_status(
+        "archive", "has a timeline", lambda archive: archive.get("backup_unix_ms")
+    )["timeline"]
     began = time.monotonic()
     # Only production has these.
     pair.wait_for_writes()
@@ -99,7 +115,11 @@ def _check_beside_practice(pair: Pair, writes: list[Write]) -> None:
     with pair.load.holding(pair.primary):
         pair.wait_for_archive(pair.ledger.writes())
         revision = pair.practice.put("practice")
-        pair.practice.wait_for_status("archive", "archives its write", lambda archive: (archive.get("revision") or 0) >= revision)
+        pair.practice.wait_for_status(
+            "archive",
+            "archives its write",
+            lambda archive: (archive.get("revision") or 0) >= revision,
+        )
         pair.check_restore(writes, may_ask_for_timeline=True)
 
 
@@ -107,7 +127,10 @@ def _check_beside_practice(pair: Pair, writes: list[Write]) -> None:
 def lost_object(pair: Pair, random: Random) -> str:
     pair.wait_for_writes(WRITES_BEFORE_DELETION)
     folder = pair.folder_of(pair.wait_for_archive(pair.ledger.writes())["timeline"])
-    lost = _delete_newest(folder, *random.choice([("log/*", 1), ("log/*", 2), ("backup/*.db", 1), ("backup/*.info", 1)]))
+    lost = _delete_newest(
+        folder,
+        *random.choice([("log/*", 1), ("log/*", 2), ("backup/*.db", 1), ("backup/*.info", 1)]),
+    )
     began = time.monotonic()
     # Without later writes, an archive that ends before the hole would pass.
     pair.wait_for_writes()

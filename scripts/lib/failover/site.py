@@ -32,7 +32,11 @@ class Site(site.Site):
     start_seconds_max = TIMEOUT_SECONDS
 
     def __init__(self, name: str, size: int, commands: Commands) -> None:
-        super().__init__(commands.processes, [str(commands.program), "node"], [f"{name}{number + 1}" for number in range(size)])
+        super().__init__(
+            commands.processes,
+            [str(commands.program), "node"],
+            [f"{name}{number + 1}" for number in range(size)],
+        )
         self.name = name
         self._commands = commands
         for node in self.nodes:
@@ -46,7 +50,12 @@ class Site(site.Site):
         self.wipe()
         members = ",".join(f"{node.name}={node.peer_url}" for node in self.nodes)
         for node in self.nodes:
-            own = {"data-dir": node.data, "name": node.name, "initial-advertise-peer-urls": node.peer_url, "initial-cluster": members}
+            own = {
+                "data-dir": node.data,
+                "name": node.name,
+                "initial-advertise-peer-urls": node.peer_url,
+                "initial-cluster": members,
+            }
             outcome = self._commands.run("snapshot", "restore", url, *flags, *as_words(own))
             if not outcome.is_ok:
                 break
@@ -69,7 +78,9 @@ class Site(site.Site):
     def keys(self, node: Node | None = None) -> Contents:
         """With a node, they are what that one has, which even a standby tells."""
         found = {}
-        for kv in self.call("kv/range", ALL_KEYS | {"serializable": node is not None}, node).get("kvs", []):
+        for kv in self.call("kv/range", ALL_KEYS | {"serializable": node is not None}, node).get(
+            "kvs", []
+        ):
             key = b64decode(kv["key"]).decode()
             if kv.get("value") != kv["key"]:
                 raise Failure(f"{self.name} has a wrong value for {key}: {kv}")
@@ -78,9 +89,13 @@ class Site(site.Site):
 
     def contents(self) -> Contents:
         keys = self.keys()
-        leases = [f"lease {lease['ID']}" for lease in self.call("lease/leases", {}).get("leases", [])]
+        leases = [
+            f"lease {lease['ID']}" for lease in self.call("lease/leases", {}).get("leases", [])
+        ]
         roles = [f"role {role}" for role in self.call("auth/role/list", {}).get("roles", [])]
         return {**keys, **dict.fromkeys([*leases, *roles], 0)}
 
     def call(self, method: str, request: object, node: Node | None = None) -> Any:
-        return self.answer(node or self.nodes[0], method, request, lambda response: response.is_refusal)
+        return self.answer(
+            node or self.nodes[0], method, request, lambda response: response.is_refusal
+        )

@@ -36,18 +36,27 @@ class ControlPlane:
         return Client(self._kubeadm.api_port, self._tls, timeout_seconds)
 
     def start(self, store_urls: list[str], api_flags: dict[str, object] | None = None) -> None:
-        store = {"etcd-servers": ",".join(store_urls), "etcd-compaction-interval": COMPACTION_INTERVAL}
+        store = {
+            "etcd-servers": ",".join(store_urls),
+            "etcd-compaction-interval": COMPACTION_INTERVAL,
+        }
         self._start("kube-apiserver", {"bind-address": HOST, **store, **(api_flags or {})})
         self.wait_until_ready()
         # These two exit when they cannot renew their leases for 10 s.
         plugins = self._kubeadm.folder / "volume-plugins"
-        flags = {"secure-port": 0, "flex-volume-plugin-dir": plugins, "horizontal-pod-autoscaler-sync-period": AUTOSCALER_INTERVAL}
+        flags = {
+            "secure-port": 0,
+            "flex-volume-plugin-dir": plugins,
+            "horizontal-pod-autoscaler-sync-period": AUTOSCALER_INTERVAL,
+        }
         flags["node-monitor-grace-period"] = MACHINE_GRACE_PERIOD
         self._start("kube-controller-manager", flags, is_supervised=True)
         self._start("kube-scheduler", {"secure-port": 0}, is_supervised=True)
 
     def wait_until_ready(self) -> None:
-        self._processes.wait_until("the API server is ready", lambda: self.client().call_once("GET", "/readyz").is_ok, 0.5)
+        self._processes.wait_until(
+            "the API server is ready", lambda: self.client().call_once("GET", "/readyz").is_ok, 0.5
+        )
 
     def create(self, path: str, body: dict[str, Any]) -> Any:
         """Creates an object, and returns it. A busy machine may cause an election even before the first fault."""
@@ -56,7 +65,15 @@ class ControlPlane:
 
     def create_namespace(self, name: str) -> None:
         """Its pods must pass the strictest security standard."""
-        self.create("/api/v1/namespaces", {"metadata": {"name": name, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}})
+        self.create(
+            "/api/v1/namespaces",
+            {
+                "metadata": {
+                    "name": name,
+                    "labels": {"pod-security.kubernetes.io/enforce": "restricted"},
+                }
+            },
+        )
 
     def create_volume(self, name: str, source: dict[str, object]) -> None:
         spec = {"capacity": {"storage": "100Gi"}, "accessModes": ["ReadWriteOnce"], **source}
@@ -68,19 +85,30 @@ class ControlPlane:
     def cache_fills(self) -> int:
         """How often the API server has listed a whole resource to fill its cache. It does when its watch fails."""
         metrics = self._answer("GET", "/metrics").text
-        counts = re.findall(r"^apiserver_watch_cache_initializations_total\S* (\d+)$", metrics, re.MULTILINE)
+        counts = re.findall(
+            r"^apiserver_watch_cache_initializations_total\S* (\d+)$", metrics, re.MULTILINE
+        )
         if not counts:
-            raise Failure("the API server has no metric apiserver_watch_cache_initializations_total")
+            raise Failure(
+                "the API server has no metric apiserver_watch_cache_initializations_total"
+            )
         return sum(map(int, counts))
 
     def _answer(self, method: str, path: str, body: object = None, accepted: int = 200) -> Response:
         call = partial(self.client().call_once, method, path, body)
-        response = self._processes.poll(f"{method} {path} is answered", call, lambda response: not response.is_outage, 0.5)
+        response = self._processes.poll(
+            f"{method} {path} is answered", call, lambda response: not response.is_outage, 0.5
+        )
         if not response.is_ok and response.status != accepted:
             raise Failure(f"{method} {path}: {response}")
         return response
 
-    def _start(self, component: str, changes: dict[str, object], is_supervised: bool = False) -> None:
+    def _start(
+        self, component: str, changes: dict[str, object], is_supervised: bool = False
+    ) -> None:
         process = self._processes.add(component, is_supervised)
-        process.command = [str(self._kubeadm.programs / component), *self._kubeadm.flags(component, changes)]
+        process.command = [
+            str(self._kubeadm.programs / component),
+            *self._kubeadm.flags(component, changes),
+        ]
         process.start()

@@ -98,14 +98,20 @@ def _restore(target: Target) -> None:
     url = (processes.folder / f"archive-{len(target.counter.history.writes)}").as_uri()
     for node in store.nodes:
         store.stop(node)
-        node.process.command = [word for word in node.process.command if not word.startswith("--archive=")] + [f"--archive={url}"]
+        node.process.command = [
+            word for word in node.process.command if not word.startswith("--archive=")
+        ] + [f"--archive={url}"]
         node.process.start()
         store.wait_until_ready()
     revision = target.counter.hold()
 
     def is_archived() -> bool:
         archive = store.copies(store.nodes[0]).get("archive", {})
-        return bool(archive.get("url") == url and archive["backup_unix_ms"] and archive["revision"] >= revision)
+        return bool(
+            archive.get("url") == url
+            and archive["backup_unix_ms"]
+            and archive["revision"] >= revision
+        )
 
     processes.wait_until("the archive has the counter", is_archived)
     for node in store.nodes:

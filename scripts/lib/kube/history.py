@@ -19,8 +19,8 @@ class State:
 
 class Outcome(Enum):
     ACKNOWLEDGED = auto()
-    # The API server repeats a transaction that compared unequal, and then finds a conflict. So this is also what a
-    # client sees if the store executes a write twice.
+    # The API server repeats a transaction that compared unequal, and then finds a conflict. So this
+    # is also what a client sees if the store executes a write twice.
     CONFLICT = auto()
     UNKNOWN = auto()
 
@@ -62,7 +62,9 @@ class History:
         found = [
             f"an event was missed, repeated or out of order: {after} follows {before}"
             for before, after in pairwise(states)
-            if after.count != before.count + 1 or after.revision <= before.revision or after.attempt <= before.attempt
+            if after.count != before.count + 1
+            or after.revision <= before.revision
+            or after.attempt <= before.attempt
         ]
         for state in states[1:]:
             if not 0 <= state.attempt < len(self.writes):
@@ -85,10 +87,14 @@ class History:
     def longest_pause(self, since: float) -> float:
         """The longest time between two acknowledgements, of which the second came after `since`."""
         times = [write.ended for write in self.writes if write.result]
-        return max((after - before for before, after in pairwise(times) if after > since), default=0)
+        return max(
+            (after - before for before, after in pairwise(times) if after > since), default=0
+        )
 
     def longest_delay(self, since: float) -> float:
         """The longest time from an acknowledgement to its event, among the events that came after `since`."""
         acknowledged = {write.result: write.ended for write in self.writes if write.result}
-        events = [event for event in self.events if event.arrived > since and event.state in acknowledged]
+        events = [
+            event for event in self.events if event.arrived > since and event.state in acknowledged
+        ]
         return max([0, *(event.arrived - acknowledged[event.state] for event in events)])

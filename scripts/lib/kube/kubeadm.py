@@ -8,13 +8,16 @@ from launcher.processes import HOST, Failure, output_of
 
 from .programs import KUBERNETES_VERSION
 
-# kubeadm and the API server refuse to advertise a loopback address. This one is reserved for documentation. It remains
-# in certificates and in the endpoints of the service `kubernetes`, where only pods would use it.
+# kubeadm and the API server refuse to advertise a loopback address. This one is reserved for
+# documentation. It remains in certificates and in the endpoints of the service `kubernetes`, where
+# only pods would use it.
 ADVERTISED = "192.0.2.1"
 
 
 class Kubeadm:
-    def __init__(self, programs: Path, folder: Path, api_port: int, etcd: dict[str, object]) -> None:
+    def __init__(
+        self, programs: Path, folder: Path, api_port: int, etcd: dict[str, object]
+    ) -> None:
         """`etcd` is that section of kubeadm's configuration."""
         self.programs = programs
         self.folder = folder
@@ -37,12 +40,17 @@ class Kubeadm:
             "controlPlaneEndpoint": f"{HOST}:{api_port}",
             "etcd": etcd,
         }
-        self._config.write_text(f"{json.dumps(version | node)}\n---\n{json.dumps(version | cluster)}\n")
+        self._config.write_text(
+            f"{json.dumps(version | node)}\n---\n{json.dumps(version | cluster)}\n"
+        )
 
     def phase(self, *arguments: str) -> str:
-        # A dry run writes its manifests to that folder. With this PATH, kubeadm finds neither systemctl nor modprobe.
+        # A dry run writes its manifests to that folder. With this PATH, kubeadm finds neither
+        # systemctl nor modprobe.
         env = {"PATH": str(self.programs), "KUBEADM_INIT_DRYRUN_DIR": str(self._manifests)}
-        return output_of([self.programs / "kubeadm", "init", "phase", *arguments, "--config", self._config], env)
+        return output_of(
+            [self.programs / "kubeadm", "init", "phase", *arguments, "--config", self._config], env
+        )
 
     def write_files(self) -> None:
         self.phase("certs", "all")
@@ -58,5 +66,8 @@ class Kubeadm:
         flags = dict(re.findall(r"^ +- --([\w-]+)=(.*)$", manifest, re.MULTILINE))
         if not flags:
             raise Failure(f"found no flags in kubeadm's manifest of {component}:\n{manifest}")
-        moved = {name: value.replace("/etc/kubernetes/", f"{self.folder}/") for name, value in flags.items()}
+        moved = {
+            name: value.replace("/etc/kubernetes/", f"{self.folder}/")
+            for name, value in flags.items()
+        }
         return [f"--{name}={value}" for name, value in (moved | changes).items()]

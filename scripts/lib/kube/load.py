@@ -11,8 +11,9 @@ from launcher.processes import Failure, Processes, Stuck, say
 from .control_plane import ControlPlane
 from .history import Event, History, Outcome, Read, State, Write
 
-# The counter is an object of the kind Event, the only one that the API server does not cache. So its reads and its
-# watch reach the store, and its writes also use leases. The controllers depend on the caches.
+# The counter is an object of the kind Event, the only one that the API server does not cache. So
+# its reads and its watch reach the store, and its writes also use leases. The controllers depend on
+# the caches.
 EVENTS = "/api/v1/namespaces/default/events"
 COUNTER = f"{EVENTS}/counter"
 DEPLOYMENTS = "/apis/apps/v1/namespaces/default/deployments"
@@ -25,7 +26,9 @@ MACHINES = 3
 class Loop(Workers):
     """Repeats a step on a thread. An exception ends the run at its next wait."""
 
-    def __init__(self, processes: Processes, step: Callable[[], None], interval_seconds: float) -> None:
+    def __init__(
+        self, processes: Processes, step: Callable[[], None], interval_seconds: float
+    ) -> None:
         super().__init__()
         self._processes = processes
         self._thread = self.repeat(interval_seconds, step)
@@ -40,17 +43,24 @@ class Loop(Workers):
 
 
 def _state_of(counter: Any) -> State:
-    return State(counter.get("count", 0), int(counter["message"]), int(counter["metadata"]["resourceVersion"]))
+    return State(
+        counter.get("count", 0),
+        int(counter["message"]),
+        int(counter["metadata"]["resourceVersion"]),
+    )
 
 
 class Counter:
     def __init__(self, plane: ControlPlane, processes: Processes) -> None:
         subject = {"kind": "Namespace", "namespace": "default", "name": "default"}
-        self._object = plane.create(EVENTS, {"metadata": {"name": "counter"}, "involvedObject": subject, "message": "-1"})
+        self._object = plane.create(
+            EVENTS, {"metadata": {"name": "counter"}, "involvedObject": subject, "message": "-1"}
+        )
         self.history = History(_state_of(self._object))
         self._processes = processes
         self._must_read = False
-        # While a restore is under way, the watch may end because its revision is compacted. It then continues from here.
+        # While a restore is under way, the watch may end because its revision is compacted. It then
+        # continues from here.
         self._restored_at: float = 0
         self._writer = plane.client()
         self._watcher = plane.client(timeout_seconds=None)
@@ -61,11 +71,15 @@ class Counter:
         """Waits until a write that begins after this call is acknowledged."""
         writes = self.history.writes
         first = len(writes) + 1
-        self._processes.wait_until("a write is acknowledged", lambda: any(write.result for write in writes[first:]))
+        self._processes.wait_until(
+            "a write is acknowledged", lambda: any(write.result for write in writes[first:])
+        )
 
     def wait_for_watch(self) -> None:
         revision = _state_of(self._object).revision
-        self._processes.wait_until(f"the watch has reached revision {revision}", lambda: self._watched() >= revision)
+        self._processes.wait_until(
+            f"the watch has reached revision {revision}", lambda: self._watched() >= revision
+        )
 
     def hold(self) -> int:
         """Stops the writer before a restore, which may lose its last writes. Returns the revision of the last one."""
@@ -109,7 +123,9 @@ class Counter:
         response = self._writer.call("PUT", COUNTER, self._object | changes)
         if response.is_outage or response.status == 409:
             say(f"  a write failed: {response}")
-            writes.append(Write(Outcome.UNKNOWN if response.is_outage else Outcome.CONFLICT, time.monotonic()))
+            writes.append(
+                Write(Outcome.UNKNOWN if response.is_outage else Outcome.CONFLICT, time.monotonic())
+            )
             return False
         self._object = response.json()
         writes.append(Write(Outcome.ACKNOWLEDGED, time.monotonic(), _state_of(self._object)))
@@ -127,7 +143,11 @@ class Counter:
         for change in self._watcher.stream(path):
             if change["type"] == "MODIFIED":
                 self.history.events.append(Event(_state_of(change["object"]), time.monotonic()))
-            elif change["type"] == "ERROR" and change["object"]["code"] == 410 and since < self._restored_at:
+            elif (
+                change["type"] == "ERROR"
+                and change["object"]["code"] == 410
+                and since < self._restored_at
+            ):
                 return
             elif change["type"] != "ERROR" or change["object"]["code"] < 500:
                 raise Failure(f"the watch of the counter delivered {change}")
@@ -138,7 +158,9 @@ def create_machines(plane: ControlPlane) -> None:
     resources = {"cpu": "64", "memory": "256Gi", "pods": "1000"}
     for number in range(MACHINES):
         status = {"capacity": resources, "allocatable": resources}
-        plane.create("/api/v1/nodes", {"metadata": {"name": f"machine-{number + 1}"}, "status": status})
+        plane.create(
+            "/api/v1/nodes", {"metadata": {"name": f"machine-{number + 1}"}, "status": status}
+        )
 
 
 class Churn:
@@ -153,7 +175,9 @@ class Churn:
         self._seen: list[tuple[str, bool]] = []
         self._marked: set[str] = set()
         pod = {
-            "containers": [{"name": "web", "image": "web", "resources": {"requests": {"cpu": "10m"}}}],
+            "containers": [
+                {"name": "web", "image": "web", "resources": {"requests": {"cpu": "10m"}}}
+            ],
             # Without kubelets, no machine is ready, and nobody confirms that a pod has ended.
             "tolerations": [{"operator": "Exists"}],
             "terminationGracePeriodSeconds": 0,
@@ -172,9 +196,13 @@ class Churn:
         """Waits until a rollout that begins after this call is complete."""
         wanted = self.rollouts + 2
         try:
-            self._processes.wait_until("all pods are replaced and scheduled", lambda: self.rollouts >= wanted)
+            self._processes.wait_until(
+                "all pods are replaced and scheduled", lambda: self.rollouts >= wanted
+            )
         except Stuck as stuck:
-            raise Stuck(f"{stuck}; in rollout {self.rollouts}, the pods are (rollout, is scheduled): {self._seen}") from None
+            raise Stuck(
+                f"{stuck}; in rollout {self.rollouts}, the pods are (rollout, is scheduled): {self._seen}"
+            ) from None
 
     def request_again(self) -> None:
         """A restore may have lost the last request."""
@@ -198,12 +226,16 @@ class Churn:
             return False
         pods = response.json()["items"]
         self._finish_deletions(pods)
-        self._seen = [(pod["metadata"]["labels"]["rollout"], "nodeName" in pod["spec"]) for pod in pods]
+        self._seen = [
+            (pod["metadata"]["labels"]["rollout"], "nodeName" in pod["spec"]) for pod in pods
+        ]
         return self._seen == [(str(self.rollouts), True)] * self._pods
 
     def _finish_deletions(self, pods: list[Any]) -> None:
         """A kubelet's job. The API server marks a pod before it deletes it, and an outage can come in between."""
         marked = {pod["metadata"]["name"] for pod in pods if "deletionTimestamp" in pod["metadata"]}
         for name in marked & self._marked:
-            say(f"  finishing the deletion of the pod {name}: {self._client.call('DELETE', f'{PODS}/{name}').status}")
+            say(
+                f"  finishing the deletion of the pod {name}: {self._client.call('DELETE', f'{PODS}/{name}').status}"
+            )
         self._marked = marked

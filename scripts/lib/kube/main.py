@@ -39,23 +39,51 @@ def _run(args: argparse.Namespace) -> None:
     elif args.command == "up":
         _keep_running(_kind(args.stores[0]), kubernetes)
     elif args.command == "run":
-        _compare([_kind(name) for name in args.stores], kubernetes, _plan(args.faults, args.rounds), args.pods)
+        _compare(
+            [_kind(name) for name in args.stores],
+            kubernetes,
+            _plan(args.faults, args.rounds),
+            args.pods,
+        )
 
 
 def _parse(description: str) -> argparse.Namespace:
     parser = arguments.parser(description)
     add = parser.add_argument
-    add("command", nargs="?", default="run", choices=["run", "up", "manifests", "page", "preflight", "install"])
-    add("--short", action="store_true", help="Quorate alone, and each fault once; the flags below take precedence")
-    add("--stores", type=arguments.some_of(STORES), help="some of quorate,balancer,etcd; balancer is Quorate behind its balancer")
+    add(
+        "command",
+        nargs="?",
+        default="run",
+        choices=["run", "up", "manifests", "page", "preflight", "install"],
+    )
+    add(
+        "--short",
+        action="store_true",
+        help="Quorate alone, and each fault once; the flags below take precedence",
+    )
+    add(
+        "--stores",
+        type=arguments.some_of(STORES),
+        help="some of quorate,balancer,etcd; balancer is Quorate behind its balancer",
+    )
     add("--faults", type=arguments.some_of(FAULTS), help=f"some of {','.join(FAULTS)}")
-    add("--rounds", type=_number(100), help="how often each fault happens, except long-pause (default: 3)")
-    add("--pods", type=_number(1000), help="how many pods are replaced again and again (default: 20)")
+    add(
+        "--rounds",
+        type=_number(100),
+        help="how often each fault happens, except long-pause (default: 3)",
+    )
+    add(
+        "--pods",
+        type=_number(1000),
+        help="how many pods are replaced again and again (default: 20)",
+    )
     args = parser.parse_args()
     if args.command == "up" and len(args.stores or []) > 1:
         parser.error("up takes one store")
     args.stores = args.stores or (STORES[:1] if args.short else STORES)
-    args.faults = args.faults or [name for name, fault in FAULTS.items() if not (args.short and fault.is_long)]
+    args.faults = args.faults or [
+        name for name, fault in FAULTS.items() if not (args.short and fault.is_long)
+    ]
     args.rounds = args.rounds or (1 if args.short else 3)
     args.pods = args.pods or (3 if args.short else 20)
     return args
@@ -119,15 +147,26 @@ def _variables(cluster: trial.Cluster) -> dict[str, str]:
 
 def _run_page(cluster: trial.Cluster, kubernetes: Path) -> None:
     say(f"running {PAGE}")
-    programs_first = {"PATH": f"{kubernetes}:{os.environ['PATH']}", "QUORATE_BINARY": cluster.store.kind.node_command[0]}
+    programs_first = {
+        "PATH": f"{kubernetes}:{os.environ['PATH']}",
+        "QUORATE_BINARY": cluster.store.kind.node_command[0],
+    }
     command = [str(ROOT / "scripts/run-pages"), "--here", str(ROOT / PAGE)]
-    if subprocess.run(command, env=os.environ | _variables(cluster) | programs_first, check=False).returncode != 0:
+    if (
+        subprocess.run(
+            command, env=os.environ | _variables(cluster) | programs_first, check=False
+        ).returncode
+        != 0
+    ):
         raise Failure(f"the commands of {PAGE} have failed")
 
 
 def _keep_running(kind: Kind, kubernetes: Path) -> None:
     with trial.cluster_on(kind, kubernetes) as cluster:
-        print("\n".join(f"export {name}={value}" for name, value in _variables(cluster).items()), flush=True)
+        print(
+            "\n".join(f"export {name}={value}" for name, value in _variables(cluster).items()),
+            flush=True,
+        )
         print(f'export PATH="{kubernetes}:$PATH"', flush=True)
         say("running; Ctrl-C stops it, and deletes its data")
         cluster.processes.sleep(math.inf)

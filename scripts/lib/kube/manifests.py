@@ -26,7 +26,12 @@ class Namespace:
     programs: Path
 
     def kubectl(self, *arguments: str | Path) -> str:
-        flags = ["--kubeconfig", str(self.plane.kubeconfig), "--cache-dir", str(self.processes.folder / "kubectl")]
+        flags = [
+            "--kubeconfig",
+            str(self.plane.kubeconfig),
+            "--cache-dir",
+            str(self.processes.folder / "kubectl"),
+        ]
         return output_of([self.programs / "kubectl", *flags, "--namespace", self.name, *arguments])
 
     def helm(self, *arguments: str | Path) -> str:
@@ -37,16 +42,26 @@ class Namespace:
         return self.plane.get(f"{group}/namespaces/{self.name}/{path}")
 
     def nodes(self) -> list[Any]:
-        return list(self.get("/api/v1", "pods?labelSelector=app.kubernetes.io/component=kv-node")["items"])
+        return list(
+            self.get("/api/v1", "pods?labelSelector=app.kubernetes.io/component=kv-node")["items"]
+        )
 
     def expect_nodes(self, per_worker: list[int]) -> None:
         def placed() -> Counter[str]:
-            return Counter(pod["spec"]["nodeName"] for pod in self.nodes() if "nodeName" in pod["spec"])
+            return Counter(
+                pod["spec"]["nodeName"] for pod in self.nodes() if "nodeName" in pod["spec"]
+            )
 
         count = sum(per_worker)
-        self.processes.wait_until(f"{count} nodes in {self.name} have a machine", lambda: placed().total() == count, POLL_SECONDS)
+        self.processes.wait_until(
+            f"{count} nodes in {self.name} have a machine",
+            lambda: placed().total() == count,
+            POLL_SECONDS,
+        )
         if sorted(placed()[worker] for worker in WORKERS) != per_worker:
-            raise Failure(f"the nodes in {self.name} are not spread as {per_worker}: {dict(placed())}")
+            raise Failure(
+                f"the nodes in {self.name} are not spread as {per_worker}: {dict(placed())}"
+            )
 
     def expect_waiting_after_drain(self) -> None:
         """A second node on one of the other two workers would stay there, and that machine would hold the quorum."""
@@ -57,13 +72,17 @@ class Namespace:
             for node in self.nodes():
                 if node["metadata"]["name"] == name:
                     if "nodeName" in node["spec"]:
-                        raise Failure(f"{name} has moved to {node['spec']['nodeName']}, which has another node")
+                        raise Failure(
+                            f"{name} has moved to {node['spec']['nodeName']}, which has another node"
+                        )
                     return "topology spread" in json.dumps(node["status"])
             return False
 
         self.kubectl("cordon", machine)
         self.kubectl("delete", "pod", name, "--force", "--grace-period=0", "--wait=false")
-        self.processes.wait_until(f"the scheduler finds no machine for {name}", is_refused, POLL_SECONDS)
+        self.processes.wait_until(
+            f"the scheduler finds no machine for {name}", is_refused, POLL_SECONDS
+        )
         self.kubectl("uncordon", machine)
         self.expect_nodes([1, 1, 1])
 
@@ -78,11 +97,21 @@ def check(plane: ControlPlane, processes: Processes, kubernetes: Path) -> None:
 
 def _create_machines_and_volumes(plane: ControlPlane) -> None:
     resources = {"cpu": "64", "memory": "256Gi", "pods": "1000"}
-    status = {"capacity": resources, "allocatable": resources, "conditions": [{"type": "Ready", "status": "True"}]}
+    status = {
+        "capacity": resources,
+        "allocatable": resources,
+        "conditions": [{"type": "Ready", "status": "True"}],
+    }
     for name in [*WORKERS, "control-plane"]:
-        taints = [] if name in WORKERS else [{"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"}]
+        taints = (
+            []
+            if name in WORKERS
+            else [{"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"}]
+        )
         metadata = {"name": name, "labels": {"kubernetes.io/hostname": name}}
-        plane.create("/api/v1/nodes", {"metadata": metadata, "spec": {"taints": taints}, "status": status})
+        plane.create(
+            "/api/v1/nodes", {"metadata": metadata, "spec": {"taints": taints}, "status": status}
+        )
     for number in range(VOLUMES):
         plane.create_volume(f"volume-{number}", {"hostPath": {"path": "/never-mounted"}})
 
@@ -90,7 +119,13 @@ def _create_machines_and_volumes(plane: ControlPlane) -> None:
 def _check_base(namespace: Namespace) -> None:
     say("applying the Kustomize base")
     namespace.plane.create_namespace(namespace.name)
-    namespace.kubectl("apply", "--validate=strict", "--warnings-as-errors", "--kustomize", ROOT / "deploy/kubernetes/base")
+    namespace.kubectl(
+        "apply",
+        "--validate=strict",
+        "--warnings-as-errors",
+        "--kustomize",
+        ROOT / "deploy/kubernetes/base",
+    )
     namespace.expect_nodes([1, 1, 1])
     namespace.expect_waiting_after_drain()
     namespace.kubectl("scale", "statefulset/kv-node", "--replicas=5")
@@ -100,14 +135,25 @@ def _check_base(namespace: Namespace) -> None:
 def _check_chart(namespace: Namespace) -> None:
     def upgrade(nodes: int) -> None:
         values = CHART.parent / "examples/production.yaml"
-        namespace.helm("upgrade", "--install", "quorate", CHART, "--values", values, f"--set=replicaCount={nodes}")
+        namespace.helm(
+            "upgrade",
+            "--install",
+            "quorate",
+            CHART,
+            "--values",
+            values,
+            f"--set=replicaCount={nodes}",
+        )
 
     def what_scaling_keeps() -> tuple[Any, Any]:
         template = namespace.get("/apis/apps/v1", "statefulsets/quorate")["spec"]["template"]
         return template, namespace.get("/api/v1", "secrets/quorate")["data"]
 
     def has_other_pods() -> bool:
-        parts = Counter(pod["metadata"]["labels"]["app.kubernetes.io/component"] for pod in namespace.get("/api/v1", "pods")["items"])
+        parts = Counter(
+            pod["metadata"]["labels"]["app.kubernetes.io/component"]
+            for pod in namespace.get("/api/v1", "pods")["items"]
+        )
         # A deployment without `replicas` begins with one. Only the autoscaler makes it two.
         return parts["balancer"] == parts["webapp"] == 2 and parts["backup"] > 0
 
@@ -119,12 +165,20 @@ def _check_chart(namespace: Namespace) -> None:
     namespace.expect_waiting_after_drain()
     before = what_scaling_keeps()
     # As if Helm had not seen the API server at first.
-    namespace.kubectl("patch", "secret/quorate", "--field-manager=helm", "--type=merge", '--patch={"immutable": true}')
+    namespace.kubectl(
+        "patch",
+        "secret/quorate",
+        "--field-manager=helm",
+        "--type=merge",
+        '--patch={"immutable": true}',
+    )
     upgrade(5)
     namespace.expect_nodes([1, 2, 2])
     if what_scaling_keeps() != before:
         raise Failure("scaling the chart restarts its nodes, or changes their passwords")
-    namespace.processes.wait_until("balancers, web apps and a backup have pods", has_other_pods, POLL_SECONDS)
+    namespace.processes.wait_until(
+        "balancers, web apps and a backup have pods", has_other_pods, POLL_SECONDS
+    )
     # Removed nodes stay members for a while, and stopped ones for good, so a detour does not help.
     for allowed in [5, 3, 0]:
         upgrade(allowed)

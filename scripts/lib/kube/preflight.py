@@ -21,7 +21,9 @@ IFF_UP = 1
 
 
 def check(programs: Path) -> None:
-    namespaces.enter(["--user", "--map-root-user", "--net"], lambda: {"QUORATE_BINARY": binaries.quorate()})
+    namespaces.enter(
+        ["--user", "--map-root-user", "--net"], lambda: {"QUORATE_BINARY": binaries.quorate()}
+    )
     with socket.socket() as any_socket:
         fcntl.ioctl(any_socket, SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", IFF_UP))
     with running("preflight") as processes:
@@ -29,16 +31,24 @@ def check(programs: Path) -> None:
         local = Kubeadm(programs, processes.folder, port, {})
         local.write_files()
         external = {
-            "endpoints": Store(Kind("quorate", "Quorate", [str(binaries.quorate()), "node"], {}), local, processes, size=1).serve(),
+            "endpoints": Store(
+                Kind("quorate", "Quorate", [str(binaries.quorate()), "node"], {}),
+                local,
+                processes,
+                size=1,
+            ).serve(),
             "caFile": str(local.pki / "etcd/ca.crt"),
             "certFile": str(local.pki / "apiserver-etcd-client.crt"),
             "keyFile": str(local.pki / "apiserver-etcd-client.key"),
         }
-        # The checks of the machine fail, as it has no container runtime. This turns all failures into warnings.
+        # The checks of the machine fail, as it has no container runtime. This turns all failures
+        # into warnings.
         kubeadm = Kubeadm(programs, processes.folder, port, {"external": external})
         output = kubeadm.phase("preflight", "--dry-run", "--ignore-preflight-errors=all", "--v=1")
         if "validating the external etcd version" not in output:
             raise Failure(f"kubeadm did not check the version:\n{output}")
-        if complaints := [line.strip() for line in output.splitlines() if "[WARNING ExternalEtcd" in line]:
+        if complaints := [
+            line.strip() for line in output.splitlines() if "[WARNING ExternalEtcd" in line
+        ]:
             raise Failure("\n".join(["kubeadm refuses Quorate as an external etcd:", *complaints]))
     say("kubeadm accepts Quorate as an external etcd")

@@ -13,7 +13,9 @@ COREDNS_VERSION = "1.8.4"
 
 def kubernetes() -> Path:
     """The folder with kubeadm, kubectl, the control plane and kube-proxy."""
-    return _from_conda("kubernetes", KUBERNETES_VERSION, ["kubernetes-server", "kubernetes-client"], "bin/kubectl").parent
+    return _from_conda(
+        "kubernetes", KUBERNETES_VERSION, ["kubernetes-server", "kubernetes-client"], "bin/kubectl"
+    ).parent
 
 
 def helm() -> Path:
@@ -38,6 +40,18 @@ def _from_conda(name: str, version: str, packages: list[str], program: str) -> P
         say(f"installing {name} {version}")
         shutil.rmtree(prefix, ignore_errors=True)
         pinned = [f"{package}={version}" for package in packages]
-        output_of(["micromamba", "create", "--yes", "--quiet", "--prefix", prefix, "-c", "conda-forge", *pinned])
+        output_of(
+            [
+                "micromamba",
+                "create",
+                "--yes",
+                "--quiet",
+                "--prefix",
+                prefix,
+                "-c",
+                "conda-forge",
+                *pinned,
+            ]
+        )
         finished.touch()
     return prefix / program

@@ -20,19 +20,32 @@ def check(plane: ControlPlane, processes: Processes, programs: Path) -> None:
 
     def is_scaled() -> bool:
         autoscaler = get("hpa/storefront")
-        conditions = {condition["type"]: condition["status"] for condition in autoscaler["status"].get("conditions", [])}
+        conditions = {
+            condition["type"]: condition["status"]
+            for condition in autoscaler["status"].get("conditions", [])
+        }
         # A deployment without `replicas` begins with one. Only the autoscaler makes it more.
         replicas = get("deployment/storefront")["spec"]["replicas"]
-        return bool(conditions.get("AbleToScale") == "True" and replicas == autoscaler["spec"]["minReplicas"] > 1)
+        return bool(
+            conditions.get("AbleToScale") == "True"
+            and replicas == autoscaler["spec"]["minReplicas"] > 1
+        )
 
     def has_pods() -> bool:
         """The namespace admits only pods that meet the restricted security standard."""
         workloads = get("deployments,statefulsets")["items"]
-        is_complete = all(workload["status"].get("replicas") == workload["spec"]["replicas"] for workload in workloads)
+        is_complete = all(
+            workload["status"].get("replicas") == workload["spec"]["replicas"]
+            for workload in workloads
+        )
         return is_complete and get("job/setup")["status"].get("active") == 1
 
     say("applying the manifests of the shop")
     kubectl("apply", "--validate=strict", "--warnings-as-errors", "--kustomize", MANIFESTS)
-    processes.wait_until("the autoscaler has scaled the storefront to its minimum", is_scaled, POLL_SECONDS)
+    processes.wait_until(
+        "the autoscaler has scaled the storefront to its minimum", is_scaled, POLL_SECONDS
+    )
     processes.wait_until("all pods of the shop exist", has_pods, POLL_SECONDS)
-    say("the manifests are valid, all pods are admitted, and the autoscaler controls the storefront")
+    say(
+        "the manifests are valid, all pods are admitted, and the autoscaler controls the storefront"
+    )

@@ -28,12 +28,19 @@ class Kind:
 
 
 class Store(Cluster):
-    def __init__(self, kind: Kind, kubeadm: Kubeadm, processes: Processes, size: int = 3, name: str = "node") -> None:
+    def __init__(
+        self, kind: Kind, kubeadm: Kubeadm, processes: Processes, size: int = 3, name: str = "node"
+    ) -> None:
         self.kind = kind
         self._kubeadm = kubeadm
         self._pki = pki = kubeadm.pki / "etcd"
-        self._credentials = Credentials(pki / "ca.crt", pki / "healthcheck-client.crt", pki / "healthcheck-client.key")
-        nodes = [Node.on_free_ports(f"{name}-{number + 1}", processes, self._credentials) for number in range(size)]
+        self._credentials = Credentials(
+            pki / "ca.crt", pki / "healthcheck-client.crt", pki / "healthcheck-client.key"
+        )
+        nodes = [
+            Node.on_free_ports(f"{name}-{number + 1}", processes, self._credentials)
+            for number in range(size)
+        ]
         super().__init__(processes, kind.node_command, nodes)
 
     def arguments(self, flags: Flags) -> list[str]:
@@ -70,12 +77,22 @@ class Store(Cluster):
     def restore(self, url: str) -> None:
         """Starts the stopped nodes as a new cluster, from an archive. Watchers must then read everything again."""
         for node in self.nodes:
-            self.quorate("snapshot", "restore", url, "--data-dir", node.data, "--bump-revision=1000000000", "--mark-compacted")
+            self.quorate(
+                "snapshot",
+                "restore",
+                url,
+                "--data-dir",
+                node.data,
+                "--bump-revision=1000000000",
+                "--mark-compacted",
+            )
         self.start({"archive": url})
 
     def start_standby(self) -> "Store":
         """Starts another cluster, which follows this one."""
-        standby = Store(self.kind, self._kubeadm, self.processes, name=f"{self.nodes[0].name}-standby")
+        standby = Store(
+            self.kind, self._kubeadm, self.processes, name=f"{self.nodes[0].name}-standby"
+        )
         flags = {"of": ",".join(node.client_url for node in self.nodes), **self._credentials.flags}
         for node in standby.nodes:
             standby.start_node(node, {f"standby-{name}": value for name, value in flags.items()})
@@ -113,5 +130,7 @@ class Store(Cluster):
         }
         self.processes.start("balancer", program, "balancer", *as_words(flags))
         stats = Client(stats_port, None, CALL_SECONDS_MAX)
-        self.processes.wait_until("the balancer is ready", lambda: stats.call_once("GET", "/readyz").is_ok)
+        self.processes.wait_until(
+            "the balancer is ready", lambda: stats.call_once("GET", "/readyz").is_ok
+        )
         return f"https://{HOST}:{port}"

@@ -73,7 +73,9 @@ def run(cluster: Cluster, faults: list[Fault], pods: int) -> Results:
             f"unknown outcomes: {history.count(Outcome.UNKNOWN, began)}, caches refilled: {fills - earlier_fills}"
         )
     counter.finish()
-    say(f"none of {len(history.events)} updates was lost, repeated or out of order; {churn.rollouts} rollouts")
+    say(
+        f"none of {len(history.events)} updates was lost, repeated or out of order; {churn.rollouts} rollouts"
+    )
     results.totals = {
         "in all: acknowledged writes": f"{history.count(Outcome.ACKNOWLEDGED):,}",
         "writes with an unknown outcome": f"{history.count(Outcome.UNKNOWN):,}",
@@ -97,8 +99,14 @@ def table(columns: dict[str, Results]) -> str:
     """In Markdown."""
     all_results = list(columns.values())
     rows = [[f"Kubernetes {KUBERNETES_VERSION}: longest pause of writes", *columns]]
-    rows += [[title, *(_span(results.pauses[title]) for results in all_results)] for title in all_results[0].pauses]
-    rows += [[title, *(results.totals[title] for results in all_results)] for title in all_results[0].totals]
+    rows += [
+        [title, *(_span(results.pauses[title]) for results in all_results)]
+        for title in all_results[0].pauses
+    ]
+    rows += [
+        [title, *(results.totals[title] for results in all_results)]
+        for title in all_results[0].totals
+    ]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     rows.insert(1, ["-" * width for width in widths])
     return "\n".join(f"| {' | '.join(map(str.ljust, row, widths))} |" for row in rows)

@@ -25,8 +25,15 @@ GAP_PODS_MAX = 50_000
 
 
 def count_pods(cluster: PodCluster) -> int:
-    key, end = (base64.b64encode(key).decode() for key in (PREFIX.encode(), PREFIX.encode() + b"\xff"))
-    return int(cluster.nodes[0].call("kv/range", {"key": key, "range_end": end, "count_only": True}).json().get("count", 0))
+    key, end = (
+        base64.b64encode(key).decode() for key in (PREFIX.encode(), PREFIX.encode() + b"\xff")
+    )
+    return int(
+        cluster.nodes[0]
+        .call("kv/range", {"key": key, "range_end": end, "count_only": True})
+        .json()
+        .get("count", 0)
+    )
 
 
 def baseline(cluster: PodCluster, args: Namespace) -> Figures:
@@ -42,8 +49,12 @@ def fill(cluster: PodCluster, args: Namespace) -> Figures:
         cluster.pods = max(0, cluster.pods - GAP_PODS_MAX)
     started = time.monotonic()
     while cluster.pods < args.many_pods:
-        rate = cluster.fill(min(args.many_pods, (cluster.pods // PODS_PER_REPORT + 1) * PODS_PER_REPORT))["rows"][0]["ops_per_s"]
-        say(f"  {cluster.pods:,} pods, {rate:,.0f} a second: disk {cluster.disk_mb():,.0f} MB, memory {cluster.memory_mb():,.0f} MB")
+        rate = cluster.fill(
+            min(args.many_pods, (cluster.pods // PODS_PER_REPORT + 1) * PODS_PER_REPORT)
+        )["rows"][0]["ops_per_s"]
+        say(
+            f"  {cluster.pods:,} pods, {rate:,.0f} a second: disk {cluster.disk_mb():,.0f} MB, memory {cluster.memory_mb():,.0f} MB"
+        )
     yield "time, s", time.monotonic() - started
     cluster.settle()
     yield f"disk with {cluster.pods:,} pods, MB", cluster.disk_mb()
@@ -62,7 +73,14 @@ def update(cluster: PodCluster, args: Namespace) -> Figures:
 
 def update_rate(figures: dict[str, dict[str, float]], side: str) -> float | None:
     """The rate among the figures that `update` has yielded."""
-    return next((sides[side] for title, sides in figures.items() if title.startswith(RATE) and side in sides), None)
+    return next(
+        (
+            sides[side]
+            for title, sides in figures.items()
+            if title.startswith(RATE) and side in sides
+        ),
+        None,
+    )
 
 
 def restart(cluster: PodCluster, _: Namespace) -> Figures:
@@ -100,9 +118,22 @@ def join(cluster: PodCluster, args: Namespace) -> Figures:
             cluster.remove_last_node()
 
 
-def _under_load(cluster: PodCluster, args: Namespace, work: Callable[[], object]) -> tuple[float, Any]:
+def _under_load(
+    cluster: PodCluster, args: Namespace, work: Callable[[], object]
+) -> tuple[float, Any]:
     """The duration of some work, and the results of the updates during that time."""
-    load = ["--pods", cluster.pods, "--working-set", 10_000, "--watchers", 0, "--rate", args.rate, "--duration", f"{START_SECONDS_MAX}s"]
+    load = [
+        "--pods",
+        cluster.pods,
+        "--working-set",
+        10_000,
+        "--watchers",
+        0,
+        "--rate",
+        args.rate,
+        "--duration",
+        f"{START_SECONDS_MAX}s",
+    ]
     command = cluster.command("bench", "kube", "update", *load, "--prefix", PREFIX, "-w", "json")
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as child:
         lines = iter(child.stdout or [])
@@ -133,7 +164,11 @@ def restore(cluster: PodCluster, _: Namespace) -> Figures:
     cluster.kill()
     node.data = cluster.folder / "restored"
     try:
-        yield from _run(cluster.command("snapshot", "restore", cluster.folder / "backup.db", "--data-dir", node.data))
+        yield from _run(
+            cluster.command(
+                "snapshot", "restore", cluster.folder / "backup.db", "--data-dir", node.data
+            )
+        )
         yield "disk, MB", disk_mb(node.data)
         yield "first start, s", cluster.start()
         yield "peak memory of the node, MB", cluster.peak_memory_mb()
@@ -161,5 +196,6 @@ def _run(command: list[str]) -> Figures:
 
 
 STEPS: dict[str, Callable[[PodCluster, Namespace], Figures]] = {
-    step.__name__: step for step in (baseline, fill, update, restart, compact, join, backup, restore)
+    step.__name__: step
+    for step in (baseline, fill, update, restart, compact, join, backup, restore)
 }

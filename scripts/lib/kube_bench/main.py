@@ -15,7 +15,8 @@ from .pods import PodCluster, running
 from .results import SIDES, THIS, Results
 from .rows import ROWS, SCENES, Figures
 
-# Exceptions of a measurement that cost only its figures. The clock and the files of a node that has exited raise OSError.
+# Exceptions of a measurement that cost only its figures. The clock and the files of a node that has
+# exited raise OSError.
 FAILURES = (Failure, OSError)
 
 
@@ -27,7 +28,9 @@ def main(description: str) -> int:
     results = Results(args.json, args.add)
     try:
         client = binaries.quorate()
-        commands = {side: _command(side, client, args, results) for side in SIDES if side in args.sides}
+        commands = {
+            side: _command(side, client, args, results) for side in SIDES if side in args.sides
+        }
         run = {"compare": _compare, "long": _run_long, "steady": steady.run}[args.form]
         return 0 if run(commands, client, args, results) else 1
     except FAILURES as failure:
@@ -44,15 +47,42 @@ def _parse(description: str) -> argparse.Namespace:
     add("form", nargs="?", default="compare", choices=["compare", "long", "steady"])
     add("--rows", help=f"some of the rows, with commas; for long, of {','.join(long.STEPS)}")
     add("--sides", help="some of etcd,against,this (default: all; for long, this)")
-    add("--against", metavar="REVISION", help="the revision or release to compare with, or the title of AGAINST_BINARY")
-    add("--json", type=Path, default=ROOT / "target/bench-kube.json", help="where figures are saved (target/bench-kube.json)")
-    add("--add", action="store_true", help="keep the figures in that file that are not measured again")
-    add("--keep", type=Path, metavar="DIR", help="long: keep data and backup in DIR, and continue with those that are there")
-    add("--many-pods", type=_positive, metavar="N", help="pods of list and restart (1,000,000), or of long (10,000,000)")
+    add(
+        "--against",
+        metavar="REVISION",
+        help="the revision or release to compare with, or the title of AGAINST_BINARY",
+    )
+    add(
+        "--json",
+        type=Path,
+        default=ROOT / "target/bench-kube.json",
+        help="where figures are saved (target/bench-kube.json)",
+    )
+    add(
+        "--add",
+        action="store_true",
+        help="keep the figures in that file that are not measured again",
+    )
+    add(
+        "--keep",
+        type=Path,
+        metavar="DIR",
+        help="long: keep data and backup in DIR, and continue with those that are there",
+    )
+    add(
+        "--many-pods",
+        type=_positive,
+        metavar="N",
+        help="pods of list and restart (1,000,000), or of long (10,000,000)",
+    )
     for flag, default, text in [
         ("pods", 150_000, "pods of update, p99 and random, and of the baseline of long"),
         ("updates", 60_000, "updates of update, random and long"),
-        ("seconds", 20, "duration of leases and of each half of p99; lag takes half of it, and put a quarter twice"),
+        (
+            "seconds",
+            20,
+            "duration of leases and of each half of p99; lag takes half of it, and put a quarter twice",
+        ),
         ("minutes", 120, "duration of steady"),
         ("rate", 500, "updates a second of p99, and of join in long"),
         ("leases", 1_000, "leases"),
@@ -72,7 +102,11 @@ def _parse(description: str) -> argparse.Namespace:
 
     is_long = args.form == "long"
     rows = list(long.STEPS) if is_long else ROWS
-    sides = [side for side in SIDES if side != "against" or args.against or os.environ.get("AGAINST_BINARY")]
+    sides = [
+        side
+        for side in SIDES
+        if side != "against" or args.against or os.environ.get("AGAINST_BINARY")
+    ]
     args.spares_etcd = not args.sides and "against" in sides
     args.rows = some_of(rows, args.rows, rows)
     args.sides = some_of(sides, args.sides, [THIS] if is_long else sides)
@@ -106,7 +140,9 @@ def _command(side: str, client: Path, args: argparse.Namespace, results: Results
     return [str(program), "node"]
 
 
-def _compare(commands: dict[str, list[str]], client: Path, args: argparse.Namespace, results: Results) -> bool:
+def _compare(
+    commands: dict[str, list[str]], client: Path, args: argparse.Namespace, results: Results
+) -> bool:
     """Returns whether all succeeded. A failure costs only the remaining rows of its cluster."""
     has_succeeded = True
     for scene in SCENES:
@@ -115,7 +151,10 @@ def _compare(commands: dict[str, list[str]], client: Path, args: argparse.Namesp
             if not rows or (side == "etcd" and scene.has_many_pods and args.spares_etcd):
                 continue
             try:
-                with temporary_folder("bench") as folder, running(command, client, folder, scene.nodes) as cluster:
+                with (
+                    temporary_folder("bench") as folder,
+                    running(command, client, folder, scene.nodes) as cluster,
+                ):
                     for name, row in rows.items():
                         _measure(name, row, side, cluster, args, results)
             except FAILURES as failure:
@@ -124,7 +163,9 @@ def _compare(commands: dict[str, list[str]], client: Path, args: argparse.Namesp
     return has_succeeded
 
 
-def _run_long(commands: dict[str, list[str]], client: Path, args: argparse.Namespace, results: Results) -> bool:
+def _run_long(
+    commands: dict[str, list[str]], client: Path, args: argparse.Namespace, results: Results
+) -> bool:
     ((side, command),) = commands.items()
     with temporary_folder("bench") as temporary:
         folder = (args.keep or temporary).absolute()
@@ -135,7 +176,10 @@ def _run_long(commands: dict[str, list[str]], client: Path, args: argparse.Names
                 if name in args.rows:
                     cluster.reset_peak_memory()
                     _measure(f"long {name}", step, side, cluster, args, results)
-    small, large = (long.update_rate(results.rows.get(f"long {name}", {}), side) for name in ("baseline", "update"))
+    small, large = (
+        long.update_rate(results.rows.get(f"long {name}", {}), side)
+        for name in ("baseline", "update")
+    )
     if small and large:
         results.add("long update", "updates a second, against the baseline", side, large / small)
     return True

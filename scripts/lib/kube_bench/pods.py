@@ -32,7 +32,9 @@ class PodCluster(MeasuredCluster):
 
     def __init__(self, processes: Processes, command: list[str], client: Path, size: int) -> None:
         nodes = [_node(number + 1, processes) for number in range(size)]
-        super().__init__(processes, [*command, f"--quota-backend-bytes={QUOTA_BYTES}"], nodes, client)
+        super().__init__(
+            processes, [*command, f"--quota-backend-bytes={QUOTA_BYTES}"], nodes, client
+        )
         self.folder = processes.folder
         # The number of pods that were created, and of failed requests by their kind.
         self.pods = 0
@@ -81,7 +83,9 @@ class PodCluster(MeasuredCluster):
 
     def fill(self, pods: int, *flags: object) -> Any:
         """Creates pods until there are so many."""
-        (phase,) = self.kube("create", "--pods", pods, "--existing", min(self.pods, pods), "--watchers", 0, *flags)
+        (phase,) = self.kube(
+            "create", "--pods", pods, "--existing", min(self.pods, pods), "--watchers", 0, *flags
+        )
         self.pods = max(self.pods, pods)
         return phase
 

@@ -12,13 +12,19 @@ SIDES = ["etcd", "against", THIS]
 
 def number(value: float) -> str:
     """At least three digits, without an exponent."""
-    return f"{value:,.0f}" if value >= 100 or value == int(value) else f"{value:.{1 if value >= 10 else 2 if value >= 1 else 3}f}"
+    return (
+        f"{value:,.0f}"
+        if value >= 100 or value == int(value)
+        else f"{value:.{1 if value >= 10 else 2 if value >= 1 else 3}f}"
+    )
 
 
 class Results:
     def __init__(self, file: Path, adds: bool) -> None:
         self._file = file
-        saved = json.loads(file.read_text()) if adds and file.exists() else {"titles": {}, "rows": {}}
+        saved = (
+            json.loads(file.read_text()) if adds and file.exists() else {"titles": {}, "rows": {}}
+        )
         self.titles: dict[str, str] = saved["titles"]
         # By row, title of the figure, and side.
         self.rows: dict[str, dict[str, dict[str, float]]] = saved["rows"]
@@ -31,15 +37,27 @@ class Results:
         """Prints a figure, and saves all, so that an interrupted run loses none."""
         sides = self.rows.setdefault(row, {}).setdefault(title, {})
         sides[side] = value
-        ratios = [f"{_ratio(sides, other)} × {self.titles[other]}" for other in sides if side == THIS != other and sides[other]]
+        ratios = [
+            f"{_ratio(sides, other)} × {self.titles[other]}"
+            for other in sides
+            if side == THIS != other and sides[other]
+        ]
         say(f"  {title}: {number(value)}" + (f" ({', '.join(ratios)})" if ratios else ""))
         self._file.parent.mkdir(parents=True, exist_ok=True)
-        self._file.write_text(json.dumps({"titles": self.titles, "rows": self.rows}, indent=1, ensure_ascii=False) + "\n")
+        self._file.write_text(
+            json.dumps({"titles": self.titles, "rows": self.rows}, indent=1, ensure_ascii=False)
+            + "\n"
+        )
 
     def table(self) -> str:
         sides = [side for side in SIDES if side in self.titles]
         others = [side for side in sides if side != THIS] if THIS in sides else []
-        heading = ["row", "figure", *(self.titles[side] for side in sides), *(f"ratio to {self.titles[side]}" for side in others)]
+        heading = [
+            "row",
+            "figure",
+            *(self.titles[side] for side in sides),
+            *(f"ratio to {self.titles[side]}" for side in others),
+        ]
         lines = [heading]
         for row, figures in self.rows.items():
             for title, values in figures.items():

@@ -47,12 +47,20 @@ def p99(cluster: PodCluster, args: Namespace) -> Figures:
     cluster.settle()
     every = _duration(args.seconds / 4)
     p99s = []
-    for title, flags in [("alone", []), ("with lists and compactions", ["--list-every", every, "--compact-every", every])]:
-        phase, usage = cluster.update("--rate", args.rate, "--duration", _duration(args.seconds), *flags)
+    for title, flags in [
+        ("alone", []),
+        ("with lists and compactions", ["--list-every", every, "--compact-every", every]),
+    ]:
+        phase, usage = cluster.update(
+            "--rate", args.rate, "--duration", _duration(args.seconds), *flags
+        )
         updates, *others = phase["rows"]
         p99s.append(updates["p99_ms"])
         yield f"p99 at {args.rate:,} updates a second {title}, ms", updates["p99_ms"]
-        yield f"written per update {title}, all nodes, kB", usage.written_bytes / 1e3 / updates["ops"]
+        yield (
+            f"written per update {title}, all nodes, kB",
+            usage.written_bytes / 1e3 / updates["ops"],
+        )
         if others:
             yield "pages listed meanwhile", others[0]["ops"]
             yield "compactions meanwhile", others[1]["ops"]
@@ -75,39 +83,76 @@ def put(cluster: PodCluster, args: Namespace) -> Figures:
     # In a run of its own, because counting slows down every call.
     events = {"raw_syscalls:sys_enter": "system calls", "context-switches": "context switches"}
     counts = cluster.folder / "perf.csv"
-    perf = ["perf", "stat", "-x,", "-o", str(counts), "-e", ",".join(events), "-p", ",".join(map(str, cluster.pids))]
-    done = subprocess.run([*perf, "--", *cluster.command("bench", *load, "-w", "json")], capture_output=True, text=True, check=False)
+    perf = [
+        "perf",
+        "stat",
+        "-x,",
+        "-o",
+        str(counts),
+        "-e",
+        ",".join(events),
+        "-p",
+        ",".join(map(str, cluster.pids)),
+    ]
+    done = subprocess.run(
+        [*perf, "--", *cluster.command("bench", *load, "-w", "json")],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     if done.returncode != 0:
         say(f"  system calls and context switches are not counted: {done.stderr}")
         return
-    counted = {cells[2]: cells[0] for line in counts.read_text().splitlines() if len(cells := line.split(",")) > 2}
+    counted = {
+        cells[2]: cells[0]
+        for line in counts.read_text().splitlines()
+        if len(cells := line.split(",")) > 2
+    }
     for event, title in events.items():
-        yield f"{title} per put, all nodes", float(counted[event]) / json.loads(done.stdout)["rows"][0]["ops"]
+        yield (
+            f"{title} per put, all nodes",
+            float(counted[event]) / json.loads(done.stdout)["rows"][0]["ops"],
+        )
 
 
 def lag(cluster: PodCluster, args: Namespace) -> Figures:
     before = cluster.usage()
     total = max(1, int(args.watch_rate * args.seconds / 2))
-    (phase,) = cluster.bench("watch", "--watchers", args.watchers, "--rate", args.watch_rate, "--total", total)
+    (phase,) = cluster.bench(
+        "watch", "--watchers", args.watchers, "--rate", args.watch_rate, "--total", total
+    )
     puts, events = phase["rows"]
     yield "puts a second", puts["ops_per_s"]
     yield f"lag p99 of {args.watchers:,} watchers, ms", events["p99_ms"]
-    yield "CPU time of all nodes per event, µs", (cluster.usage() - before).cpu_seconds * 1e6 / events["ops"]
+    yield (
+        "CPU time of all nodes per event, µs",
+        (cluster.usage() - before).cpu_seconds * 1e6 / events["ops"],
+    )
 
 
 def leases(cluster: PodCluster, args: Namespace) -> Figures:
     cluster.settle()
-    ports = [cluster.nodes[number % len(cluster.nodes)].client_port for number in range(min(LEASE_CONNECTIONS, args.leases))]
+    ports = [
+        cluster.nodes[number % len(cluster.nodes)].client_port
+        for number in range(min(LEASE_CONNECTIONS, args.leases))
+    ]
     with streams.opened(ports, "Lease/LeaseKeepAlive", reads=True) as renewers:
         started, sent = time.monotonic(), 0
 
         def renew_for(seconds: float) -> None:
             nonlocal sent
             for _ in range(round(seconds / RENEWAL_INTERVAL_SECONDS * args.leases)):
-                time.sleep(max(0, started + sent * RENEWAL_INTERVAL_SECONDS / args.leases - time.monotonic()))
+                time.sleep(
+                    max(
+                        0,
+                        started + sent * RENEWAL_INTERVAL_SECONDS / args.leases - time.monotonic(),
+                    )
+                )
                 lease = sent % args.leases + 1
                 if sent < args.leases:
-                    cluster.nodes[-1].call("lease/grant", {"ID": lease, "TTL": LEASE_TTL_SECONDS}).json()
+                    cluster.nodes[-1].call(
+                        "lease/grant", {"ID": lease, "TTL": LEASE_TTL_SECONDS}
+                    ).json()
                 renewers[lease % len(renewers)].send(b"\x08" + streams.varint(lease))
                 sent += 1
 
@@ -120,12 +165,17 @@ def leases(cluster: PodCluster, args: Namespace) -> Figures:
         alive = len(cluster.nodes[-1].call("lease/leases", {}).json().get("leases", []))
         if alive != args.leases or any(stream.has_ended for stream in renewers):
             raise Failure(f"not all renewals succeeded: {alive} of {args.leases} leases are alive")
-    yield f"{args.leases:,} leases: written by a node per minute, MB", usage.written_bytes / 1e6 / len(cluster.nodes) / minutes
+    yield (
+        f"{args.leases:,} leases: written by a node per minute, MB",
+        usage.written_bytes / 1e6 / len(cluster.nodes) / minutes,
+    )
     yield "CPU time of all nodes per minute, s", usage.cpu_seconds / minutes
 
 
 def stalled(cluster: PodCluster, args: Namespace) -> Figures:
-    with streams.opened([cluster.nodes[0].client_port] * args.stalled, "Watch/Watch", reads=False) as watches:
+    with streams.opened(
+        [cluster.nodes[0].client_port] * args.stalled, "Watch/Watch", reads=False
+    ) as watches:
         streams.watch_prefix(watches, PREFIX)
         created = cluster.fill(args.stalled_mb * 1_000_000 // POD_BYTES)
         cluster.settle()

@@ -49,13 +49,18 @@ class Observed:
         pids = self.cluster.pids
         self.samples.append(
             {
-                "anonymous memory, MB": max(proc_field(pid, "status", "RssAnon") for pid in pids) * 1024 / 1e6,
+                "anonymous memory, MB": max(proc_field(pid, "status", "RssAnon") for pid in pids)
+                * 1024
+                / 1e6,
                 "open files": max(len(os.listdir(f"/proc/{pid}/fd")) for pid in pids),
                 "disk, MB": max(disk_mb(node.data) for node in self.cluster.nodes),
             }
         )
         for node in self.cluster.nodes:
-            for code in set(FINDING.findall(node.client().call_once("GET", "/metrics").text)) - self.findings:
+            for code in (
+                set(FINDING.findall(node.client().call_once("GET", "/metrics").text))
+                - self.findings
+            ):
                 say(f"  {node.name} reports {code}")
                 self.findings.add(code)
 
@@ -72,13 +77,21 @@ def peaks(samples: list[dict[str, float]]) -> Figures:
     """The peak of each quantity in each period. Compactions make single samples rise and fall."""
     for title in samples[0]:
         for period in range(PERIODS):
-            part = samples[len(samples) * period // PERIODS : len(samples) * (period + 1) // PERIODS]
-            yield f"peak in period {period + 1} of {PERIODS}: {title}", max(sample[title] for sample in part)
+            part = samples[
+                len(samples) * period // PERIODS : len(samples) * (period + 1) // PERIODS
+            ]
+            yield (
+                f"peak in period {period + 1} of {PERIODS}: {title}",
+                max(sample[title] for sample in part),
+            )
 
 
 def run(commands: dict[str, list[str]], client: Path, args: Namespace, results: Results) -> bool:
     with ExitStack() as stack:
-        sides = {side: stack.enter_context(_under_load(command, client)) for side, command in commands.items()}
+        sides = {
+            side: stack.enter_context(_under_load(command, client))
+            for side, command in commands.items()
+        }
         started = time.monotonic()
         for count in range(1, args.minutes * 60 // SAMPLE_SECONDS + 1):
             time.sleep(max(0, started + count * SAMPLE_SECONDS - time.monotonic()))
@@ -87,8 +100,12 @@ def run(commands: dict[str, list[str]], client: Path, args: Namespace, results: 
                     raise Failure(f"the load on {results.titles[side]} has ended")
                 observed.sample()
                 if count % SAMPLES_PER_REPORT == 0:
-                    values = "; ".join(f"{title}: {number(value)}" for title, value in observed.samples[-1].items())
-                    say(f"{results.titles[side]} after {count * SAMPLE_SECONDS // 60} min: {values}")
+                    values = "; ".join(
+                        f"{title}: {number(value)}" for title, value in observed.samples[-1].items()
+                    )
+                    say(
+                        f"{results.titles[side]} after {count * SAMPLE_SECONDS // 60} min: {values}"
+                    )
         for side, observed in sides.items():
             say(f"steady: {results.titles[side]}")
             for title, value in observed.figures():
@@ -105,11 +122,23 @@ def _under_load(command: list[str], client: Path) -> Iterator[Observed]:
         pods = ["--pods", PODS, "--prefix", PREFIX]
         output_of(cluster.command("bench", "kube", "create", *pods))
         # The load outlasts the run, which interrupts it.
-        pace = ["--rate", UPDATES_PER_SECOND, "--total", 1 << 40, "--list-every", LIST_INTERVAL, "--compact-every", COMPACTION_INTERVAL]
+        pace = [
+            "--rate",
+            UPDATES_PER_SECOND,
+            "--total",
+            1 << 40,
+            "--list-every",
+            LIST_INTERVAL,
+            "--compact-every",
+            COMPACTION_INTERVAL,
+        ]
         with (
             cluster.renewing_leases(LEASES),
-            # The watches of the load resume after an error, so they would not show that a node has ended them.
-            streams.opened([node.client_port for node in nodes], "Watch/Watch", reads=True) as watches,
+            # The watches of the load resume after an error, so they would not show that a node has
+            # ended them.
+            streams.opened(
+                [node.client_port for node in nodes], "Watch/Watch", reads=True
+            ) as watches,
             in_background(cluster.command("bench", "kube", "update", *pods, *pace)) as load,
         ):
             streams.watch_prefix(watches, PREFIX)
@@ -118,4 +147,6 @@ def _under_load(command: list[str], client: Path) -> Iterator[Observed]:
 
 
 def _term(cluster: MeasuredCluster) -> int:
-    return max(int(node.call("maintenance/status", {}).json()["raftTerm"]) for node in cluster.nodes)
+    return max(
+        int(node.call("maintenance/status", {}).json()["raftTerm"]) for node in cluster.nodes
+    )

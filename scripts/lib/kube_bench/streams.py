@@ -47,10 +47,20 @@ class Stream:
         self._unread = b""
         self._consumed_bytes = 0
         self._sending = threading.Lock()
-        headers = {":method": "POST", ":scheme": "http", ":path": f"/etcdserverpb.{method}", ":authority": HOST}
+        headers = {
+            ":method": "POST",
+            ":scheme": "http",
+            ":path": f"/etcdserverpb.{method}",
+            ":authority": HOST,
+        }
         headers |= {"content-type": "application/grpc", "te": "trailers"}
-        literals = b"".join(b"\0" + varint(len(n)) + n.encode() + varint(len(v)) + v.encode() for n, v in headers.items())
-        self._send(PREFACE + frame(SETTINGS, 0, 0, b"") + frame(HEADERS, END_HEADERS, STREAM, literals))
+        literals = b"".join(
+            b"\0" + varint(len(n)) + n.encode() + varint(len(v)) + v.encode()
+            for n, v in headers.items()
+        )
+        self._send(
+            PREFACE + frame(SETTINGS, 0, 0, b"") + frame(HEADERS, END_HEADERS, STREAM, literals)
+        )
 
     def send(self, message: bytes) -> None:
         """Ignores the server's window, which a few small messages a second do not fill."""
@@ -61,7 +71,9 @@ class Stream:
             received = self.socket.recv(1 << 16)
             self.has_ended |= not received
             self._unread += received
-            while len(self._unread) >= (end := FRAME_HEADER_BYTES + int.from_bytes(self._unread[:3], "big")):
+            while len(self._unread) >= (
+                end := FRAME_HEADER_BYTES + int.from_bytes(self._unread[:3], "big")
+            ):
                 self._handle(self._unread[3], self._unread[4], self._unread[FRAME_HEADER_BYTES:end])
                 self._unread = self._unread[end:]
         except OSError:
@@ -77,7 +89,10 @@ class Stream:
             self._consumed_bytes += len(payload)
             if self._reads and self._consumed_bytes > FIRST_WINDOW_BYTES // 4:
                 increment, self._consumed_bytes = struct.pack(">I", self._consumed_bytes), 0
-                self._send(frame(WINDOW_UPDATE, 0, 0, increment) + frame(WINDOW_UPDATE, 0, STREAM, increment))
+                self._send(
+                    frame(WINDOW_UPDATE, 0, 0, increment)
+                    + frame(WINDOW_UPDATE, 0, STREAM, increment)
+                )
 
     def _send(self, frames: bytes) -> None:
         with self._sending:

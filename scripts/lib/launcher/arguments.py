@@ -7,13 +7,26 @@ from random import Random
 
 
 def parser(description: str | None, epilog: str | None = None) -> argparse.ArgumentParser:
-    return argparse.ArgumentParser(description=description, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter)
+    return argparse.ArgumentParser(
+        description=description, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
 
 
 def parse_with_seed(parser: argparse.ArgumentParser) -> argparse.Namespace:
     """Adds --seed and --out to the flags of a drill that has --rounds."""
-    parser.add_argument("--seed", type=int, default=Random().getrandbits(32), metavar="N", help="repeats the choices of a run")
-    parser.add_argument("--out", type=Path, metavar="DIR", help="for logs, verdict and evidence (default: below ./quorate-chaos)")
+    parser.add_argument(
+        "--seed",
+        type=int,
+        default=Random().getrandbits(32),
+        metavar="N",
+        help="repeats the choices of a run",
+    )
+    parser.add_argument(
+        "--out",
+        type=Path,
+        metavar="DIR",
+        help="for logs, verdict and evidence (default: below ./quorate-chaos)",
+    )
     args = parser.parse_args()
     if args.rounds < 1:
         parser.error("--rounds must be at least 1")

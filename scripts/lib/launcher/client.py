@@ -63,26 +63,38 @@ def tls_context(ca: Path, cert: Path, key: Path) -> ssl.SSLContext:
 class Client:
     """One connection, for one thread. It never repeats a request."""
 
-    def __init__(self, port: int, tls: ssl.SSLContext | None, timeout_seconds: float | None, host: str = HOST) -> None:
+    def __init__(
+        self, port: int, tls: ssl.SSLContext | None, timeout_seconds: float | None, host: str = HOST
+    ) -> None:
         self._connection = (
             http.client.HTTPSConnection(host, port, timeout=timeout_seconds, context=tls)
             if tls
             else http.client.HTTPConnection(host, port, timeout=timeout_seconds)
         )
 
-    def call(self, method: str, path: str, body: object = None, token: str | None = None) -> Response:
-        headers = {"Content-Type": "application/merge-patch+json" if method == "PATCH" else "application/json"}
+    def call(
+        self, method: str, path: str, body: object = None, token: str | None = None
+    ) -> Response:
+        headers = {
+            "Content-Type": "application/merge-patch+json"
+            if method == "PATCH"
+            else "application/json"
+        }
         if token:
             headers["Authorization"] = f"Bearer {token}"
         try:
-            self._connection.request(method, path, None if body is None else json.dumps(body).encode(), headers)
+            self._connection.request(
+                method, path, None if body is None else json.dumps(body).encode(), headers
+            )
             response = self._connection.getresponse()
             return Response(response.status, response.read().decode(errors="replace"))
         except BROKEN as error:
             self._connection.close()
             return Response(NO_RESPONSE, repr(error))
 
-    def call_once(self, method: str, path: str, body: object = None, token: str | None = None) -> Response:
+    def call_once(
+        self, method: str, path: str, body: object = None, token: str | None = None
+    ) -> Response:
         """Closes the connection afterwards, because the server may be another process next time."""
         response = self.call(method, path, body, token)
         self._connection.close()
@@ -91,7 +103,11 @@ class Client:
     def metric(self, name: str, label: str = "") -> float:
         """The sum of the series that have `label` in their labels. Without any, it is NaN, with which no comparison is true."""
         lines = self.call_once("GET", "/metrics").text.splitlines()
-        values = [float(line.split()[-1]) for line in lines if line.startswith((f"{name} ", f"{name}{{")) and label in line]
+        values = [
+            float(line.split()[-1])
+            for line in lines
+            if line.startswith((f"{name} ", f"{name}{{")) and label in line
+        ]
         return sum(values) if values else float("nan")
 
     def close(self) -> None:

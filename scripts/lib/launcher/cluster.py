@@ -15,7 +15,14 @@ class Cluster:
     start_seconds_max: float = WAIT_SECONDS_MAX
     ready_poll_seconds = POLL_SECONDS
 
-    def __init__(self, processes: Processes, node_command: list[str], nodes: list[Node], *, joins: bool = False) -> None:
+    def __init__(
+        self,
+        processes: Processes,
+        node_command: list[str],
+        nodes: list[Node],
+        *,
+        joins: bool = False,
+    ) -> None:
         """With `joins`, nodes get Quorate's --join instead of a static list, so that one without data can join again."""
         self.processes = processes
         self.nodes = nodes
@@ -27,7 +34,10 @@ class Cluster:
         return as_words(flags)
 
     def command_of(self, node: Node, changes: Flags | None = None) -> list[str]:
-        return [*self._node_command, *self.arguments(node.flags | self._bootstrap_flags() | (changes or {}))]
+        return [
+            *self._node_command,
+            *self.arguments(node.flags | self._bootstrap_flags() | (changes or {})),
+        ]
 
     def client_flags(self, without: Node | None = None) -> list[str]:
         """The flags with which Quorate's command line reaches the nodes."""
@@ -76,18 +86,30 @@ class Cluster:
         def logs(_answer: T) -> str:
             return "".join(f"\n{node.name}:\n{node.process.last_lines()}" for node in self.nodes)
 
-        return self.processes.poll(what, ask, is_final, self.ready_poll_seconds, self.start_seconds_max, logs)
+        return self.processes.poll(
+            what, ask, is_final, self.ready_poll_seconds, self.start_seconds_max, logs
+        )
 
     def leads(self, node: Node) -> bool:
         return node.is_leader()
 
     def leader(self) -> Node:
-        return self.poll("there is one leader", lambda: list(filter(self.leads, self.nodes)), lambda leaders: len(leaders) == 1)[0]
+        return self.poll(
+            "there is one leader",
+            lambda: list(filter(self.leads, self.nodes)),
+            lambda leaders: len(leaders) == 1,
+        )[0]
 
     def other_than(self, node: Node) -> Node:
         return next(other for other in self.nodes if other is not node)
 
     def _bootstrap_flags(self) -> Flags:
         if self._joins:
-            return {"join": ",".join(node.peer_url for node in self.nodes), "bootstrap-expect": len(self.nodes)}
-        return {"initial-cluster": ",".join(f"{node.name}={node.peer_url}" for node in self.nodes), "initial-cluster-state": "new"}
+            return {
+                "join": ",".join(node.peer_url for node in self.nodes),
+                "bootstrap-expect": len(self.nodes),
+            }
+        return {
+            "initial-cluster": ",".join(f"{node.name}={node.peer_url}" for node in self.nodes),
+            "initial-cluster-state": "new",
+        }

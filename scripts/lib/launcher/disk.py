@@ -91,8 +91,12 @@ class Disk:
             step = PAGE_BYTES * random.choice([1, 4, 64])
             with path.open("rb") as file:
                 for offset in range(0, path.stat().st_size, step):
-                    if random.random() < 0.5 and sync_file_range(file.fileno(), offset, step, SYNC_FILE_RANGE_WRITE_AND_WAIT):
-                        raise Undecided(f"cannot write pages of {path}: {os.strerror(ctypes.get_errno())}")
+                    if random.random() < 0.5 and sync_file_range(
+                        file.fileno(), offset, step, SYNC_FILE_RANGE_WRITE_AND_WAIT
+                    ):
+                        raise Undecided(
+                            f"cannot write pages of {path}: {os.strerror(ctypes.get_errno())}"
+                        )
 
     def commit_journal(self) -> None:
         """Makes all renames and deletions durable, but not the contents of files, as a sync by any other program does."""
@@ -101,7 +105,9 @@ class Disk:
     def cut(self) -> None:
         with self._control.open("r+b", buffering=0) as control:
             if os.fstat(control.fileno()).st_dev == self._image.stat().st_dev:
-                raise Undecided(f"{self.folder} is not mounted, so a cut would hit the machine's own disk")
+                raise Undecided(
+                    f"{self.folder} is not mounted, so a cut would hit the machine's own disk"
+                )
             control.write(UNSYNCED)
             fcntl.ioctl(control, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
 
@@ -113,12 +119,17 @@ class Disk:
         if found == UNSYNCED:
             _write_durably(self._control, SYNCED)
         elif found != SYNCED:
-            raise Undecided(f"the file system has lost synced data: {self._control} contains {found!r}")
+            raise Undecided(
+                f"the file system has lost synced data: {self._control} contains {found!r}"
+            )
         return found == SYNCED
 
     def _mount(self) -> None:
-        # Without noauto_da_alloc, ext4 makes up for a sync that is missing before a rename. Its periodic commits would hide others.
-        _run("mount", "-t", "ext4", "-o", "loop,noauto_da_alloc,commit=600", self._image, self.folder)
+        # Without noauto_da_alloc, ext4 makes up for a sync that is missing before a rename. Its
+        # periodic commits would hide others.
+        _run(
+            "mount", "-t", "ext4", "-o", "loop,noauto_da_alloc,commit=600", self._image, self.folder
+        )
 
 
 def _write_durably(path: Path, contents: bytes) -> None:

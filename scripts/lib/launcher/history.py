@@ -41,12 +41,16 @@ class History:
     def now(self) -> int:
         return time.monotonic_ns() - self._began
 
-    def put(self, client: int, endpoint: Endpoint, name: str, size: int = 0, is_read_back: bool = True) -> Response:
+    def put(
+        self, client: int, endpoint: Endpoint, name: str, size: int = 0, is_read_back: bool = True
+    ) -> Response:
         """Pads the value to `size` bytes. `read_last` skips the key unless it `is_read_back`."""
         key = self.prefix + name
         value = key.ljust(size, ".")
         body = {"key": encoded(key), "value": encoded(value)}
-        response = self.ask(client, endpoint, {"put": {"key": key, "value": value}}, "kv/put", body, lambda _: "put")
+        response = self.ask(
+            client, endpoint, {"put": {"key": key, "value": value}}, "kv/put", body, lambda _: "put"
+        )
         if answer := answer_of(response):
             self.acknowledged[key] = revision_of(answer)
             if is_read_back:
@@ -55,10 +59,24 @@ class History:
 
     def read_last(self, client: int, endpoint: Endpoint) -> Response:
         key = self._last_key
-        return self.ask(client, endpoint, {"read": {"keys": {"key": key}}}, "kv/range", {"key": encoded(key)}, _read)
+        return self.ask(
+            client,
+            endpoint,
+            {"read": {"keys": {"key": key}}},
+            "kv/range",
+            {"key": encoded(key)},
+            _read,
+        )
 
     def read_all(self, client: int, endpoint: Endpoint) -> Response:
-        return self.ask(client, endpoint, {"read": {"keys": {"prefix": self.prefix}}}, "kv/range", self.all_keys, _read)
+        return self.ask(
+            client,
+            endpoint,
+            {"read": {"keys": {"prefix": self.prefix}}},
+            "kv/range",
+            self.all_keys,
+            _read,
+        )
 
     def hash(self, client: int, endpoint: Endpoint, revision: int) -> Response:
         def reply(answer: Json) -> Json:
@@ -70,7 +88,14 @@ class History:
                 }
             }
 
-        return self.ask(client, endpoint, {"hash": {"revision": revision}}, "maintenance/hashkv", {"revision": revision}, reply)
+        return self.ask(
+            client,
+            endpoint,
+            {"hash": {"revision": revision}},
+            "maintenance/hashkv",
+            {"revision": revision},
+            reply,
+        )
 
     @property
     def all_keys(self) -> Json:
@@ -78,31 +103,70 @@ class History:
 
     def require_writes(self, who: str, found: Json, up_to: int | None = None) -> None:
         """Fails unless a read of all keys has each acknowledged write, with its revision. Only for values without padding."""
-        revisions = {pair["key"]: pair["mod_revision"] for pair in _read(found)["read"] if pair["key"] == pair["value"]}
-        lost = [key for key, revision in self.acknowledged.items() if revision <= (up_to or revision) and revisions.get(key) != revision]
+        revisions = {
+            pair["key"]: pair["mod_revision"]
+            for pair in _read(found)["read"]
+            if pair["key"] == pair["value"]
+        }
+        lost = [
+            key
+            for key, revision in self.acknowledged.items()
+            if revision <= (up_to or revision) and revisions.get(key) != revision
+        ]
         if lost:
-            raise Failure(f"{who} lacks {len(lost)} acknowledged writes, such as {lost[0]} of revision {self.acknowledged[lost[0]]}")
+            raise Failure(
+                f"{who} lacks {len(lost)} acknowledged writes, such as {lost[0]} of revision {self.acknowledged[lost[0]]}"
+            )
 
     def longest_pause(self, fault: Json) -> float:
         """The longest time without an acknowledged write, in seconds."""
-        ends = [record["end_ns"] for record in list(self.records) if "put" in record["request"] and "ok" in record["outcome"]]
+        ends = [
+            record["end_ns"]
+            for record in list(self.records)
+            if "put" in record["request"] and "ok" in record["outcome"]
+        ]
         return longest_gap(ends, fault["start_ns"], fault["end_ns"])[0] / 1e9
 
     def errors(self, fault: Json) -> Counter[str]:
-        during = (record["outcome"] for record in list(self.records) if fault["start_ns"] < record["end_ns"] < fault["end_ns"])
-        return Counter(error for outcome in during for kind, error in outcome.items() if kind != "ok")
+        during = (
+            record["outcome"]
+            for record in list(self.records)
+            if fault["start_ns"] < record["end_ns"] < fault["end_ns"]
+        )
+        return Counter(
+            error for outcome in during for kind, error in outcome.items() if kind != "ok"
+        )
 
-    def check(self, quorate: Path, folder: Path, has_other_writers: bool, has_older_release: bool = False) -> int:
+    def check(
+        self, quorate: Path, folder: Path, has_other_writers: bool, has_older_release: bool = False
+    ) -> int:
         """Runs the checkers of `quorate chaos`, saves their output as checks.txt in `folder`, and returns their exit code."""
         folder.mkdir(exist_ok=True)
-        settings = {"operations_min": OPERATIONS_MIN, "faults": self.faults, "strangers": has_other_writers, "older_release": has_older_release}
+        settings = {
+            "operations_min": OPERATIONS_MIN,
+            "faults": self.faults,
+            "strangers": has_other_writers,
+            "older_release": has_older_release,
+        }
         (folder / "settings.json").write_text(json.dumps(settings))
-        (folder / "history.jsonl").write_text("".join(f"{json.dumps(record)}\n" for record in self.records))
-        checked = subprocess.run([quorate, "chaos", "--again", folder], capture_output=True, text=True, check=False)
+        (folder / "history.jsonl").write_text(
+            "".join(f"{json.dumps(record)}\n" for record in self.records)
+        )
+        checked = subprocess.run(
+            [quorate, "chaos", "--again", folder], capture_output=True, text=True, check=False
+        )
         (folder / "checks.txt").write_text(checked.stdout + checked.stderr)
         return checked.returncode
 
-    def ask(self, client: int, endpoint: Endpoint, request: Json, method: str, body: Json, reply: Callable[[Json], object]) -> Response:
+    def ask(
+        self,
+        client: int,
+        endpoint: Endpoint,
+        request: Json,
+        method: str,
+        body: Json,
+        reply: Callable[[Json], object],
+    ) -> Response:
         """Calls `method` with `body`, and records the call as `request`. `reply` translates the answer for the checkers."""
         start_ns = self.now()
         response = endpoint.call(method, body)
@@ -116,14 +180,23 @@ class History:
         self.record(client, endpoint, start_ns, request, outcome)
         return response
 
-    def record(self, client: int, endpoint: Endpoint, start_ns: int, request: Json, outcome: Json) -> None:
-        record = {"client": client, "endpoint": endpoint.name, "start_ns": start_ns, "end_ns": self.now()}
+    def record(
+        self, client: int, endpoint: Endpoint, start_ns: int, request: Json, outcome: Json
+    ) -> None:
+        record = {
+            "client": client,
+            "endpoint": endpoint.name,
+            "start_ns": start_ns,
+            "end_ns": self.now(),
+        }
         self.records.append(record | {"request": request, "outcome": outcome})
 
 
 def answer_of(response: Response) -> Json | None:
     """The first message, unless it is an error. A stream has one message in each line, and reports errors with status 200."""
-    message = json.loads(response.text.partition("\n")[0]) if response.is_ok and response.text else {}
+    message = (
+        json.loads(response.text.partition("\n")[0]) if response.is_ok and response.text else {}
+    )
     answer: Json = message.get("result", message)
     return answer if "header" in answer else None
 
@@ -140,7 +213,9 @@ def revision_of(answer: Json) -> int:
 
 def key_value(found: Json) -> Json:
     texts: Json = {name: b64decode(found[name]).decode() for name in ["key", "value"]}
-    return texts | {name: int(found[name]) for name in ["create_revision", "mod_revision", "version"]}
+    return texts | {
+        name: int(found[name]) for name in ["create_revision", "mod_revision", "version"]
+    }
 
 
 def _read(answer: Json) -> Json:

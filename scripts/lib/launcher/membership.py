@@ -14,7 +14,12 @@ RETRY_SECONDS = 0.5
 
 
 def add(cluster: Cluster, node: Node, *, is_learner: bool) -> None:
-    _change(cluster, node, "add", lambda member: None if member else {"peerURLs": [node.peer_url], "isLearner": is_learner})
+    _change(
+        cluster,
+        node,
+        "add",
+        lambda member: None if member else {"peerURLs": [node.peer_url], "isLearner": is_learner},
+    )
 
 
 def promote(cluster: Cluster, node: Node) -> None:
@@ -33,16 +38,25 @@ def remove(cluster: Cluster, node: Node) -> None:
 
 def check(cluster: Cluster) -> None:
     """Fails unless each node lists exactly the nodes of the cluster, as voters."""
-    expected = sorted((node.name, [node.peer_url], [node.client_url], False) for node in cluster.nodes)
+    expected = sorted(
+        (node.name, [node.peer_url], [node.client_url], False) for node in cluster.nodes
+    )
     for node in cluster.nodes:
 
         def agrees(node: Node = node) -> bool:
             return expected == sorted(
-                (member.get("name", ""), member["peerURLs"], member.get("clientURLs", []), "isLearner" in member)
+                (
+                    member.get("name", ""),
+                    member["peerURLs"],
+                    member.get("clientURLs", []),
+                    "isLearner" in member,
+                )
                 for member in members(node) or []
             )
 
-        cluster.processes.wait_until(f"{node.name} lists the members {expected}", agrees, RETRY_SECONDS)
+        cluster.processes.wait_until(
+            f"{node.name} lists the members {expected}", agrees, RETRY_SECONDS
+        )
 
 
 def members(asked: Node) -> list[Any] | None:
@@ -51,7 +65,9 @@ def members(asked: Node) -> list[Any] | None:
     return None if response.is_outage else list(response.json()["members"])
 
 
-def _change(cluster: Cluster, node: Node, method: str, request_for: Callable[[Any], object]) -> None:
+def _change(
+    cluster: Cluster, node: Node, method: str, request_for: Callable[[Any], object]
+) -> None:
     """Repeats a call until the member's entry needs no request. etcd refuses changes for seconds after a restart."""
     asked = cluster.other_than(node)
     last = ""
@@ -61,11 +77,18 @@ def _change(cluster: Cluster, node: Node, method: str, request_for: Callable[[An
         listed = members(asked)
         if listed is None:
             return False
-        request = request_for(next((member for member in listed if node.peer_url in member["peerURLs"]), None))
+        request = request_for(
+            next((member for member in listed if node.peer_url in member["peerURLs"]), None)
+        )
         if request is None:
             return True
         response = asked.call(f"cluster/member/{method}", request)
         last = f"; the last response was {response}"
         return response.is_ok
 
-    cluster.processes.poll(f"`member {method}` of {node.name} succeeds", is_done, poll_seconds=RETRY_SECONDS, explain=lambda _: last)
+    cluster.processes.poll(
+        f"`member {method}` of {node.name} succeeds",
+        is_done,
+        poll_seconds=RETRY_SECONDS,
+        explain=lambda _: last,
+    )

@@ -26,7 +26,13 @@ class Minio:
         self._paused_until: float | None = None
         self._process = processes.add("minio")
         certs = processes.folder / "minio/certs"
-        self._process.command = [str(program), "server", "--quiet", f"--address={self._host}:{self._port}", f"--certs-dir={certs}"]
+        self._process.command = [
+            str(program),
+            "server",
+            "--quiet",
+            f"--address={self._host}:{self._port}",
+            f"--certs-dir={certs}",
+        ]
         self._process.command.append(str(self._objects))
         self._process.env = self.environment() | {
             "MINIO_ROOT_USER": USER,
@@ -40,13 +46,19 @@ class Minio:
     def start(self) -> None:
         self._process.start()
         client = Client(self._port, None, CALL_SECONDS_MAX, self._host)
-        self._processes.wait_until("MinIO is ready", lambda: client.call_once("GET", "/minio/health/cluster").is_ok)
+        self._processes.wait_until(
+            "MinIO is ready", lambda: client.call_once("GET", "/minio/health/cluster").is_ok
+        )
         # On a single drive, a bucket is a directory. The API for that would need a signature.
         (self._objects / BUCKET).mkdir()
 
     def environment(self) -> dict[str, str]:
         """This process's environment, changed so that a program reaches only this server."""
-        own = {name: value for name, value in os.environ.items() if not name.startswith(FOREIGN_VARIABLES)}
+        own = {
+            name: value
+            for name, value in os.environ.items()
+            if not name.startswith(FOREIGN_VARIABLES)
+        }
         return own | self.access() | {"NO_PROXY": self._host}
 
     def access(self) -> dict[str, str]:

@@ -30,5 +30,7 @@ def enter(flags: list[str], find_programs: Callable[[], Mapping[str, Path]] = di
     `find_programs` runs before the restart, while builds and downloads still have a network. It returns environment variables.
     """
     if os.environ.get(ENTERED) != str(os.getpid()):
-        variables = {name: str(path) for name, path in find_programs().items()} | {ENTERED: str(os.getpid())}
+        variables = {name: str(path) for name, path in find_programs().items()} | {
+            ENTERED: str(os.getpid())
+        }
         os.execvpe("unshare", [*python(flags), *sys.argv], os.environ | variables)

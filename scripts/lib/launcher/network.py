@@ -65,11 +65,17 @@ class Network:
 
     def __init__(self, processes: Processes, members: int = MEMBERS) -> None:
         _ip("link set lo up", f"address add {ROUTER}/32 dev lo")
-        for setting, value in [("ip_forward", "1"), ("conf/all/rp_filter", "0"), ("conf/default/rp_filter", "0")]:
+        for setting, value in [
+            ("ip_forward", "1"),
+            ("conf/all/rp_filter", "0"),
+            ("conf/default/rp_filter", "0"),
+        ]:
             with open(f"/proc/sys/net/ipv4/{setting}", "w") as file:
                 file.write(value)
         self._wire = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
-        fcntl.ioctl(self._wire, TUNSETIFF, struct.pack("16sH22x", WIRE.encode(), IFF_TUN_WITHOUT_HEADER))
+        fcntl.ioctl(
+            self._wire, TUNSETIFF, struct.pack("16sH22x", WIRE.encode(), IFF_TUN_WITHOUT_HEADER)
+        )
         _ip(f"link set {WIRE} up txqueuelen 10000", f"route add default dev {WIRE} table 100")
         self._namespaces = [self._add_namespace(member, processes) for member in range(members)]
         # By the addresses of source and destination, as in a packet.
@@ -82,7 +88,9 @@ class Network:
         return ["nsenter", f"--net={self._namespaces[member]}"]
 
     def impair(self, source: int, destination: int, flaw: Flaw) -> None:
-        self._links[socket.inet_aton(address(source)) + socket.inet_aton(address(destination))] = Link(flaw)
+        self._links[socket.inet_aton(address(source)) + socket.inet_aton(address(destination))] = (
+            Link(flaw)
+        )
         self._rules.append(f"iif to{source} to {address(destination)} lookup 100")
         _ip(f"rule add {self._rules[-1]}")
 
@@ -99,13 +107,20 @@ class Network:
     def _add_namespace(member: int, processes: Processes) -> str:
         holder = processes.start(f"namespace-{member}", "unshare", "--net", "sleep", "infinity")
         namespace = f"/proc/{holder.pid}/ns/net"
-        processes.wait_until("the namespace exists", lambda: os.readlink(namespace) != os.readlink("/proc/self/ns/net"))
+        processes.wait_until(
+            "the namespace exists",
+            lambda: os.readlink(namespace) != os.readlink("/proc/self/ns/net"),
+        )
         _ip(
             f"link add name to{member} type veth peer name eth0 netns {holder.pid}",
             f"link set to{member} up",
             f"route add {address(member)} dev to{member} src {ROUTER}",
         )
-        inside = [f"address add {address(member)}/32 dev eth0", "link set lo up", "link set eth0 up"]
+        inside = [
+            f"address add {address(member)}/32 dev eth0",
+            "link set lo up",
+            "link set eth0 up",
+        ]
         for command in [*inside, f"route add default via {ROUTER} dev eth0 onlink"]:
             output_of(["nsenter", f"--net={namespace}", "ip", *command.split()])
         return namespace

@@ -52,13 +52,24 @@ class Node:
     has_plain_peer_port: bool = False
 
     @staticmethod
-    def on_free_ports(name: str, processes: Processes, credentials: Credentials | None = None) -> "Node":
+    def on_free_ports(
+        name: str, processes: Processes, credentials: Credentials | None = None
+    ) -> "Node":
         """Can run beside the tests."""
         port = processes.reserve_port
-        return Node(processes.add(name), processes.folder / name, port(), port(), credentials, probe_port=port())
+        return Node(
+            processes.add(name),
+            processes.folder / name,
+            port(),
+            port(),
+            credentials,
+            probe_port=port(),
+        )
 
     @staticmethod
-    def on_fixed_ports(number: int, processes: Processes, credentials: Credentials | None = None, host: str = HOST) -> "Node":
+    def on_fixed_ports(
+        number: int, processes: Processes, credentials: Credentials | None = None, host: str = HOST
+    ) -> "Node":
         """Can start the data of an earlier run. Up to number 9, the ports are below the range for outgoing connections."""
         name = f"n{number}"
         port = 20079 + 1000 * number
@@ -74,7 +85,11 @@ class Node:
 
     @property
     def peer_url(self) -> str:
-        return f"http://{self.host}:{self.peer_port}" if self.has_plain_peer_port else self._url(self.peer_port)
+        return (
+            f"http://{self.host}:{self.peer_port}"
+            if self.has_plain_peer_port
+            else self._url(self.peer_port)
+        )
 
     @property
     def flags(self) -> Flags:
@@ -91,14 +106,21 @@ class Node:
         return flags
 
     def client(self) -> Client:
-        return Client(self.client_port, self.credentials.context if self.credentials else None, self.call_seconds_max, self.host)
+        return Client(
+            self.client_port,
+            self.credentials.context if self.credentials else None,
+            self.call_seconds_max,
+            self.host,
+        )
 
     def call(self, method: str, request: object) -> Response:
         return self.client().call_once("POST", f"/v3/{method}", request)
 
     def put(self, key: str, size: int = 10) -> Response:
         """Writes `size` random bytes, which cannot be compressed."""
-        return self.call("kv/put", {"key": encoded(key), "value": b64encode(os.urandom(size)).decode()})
+        return self.call(
+            "kv/put", {"key": encoded(key), "value": b64encode(os.urandom(size)).decode()}
+        )
 
     def must_put(self, key: str, size: int = 10) -> None:
         if not (response := self.put(key, size)).is_ok:
@@ -108,17 +130,26 @@ class Node:
         return f"{int(self.call('maintenance/status', {}).json()['header']['member_id']):x}"
 
     def metric(self, name: str, label: str = "") -> float:
-        return Client(self.probe_port or self.client_port, None, self.call_seconds_max, self.host).metric(name, label)
+        return Client(
+            self.probe_port or self.client_port, None, self.call_seconds_max, self.host
+        ).metric(name, label)
 
     def is_ready(self) -> bool:
         """Whether it passes its probe or, if it has none, answers a linearizable read."""
         if self.probe_port:
-            return Client(self.probe_port, None, self.call_seconds_max, self.host).call_once("GET", "/readyz").is_ok
+            return (
+                Client(self.probe_port, None, self.call_seconds_max, self.host)
+                .call_once("GET", "/readyz")
+                .is_ok
+            )
         return self.call("kv/range", {"key": "AA=="}).is_ok
 
     def is_leader(self) -> bool:
         response = self.call("maintenance/status", {})
-        return not response.is_outage and response.json().get("leader") == response.json()["header"]["member_id"]
+        return (
+            not response.is_outage
+            and response.json().get("leader") == response.json()["header"]["member_id"]
+        )
 
     def _url(self, port: int) -> str:
         return f"{'https' if self.credentials else 'http'}://{self.host}:{port}"

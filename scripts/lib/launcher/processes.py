@@ -48,7 +48,9 @@ def say(text: str) -> None:
 
 def output_of(command: Sequence[str | Path], env: dict[str, str] | None = None) -> str:
     """Runs a program that must succeed, and returns all that it printed."""
-    done = subprocess.run(command, env=env, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False)
+    done = subprocess.run(
+        command, env=env, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False
+    )
     if done.returncode != 0:
         raise Failure(f"{' '.join(map(str, command))} failed:\n{done.stdout}")
     return done.stdout
@@ -95,11 +97,17 @@ class Process:
         return self._child.poll() if self._child else None
 
     def last_lines(self) -> str:
-        return "\n".join(self.log.read_text(errors="replace").splitlines()[-10:]) if self._child else ""
+        return (
+            "\n".join(self.log.read_text(errors="replace").splitlines()[-10:])
+            if self._child
+            else ""
+        )
 
     def start(self) -> None:
         with self.log.open("ab") as log:
-            self._child = subprocess.Popen(self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self.env)
+            self._child = subprocess.Popen(
+                self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self.env
+            )
         self.may_exit = False
 
     def send(self, number: signal.Signals) -> None:
@@ -128,7 +136,9 @@ class Process:
         if self.may_exit or self._child is None or self._child.poll() is None:
             return
         if not self.is_supervised or self.restarts == RESTARTS_MAX:
-            raise Failure(f"{self.name} exited with code {self._child.returncode}:\n{self.last_lines()}")
+            raise Failure(
+                f"{self.name} exited with code {self._child.returncode}:\n{self.last_lines()}"
+            )
         say(f"  {self.name} exited, and is started again")
         self.restarts += 1
         self.start()
@@ -175,7 +185,11 @@ class Processes:
         raise Failure(f"no port is free between {PORTS.start} and {PORTS.stop}")
 
     def wait_until(
-        self, what: str, is_true: Callable[[], bool], poll_seconds: float = POLL_SECONDS, seconds_max: float = WAIT_SECONDS_MAX
+        self,
+        what: str,
+        is_true: Callable[[], bool],
+        poll_seconds: float = POLL_SECONDS,
+        seconds_max: float = WAIT_SECONDS_MAX,
     ) -> None:
         self.poll(what, is_true, bool, poll_seconds, seconds_max)
 
@@ -192,7 +206,9 @@ class Processes:
         deadline = time.monotonic() + seconds_max
         while not is_final(answer := ask()):
             if time.monotonic() > deadline:
-                raise Stuck(f"timed out after {seconds_max} s waiting until {what}{explain(answer)}")
+                raise Stuck(
+                    f"timed out after {seconds_max} s waiting until {what}{explain(answer)}"
+                )
             self.sleep(poll_seconds)
         return answer
 
@@ -235,12 +251,16 @@ def exit_on_signals() -> None:
 @contextmanager
 def temporary_folder(name: str, parent: Path | None = None) -> Iterator[Path]:
     # /tmp may be in memory, where a sync costs nothing.
-    with tempfile.TemporaryDirectory(prefix=f"quorate-{name}.", dir=parent or os.environ.get("TMPDIR") or "/var/tmp") as folder:
+    with tempfile.TemporaryDirectory(
+        prefix=f"quorate-{name}.", dir=parent or os.environ.get("TMPDIR") or "/var/tmp"
+    ) as folder:
         yield Path(folder).resolve()
 
 
 @contextmanager
-def temporary_processes(name: str, env: Mapping[str, str] = os.environ, logs: Path | None = None) -> Iterator[Processes]:
+def temporary_processes(
+    name: str, env: Mapping[str, str] = os.environ, logs: Path | None = None
+) -> Iterator[Processes]:
     """Leaves neither programs nor files behind, except for copies of the logs in `logs`."""
     with temporary_folder(name) as folder, closing(Processes(folder, env)) as processes:
         try:

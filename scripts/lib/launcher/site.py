@@ -20,9 +20,16 @@ class Site(Cluster):
 
     call_seconds_max: float = CALL_SECONDS_MAX
 
-    def __init__(self, processes: Processes, node_command: list[str], names: list[str], network: Network | None = None) -> None:
+    def __init__(
+        self,
+        processes: Processes,
+        node_command: list[str],
+        names: list[str],
+        network: Network | None = None,
+    ) -> None:
         super().__init__(processes, node_command, [])
-        # For later starts: the flags of all nodes, further flags of single nodes, and prefixes of their commands.
+        # For later starts: the flags of all nodes, further flags of single nodes, and prefixes of
+        # their commands.
         self.flags: Flags = {}
         self.own_flags: dict[Node, Flags] = {}
         self.wrappers: dict[Node, list[str]] = {}
@@ -34,7 +41,14 @@ class Site(Cluster):
     def add(self, name: str) -> Node:
         if self._network:
             member = len(self.nodes)
-            node = Node(self.processes.add(name), self.processes.folder / name, CLIENT_PORT, PEER_PORT, None, address(member))
+            node = Node(
+                self.processes.add(name),
+                self.processes.folder / name,
+                CLIENT_PORT,
+                PEER_PORT,
+                None,
+                address(member),
+            )
             self.wrappers[node] = self._network.enter(member)
         else:
             node = Node.on_free_ports(name, self.processes)
@@ -50,10 +64,16 @@ class Site(Cluster):
         leader = self.leader()
         return [node for node in self.nodes if node is not leader]
 
-    def answer(self, node: Node, method: str, request: object, is_final: Callable[[Response], bool]) -> Any:
+    def answer(
+        self, node: Node, method: str, request: object, is_final: Callable[[Response], bool]
+    ) -> Any:
         """Makes a call that must succeed. Repeats it during a start or an election, except after an error that `is_final`."""
         what = f"{node.name} answers {method}"
-        response = self.poll(what, lambda: node.call(method, request), lambda response: not response.is_outage or is_final(response))
+        response = self.poll(
+            what,
+            lambda: node.call(method, request),
+            lambda response: not response.is_outage or is_final(response),
+        )
         if not response.is_ok:
             raise Failure(f"{what} with {response}")
         return response.json()

@@ -60,7 +60,9 @@ def conclude(drill: Callable[[Report], None]) -> Verdict:
     headline, _, evidence = reason.strip().partition("\n")
     if evidence:
         print(f"{headline}\n{evidence}")
-    print(*report.summary, f"{verdict.name}: {headline.removesuffix(':')}", *report.footer, sep="\n")
+    print(
+        *report.summary, f"{verdict.name}: {headline.removesuffix(':')}", *report.footer, sep="\n"
+    )
     return verdict
 
 
@@ -78,7 +80,9 @@ def _judge(drill: Callable[[Report], None], report: Report) -> tuple[Verdict, st
     return Verdict.PASSED, "all checks succeeded."
 
 
-def exit_code(run: Callable[[], int | None], error_label: str = "FAILED", error_code: int = Verdict.FAILED) -> int:
+def exit_code(
+    run: Callable[[], int | None], error_label: str = "FAILED", error_code: int = Verdict.FAILED
+) -> int:
     """Like `conclude`, for a script that prints its own results. `run` may return an exit code."""
     exit_on_signals()
     try:
@@ -90,4 +94,6 @@ def exit_code(run: Callable[[], int | None], error_label: str = "FAILED", error_
 
 def table(rows: list[list[str]]) -> str:
     """A Markdown table, with the first row as its heading."""
-    return "\n".join(f"| {' | '.join(row)} |" for row in [rows[0], ["---"] * len(rows[0]), *rows[1:]])
+    return "\n".join(
+        f"| {' | '.join(row)} |" for row in [rows[0], ["---"] * len(rows[0]), *rows[1:]]
+    )

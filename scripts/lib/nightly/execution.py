@@ -18,7 +18,10 @@ STEP_SECONDS_MAX = 3600
 PROGRESS_SECONDS = 60
 COUNTS = re.compile(r"^\s*(\d+) \w+, \d+ failed", re.MULTILINE)
 # The lines in which the simulation, nextest and the drills name a failure.
-FAILURE = re.compile(r"^(?:seed \d+: |\S+\.json: | +(?:FAIL|TIMEOUT|SIG[A-Z]+) \[|FAILED|UNDECIDED|[Ee]rror: |\[\d+ left\] .*FAILED$).*", re.MULTILINE)
+FAILURE = re.compile(
+    r"^(?:seed \d+: |\S+\.json: | +(?:FAIL|TIMEOUT|SIG[A-Z]+) \[|FAILED|UNDECIDED|[Ee]rror: |\[\d+ left\] .*FAILED$).*",
+    re.MULTILINE,
+)
 LINE_LENGTH_MAX = 200
 
 
@@ -46,7 +49,12 @@ def read_result(step: Step, log: Path, problem: str | None, seconds: float) -> R
     if not problem:
         return Result(step.name, amount, seconds, [])
     details = dict.fromkeys(line.strip()[:LINE_LENGTH_MAX] for line in FAILURE.findall(output))
-    return Result(step.name, amount, seconds, [f"step {step.name} {problem}; see {os.path.relpath(log, ROOT)}", *details])
+    return Result(
+        step.name,
+        amount,
+        seconds,
+        [f"step {step.name} {problem}; see {os.path.relpath(log, ROOT)}", *details],
+    )
 
 
 def _run(step: Step, log: Path, title: str) -> str | None:

@@ -57,7 +57,9 @@ def _lock() -> Iterator[None]:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise Failure(f"another nightly run, or a process that it started, still has {lock.name} open") from None
+            raise Failure(
+                f"another nightly run, or a process that it started, still has {lock.name} open"
+            ) from None
         os.set_inheritable(lock.fileno(), True)
         yield
 
@@ -84,11 +86,15 @@ def _resumed(args: argparse.Namespace) -> Journal:
     try:
         run = journal.load(JOURNAL)
     except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
-        raise Failure(f"cannot read {JOURNAL} ({error!r}): begin a new run without --resume") from None
+        raise Failure(
+            f"cannot read {JOURNAL} ({error!r}): begin a new run without --resume"
+        ) from None
     if run.code != _code():
         raise Failure("the code has changed since the last run: begin a new one without --resume")
     if args.seed not in (None, run.seed) or args.plant not in (None, run.plant):
-        raise Failure("--seed or --plant differs from the last run: leave them out, or begin a new run without --resume")
+        raise Failure(
+            "--seed or --plant differs from the last run: leave them out, or begin a new run without --resume"
+        )
     run.budget_seconds = args.budget or run.budget_seconds
     wanted = args.sections or ([section.name for section in SECTIONS] if args.complete else [])
     run.sections = {name: Record() for name in wanted} | run.sections
@@ -97,7 +103,12 @@ def _resumed(args: argparse.Namespace) -> Journal:
 
 def _check_mistake(name: str) -> None:
     """A misspelled name would fail the run, which looks as if the mistake had been found."""
-    trial = subprocess.run([SIMULATION, "run", "0", "--seconds", "0", "--json", "--plant", name], capture_output=True, text=True, check=False)
+    trial = subprocess.run(
+        [SIMULATION, "run", "0", "--seconds", "0", "--json", "--plant", name],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     if not trial.stdout:
         raise Failure(f"--plant: {trial.stderr.partition(os.linesep)[0]}")
 
@@ -112,7 +123,9 @@ def _new(args: argparse.Namespace) -> Journal:
     FOLDER.mkdir()
     seed = secrets.randbits(31) if args.seed is None else args.seed
     names = args.sections or [section.name for section in SECTIONS]
-    return Journal(_code(), seed, args.plant, args.budget or BUDGET_SECONDS, {name: Record() for name in names})
+    return Journal(
+        _code(), seed, args.plant, args.budget or BUDGET_SECONDS, {name: Record() for name in names}
+    )
 
 
 def _code() -> str:
@@ -123,22 +136,45 @@ def _code() -> str:
             while block := file.read(1 << 20):
                 digest.update(block)
     for command in ["git rev-parse HEAD", "git diff HEAD"]:
-        digest.update(subprocess.run(command, shell=True, cwd=ROOT, capture_output=True, check=False).stdout)
+        digest.update(
+            subprocess.run(command, shell=True, cwd=ROOT, capture_output=True, check=False).stdout
+        )
     return digest.hexdigest()
 
 
 def _parse() -> argparse.Namespace:
     listed = "".join(f"\n  {section.name:15} {section.description}" for section in SECTIONS)
     parser = argparse.ArgumentParser(
-        prog="scripts/test nightly", description=DESCRIPTION, epilog=f"sections:{listed}", formatter_class=argparse.RawDescriptionHelpFormatter
+        prog="scripts/test nightly",
+        description=DESCRIPTION,
+        epilog=f"sections:{listed}",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    add("sections", nargs="*", metavar="SECTION", type=one_of([section.name for section in SECTIONS]), help="run only these sections (default: all)")
+    add(
+        "sections",
+        nargs="*",
+        metavar="SECTION",
+        type=one_of([section.name for section in SECTIONS]),
+        help="run only these sections (default: all)",
+    )
     add("--budget", type=budget, metavar="TIME", help="such as 90s, 20m or 1h30m (default: 2h)")
     add("--seed", type=int, metavar="N", help="repeats the choices of a run (default: random)")
-    add("--resume", action="store_true", help="continue the last run of this code; finished steps keep their results")
-    add("--complete", action="store_true", help="run every test and drill of the fixed lists, even beyond the budget")
-    add("--plant", metavar="NAME", help="enable a mistake of tests/planted in the sections sim…; such a run never passes")
+    add(
+        "--resume",
+        action="store_true",
+        help="continue the last run of this code; finished steps keep their results",
+    )
+    add(
+        "--complete",
+        action="store_true",
+        help="run every test and drill of the fixed lists, even beyond the budget",
+    )
+    add(
+        "--plant",
+        metavar="NAME",
+        help="enable a mistake of tests/planted in the sections sim…; such a run never passes",
+    )
     return parser.parse_intermixed_args()
 
 
@@ -146,8 +182,12 @@ def budget(text: str) -> int:
     """Returns seconds."""
     compact = text.replace(" ", "").lower().replace("min", "m")
     if not re.fullmatch(r"([0-9]{1,6}[hms]){1,3}", compact):
-        raise argparse.ArgumentTypeError(f"{text!r} is not a time with units, such as 90s, 20m or 1h30m")
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not a time with units, such as 90s, 20m or 1h30m"
+        )
     seconds = sum(int(number) * UNITS[unit] for number, unit in re.findall(r"(\d+)(\w)", compact))
     if not 1 <= seconds <= BUDGET_SECONDS_MAX:
-        raise argparse.ArgumentTypeError(f"{text!r} is not between 1s and {BUDGET_SECONDS_MAX // 3600}h")
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not between 1s and {BUDGET_SECONDS_MAX // 3600}h"
+        )
     return seconds

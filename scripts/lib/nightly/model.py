@@ -14,7 +14,8 @@ class Step:
     name: str
     command: Sequence[str | Path]
     env: Mapping[str, str] = field(default_factory=dict)
-    # How many of the section's units the step runs. With `None`, the command prints a line that begins with "N UNIT, M failed".
+    # How many of the section's units the step runs. With `None`, the command prints a line that
+    # begins with "N UNIT, M failed".
     amount: int | None = 1
 
 
@@ -43,7 +44,8 @@ class Section:
     unit: str
     # Returns a list if the section has a fixed amount of work, and otherwise an endless iterator.
     steps: Callable[[Context], Iterable[Step]]
-    # A command that builds or installs what the steps need. Its time does not count against the budget.
+    # A command that builds or installs what the steps need. Its time does not count against the
+    # budget.
     preparation: Sequence[str] = ()
 
 

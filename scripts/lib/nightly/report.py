@@ -10,7 +10,11 @@ def verdict(journal: Journal) -> Verdict:
     records = journal.sections.values()
     if any(record.failures for record in records):
         return Verdict.FAILED
-    return Verdict.PASSED if all(record.results for record in records) and not journal.plant else Verdict.UNDECIDED
+    return (
+        Verdict.PASSED
+        if all(record.results for record in records) and not journal.plant
+        else Verdict.UNDECIDED
+    )
 
 
 def table(journal: Journal, sections: list[Section]) -> str:
@@ -22,7 +26,11 @@ def table(journal: Journal, sections: list[Section]) -> str:
 
 
 def failures(journal: Journal) -> str:
-    return "".join(f"\n{name}: {failure}" for name, record in journal.sections.items() for failure in record.failures)
+    return "".join(
+        f"\n{name}: {failure}"
+        for name, record in journal.sections.items()
+        for failure in record.failures
+    )
 
 
 def conclusion(journal: Journal) -> str:
@@ -48,4 +56,9 @@ def duration(seconds: float) -> str:
 def _row(section: Section, record: Record) -> list[str]:
     ran = f"{record.amount} of {record.total}" if record.total else str(record.amount)
     result = "passed" if record.results else "NOT RUN"
-    return [section.name, f"{ran} {section.unit}", duration(record.seconds), "FAILED" if record.failures else result]
+    return [
+        section.name,
+        f"{ran} {section.unit}",
+        duration(record.seconds),
+        "FAILED" if record.failures else result,
+    ]

@@ -18,7 +18,8 @@ PREPARATION = "preparation"
 class Schedule:
     journal: Journal
     folder: Path
-    # If true, sections with a fixed list of steps ignore the budget, and every other section runs at least one step.
+    # If true, sections with a fixed list of steps ignore the budget, and every other section runs
+    # at least one step.
     is_complete: bool
     execute: Callable[[Context, Step], Result]
     save: Callable[[], None]
@@ -27,12 +28,18 @@ class Schedule:
         for index, section in enumerate(sections):
             used = sum(self.journal.sections[earlier.name].seconds for earlier in sections[:index])
             minutes = sum(later.minutes for later in sections[index:])
-            self._run_section(section, (self.journal.budget_seconds - used) * section.minutes / minutes)
+            self._run_section(
+                section, (self.journal.budget_seconds - used) * section.minutes / minutes
+            )
 
     def _run_section(self, section: Section, share_seconds: float) -> None:
         record = self.journal.sections[section.name]
         context = Context(
-            section.name, self.journal.seed, self.folder / section.name, self.journal.plant, lambda: share_seconds - record.seconds
+            section.name,
+            self.journal.seed,
+            self.folder / section.name,
+            self.journal.plant,
+            lambda: share_seconds - record.seconds,
         )
         steps = section.steps(context)
         if isinstance(steps, list):
@@ -50,7 +57,8 @@ class Schedule:
             result = self.execute(context, step)
             record.results.append(result)
             self.save()
-            # A command that cannot run fails at once, and an endless section would repeat it thousands of times.
+            # A command that cannot run fails at once, and an endless section would repeat it
+            # thousands of times.
             if result.failures and not result.amount and not isinstance(steps, list):
                 break
 

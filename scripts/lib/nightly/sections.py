@@ -29,7 +29,9 @@ CORES = os.cpu_count() or 1
 STEP_SECONDS_MAX = 300
 TESTS_PER_STEP = 8
 # A shell expression for the program of the latest release, which is built on first use.
-EARLIER_BINARY = f'"${{AGAINST_BINARY:-$(. scripts/lib-cluster.sh && binary_of {EARLIER_RELEASE} ci)}}"'
+EARLIER_BINARY = (
+    f'"${{AGAINST_BINARY:-$(. scripts/lib-cluster.sh && binary_of {EARLIER_RELEASE} ci)}}"'
+)
 BUILD_EARLIER = ["bash", "-c", f"test -x {EARLIER_BINARY}"]
 INSTALL_CLIENTS = ["scripts/lib/outages/programs/install"]
 CHECK_MACOS = ["scripts/lib/nightly/macos"]
@@ -50,7 +52,10 @@ def _workers(context: Context, index: int) -> dict[str, str]:
 def _out(context: Context, step: str) -> list[str | Path]:
     """Drills refuse a folder that is not empty, and an interrupted step leaves one."""
     folder = context.folder / step
-    return ["--out", next(path for attempt in count(1) if not (path := folder / str(attempt)).exists())]
+    return [
+        "--out",
+        next(path for attempt in count(1) if not (path := folder / str(attempt)).exists()),
+    ]
 
 
 def _time_limit(context: Context) -> str:
@@ -84,15 +89,31 @@ def _listed_tests(section: str) -> Callable[[Context], list[Step]]:
     """The tests that tests/sections.txt assigns to a section."""
 
     def steps(context: Context) -> list[Step]:
-        command = ["cargo", "nextest", "list", *NEXTEST, *_runner(section), "--message-format", "json", "--cargo-quiet"]
+        command = [
+            "cargo",
+            "nextest",
+            "list",
+            *NEXTEST,
+            *_runner(section),
+            "--message-format",
+            "json",
+            "--cargo-quiet",
+        ]
         listing = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=False)
         suites = json.loads(listing.stdout)["rust-suites"] if listing.returncode == 0 else {}
-        tests = [f"(binary_id(={binary}) & test(={test}))" for binary, suite in suites.items() for test in suite["testcases"]]
+        tests = [
+            f"(binary_id(={binary}) & test(={test}))"
+            for binary, suite in suites.items()
+            for test in suite["testcases"]
+        ]
         if not tests:
             raise Failure(f"cannot list the tests of the section {section}")
         batches = batches_of(_shuffled(context, tests))
         options = [*_runner(section), "--test-threads", str(2 * CORES)]
-        return [Step(str(index), _nextest(" | ".join(batch), *options), amount=len(batch)) for index, batch in enumerate(batches)]
+        return [
+            Step(str(index), _nextest(" | ".join(batch), *options), amount=len(batch))
+            for index, batch in enumerate(batches)
+        ]
 
     return steps
 
@@ -101,15 +122,30 @@ def _larger_tests(context: Context) -> list[Step]:
     seed = str(context.seed("tests"))
     tests = {
         "archive": ("package(kv-archive) & binary(simulation)", {"QUORATE_ARCHIVE_SEEDS": "100"}),
-        "bit-flips": ("package(kv-store) & binary(it) & test(/^damage::/)", {"QUORATE_FLIPS": "1000"}),
-        "disk-space": ("package(kv-store) & binary(it) & test(/^space::/)", {"QUORATE_SOAK_SECONDS": "60", "QUORATE_SEED": seed}),
-        "churn": ("binary(system) & test(/^churn::/)", {"QUORATE_CHURN": "30", "QUORATE_CHURN_SEED": seed}),
+        "bit-flips": (
+            "package(kv-store) & binary(it) & test(/^damage::/)",
+            {"QUORATE_FLIPS": "1000"},
+        ),
+        "disk-space": (
+            "package(kv-store) & binary(it) & test(/^space::/)",
+            {"QUORATE_SOAK_SECONDS": "60", "QUORATE_SEED": seed},
+        ),
+        "churn": (
+            "binary(system) & test(/^churn::/)",
+            {"QUORATE_CHURN": "30", "QUORATE_CHURN_SEED": seed},
+        ),
         "check-perf": ("binary(system) & test(/^etcdctl::check/)", {"QUORATE_CHECK_PERF": "1"}),
-        "openapi": ("binary(system) & test(/^surface::openapi/)", {"QUORATE_OPENAPI_CASES": "30", "QUORATE_OPENAPI_SEED": seed}),
+        "openapi": (
+            "binary(system) & test(/^surface::openapi/)",
+            {"QUORATE_OPENAPI_CASES": "30", "QUORATE_OPENAPI_SEED": seed},
+        ),
         "checkers": ("package(quorate-checkers) & test(two_million_operations)", {}),
     }
     options = ["--profile", "nightly", "--run-ignored", "all"]
-    steps = {name: Step(name, _nextest(filterset, *options), variables) for name, (filterset, variables) in tests.items()}
+    steps = {
+        name: Step(name, _nextest(filterset, *options), variables)
+        for name, (filterset, variables) in tests.items()
+    }
     steps["later-etcd"] = Step("later-etcd", ["scripts/test", "later-etcd"])
     return [steps[name] for name in _shuffled(context, steps)]
 
@@ -117,12 +153,22 @@ def _larger_tests(context: Context) -> list[Step]:
 def _open_plans(context: Context) -> list[Step]:
     """Without an open plan, the step replays a folder that has none, so that the section counts as run."""
     folder = ROOT / "tests/sim/regressions/open"
-    return [Step("replay", [SIMULATION, "replay", folder if any(folder.glob("*.json")) else context.folder], amount=None)]
+    return [
+        Step(
+            "replay",
+            [SIMULATION, "replay", folder if any(folder.glob("*.json")) else context.folder],
+            amount=None,
+        )
+    ]
 
 
 def _outages(context: Context) -> list[Step]:
     return [
-        Step(name, ["scripts/chaos/outages", "--faults", name, *_out(context, name)], _workers(context, index))
+        Step(
+            name,
+            ["scripts/chaos/outages", "--faults", name, *_out(context, name)],
+            _workers(context, index),
+        )
         for index, name in enumerate(_shuffled(context, FAULTS))
     ]
 
@@ -130,39 +176,79 @@ def _outages(context: Context) -> list[Step]:
 def _clients(context: Context) -> list[Step]:
     """A step runs one outage in all setups."""
     return [
-        Step(name, ["scripts/chaos/outages", "--clients", name, *_out(context, name)], _workers(context, index))
+        Step(
+            name,
+            ["scripts/chaos/outages", "--clients", name, *_out(context, name)],
+            _workers(context, index),
+        )
         for index, name in enumerate(_shuffled(context, OUTAGES))
     ]
 
 
 def _failover(context: Context) -> list[Step]:
     steps = []
-    for index, name in enumerate(_shuffled(context, (f"{drill}.{source}" for drill in DRILLS for source in SOURCES))):
+    for index, name in enumerate(
+        _shuffled(context, (f"{drill}.{source}" for drill in DRILLS for source in SOURCES))
+    ):
         drill, source = name.split(".")
-        options = ["--drills", drill, "--rounds", "1", "--source", source, "--seed", str(context.seed(name))]
-        steps.append(Step(name, ["scripts/chaos/failover", *options, *_out(context, name)], _workers(context, index)))
+        options = [
+            "--drills",
+            drill,
+            "--rounds",
+            "1",
+            "--source",
+            source,
+            "--seed",
+            str(context.seed(name)),
+        ]
+        steps.append(
+            Step(
+                name,
+                ["scripts/chaos/failover", *options, *_out(context, name)],
+                _workers(context, index),
+            )
+        )
     return steps
 
 
 def _runbooks(context: Context) -> list[Step]:
     names = (runbook.name for runbook in book.read() if runbook.heading not in NOT_PROVOKED)
     return [
-        Step(name, ["scripts/chaos/runbooks", "--only", name, *_out(context, name)], _workers(context, index))
+        Step(
+            name,
+            ["scripts/chaos/runbooks", "--only", name, *_out(context, name)],
+            _workers(context, index),
+        )
         for index, name in enumerate(_shuffled(context, names))
     ]
 
 
 def _kubernetes(context: Context) -> list[Step]:
-    runs = {"short": ["--short"], "quorate": ["--stores", "quorate"], "balancer": ["--stores", "balancer"]}
-    return [Step(name, ["scripts/kubernetes", *options], _workers(context, index)) for index, (name, options) in enumerate(runs.items())]
+    runs = {
+        "short": ["--short"],
+        "quorate": ["--stores", "quorate"],
+        "balancer": ["--stores", "balancer"],
+    }
+    return [
+        Step(name, ["scripts/kubernetes", *options], _workers(context, index))
+        for index, (name, options) in enumerate(runs.items())
+    ]
 
 
 def _chart(context: Context) -> list[Step]:
-    return [Step(name, ["bash", "-c", f"AGAINST_BINARY={EARLIER_BINARY} exec scripts/chart-trial {name}"]) for name in _shuffled(context, SCENARIOS)]
+    return [
+        Step(
+            name, ["bash", "-c", f"AGAINST_BINARY={EARLIER_BINARY} exec scripts/chart-trial {name}"]
+        )
+        for name in _shuffled(context, SCENARIOS)
+    ]
 
 
 def _arm64(_context: Context) -> list[Step]:
-    return [Step(name, ["scripts/lib/nightly/arm64", name]) for name in ["demo", "formats", "log", "store"]]
+    return [
+        Step(name, ["scripts/lib/nightly/arm64", name])
+        for name in ["demo", "formats", "log", "store"]
+    ]
 
 
 def _macos(_context: Context) -> list[Step]:
@@ -171,11 +257,17 @@ def _macos(_context: Context) -> list[Step]:
 
 
 def _fuzzing(context: Context) -> list[Step]:
-    targets = _shuffled(context, (path.name for path in (ROOT / "tests/fuzzing/fuzz/corpus").iterdir()))
+    targets = _shuffled(
+        context, (path.name for path in (ROOT / "tests/fuzzing/fuzz/corpus").iterdir())
+    )
     # A fifth of the time is left for starting the targets.
     seconds = str(max(1, int(0.8 * context.seconds_left() / len(targets))))
     return [
-        Step(name, ["scripts/fuzz", name, "--seconds", seconds], {"PROPTEST_RNG_SEED": str(context.seed(name)), "TEST_PROFILE": "ci"})
+        Step(
+            name,
+            ["scripts/fuzz", name, "--seconds", seconds],
+            {"PROPTEST_RNG_SEED": str(context.seed(name)), "TEST_PROFILE": "ci"},
+        )
         for name in targets
     ]
 
@@ -190,8 +282,15 @@ def _etcd(context: Context) -> Iterator[Step]:
     sequences = 100
     for index in count():
         variables = {"QUORATE_SEED": str(context.seed(index)), "QUORATE_SEQUENCES": str(sequences)}
-        test = _nextest("package(kv-node-tests) & test(the_same_answers_as_etcd)", "--profile", "nightly")
-        yield Step(str(index), ["bash", "-c", 'ETCD=${ETCD:-$(scripts/oracle 3.5)/etcd} exec "$@"', "bash", *test], variables, sequences)
+        test = _nextest(
+            "package(kv-node-tests) & test(the_same_answers_as_etcd)", "--profile", "nightly"
+        )
+        yield Step(
+            str(index),
+            ["bash", "-c", 'ETCD=${ETCD:-$(scripts/oracle 3.5)/etcd} exec "$@"', "bash", *test],
+            variables,
+            sequences,
+        )
 
 
 def _upgrade(context: Context) -> Iterator[Step]:
@@ -203,15 +302,30 @@ def _upgrade(context: Context) -> Iterator[Step]:
 
 def _chaos(context: Context) -> Iterator[Step]:
     # An odd number, so that each runs with both numbers of worker threads in turn.
-    runs = [["soak", "--seconds", "45"], ["lose-cluster"], ["soak", "--seconds", "45", "--diagnosis"]]
+    runs = [
+        ["soak", "--seconds", "45"],
+        ["lose-cluster"],
+        ["soak", "--seconds", "45", "--diagnosis"],
+    ]
     for index in count():
         script, *options = runs[index % len(runs)]
         options += ["--seed", str(context.seed(index))]
-        yield Step(f"{index}-{script}", [f"scripts/chaos/{script}", *options, *_out(context, str(index))], _workers(context, index))
+        yield Step(
+            f"{index}-{script}",
+            [f"scripts/chaos/{script}", *options, *_out(context, str(index))],
+            _workers(context, index),
+        )
 
 
 def _frontend(context: Context) -> list[Step]:
-    faults = ["kill-webapp", "pause-webapp", "add-webapp", "remove-webapp", "kill-balancer", "restart-balancer"]
+    faults = [
+        "kill-webapp",
+        "pause-webapp",
+        "add-webapp",
+        "remove-webapp",
+        "kill-balancer",
+        "restart-balancer",
+    ]
     steps = []
     for index, name in enumerate(_shuffled(context, faults)):
         options = ["--rounds", "3", "--seed", str(context.seed(name)), *_out(context, name)]
@@ -222,8 +336,16 @@ def _frontend(context: Context) -> list[Step]:
 def _power_cuts(context: Context) -> Iterator[Step]:
     cuts = 9
     for index in count():
-        options = ["--rounds", str(cuts), "--seed", str(context.seed(index)), *_out(context, str(index))]
-        yield Step(str(index), ["scripts/chaos/power-cut", *options], _workers(context, index), cuts)
+        options = [
+            "--rounds",
+            str(cuts),
+            "--seed",
+            str(context.seed(index)),
+            *_out(context, str(index)),
+        ]
+        yield Step(
+            str(index), ["scripts/chaos/power-cut", *options], _workers(context, index), cuts
+        )
 
 
 def _disk(context: Context) -> Iterator[Step]:
@@ -231,9 +353,20 @@ def _disk(context: Context) -> Iterator[Step]:
     for index in count():
         size = [1, 3][index % 2]
         seconds = min(1800, context.seconds_left() / (2 - index % 2))
-        settings = {"SEED": context.seed(index), "GROUPS": f"^{size}/", "SECONDS": max(10, round(seconds))}
+        settings = {
+            "SEED": context.seed(index),
+            "GROUPS": f"^{size}/",
+            "SECONDS": max(10, round(seconds)),
+        }
         variables = {f"QUORATE_SWEEP_{name}": str(value) for name, value in settings.items()}
-        test = _nextest("binary(system) & test(=disk::long::every_case)", "--profile", "nightly", "--run-ignored", "only", "--no-capture")
+        test = _nextest(
+            "binary(system) & test(=disk::long::every_case)",
+            "--profile",
+            "nightly",
+            "--run-ignored",
+            "only",
+            "--no-capture",
+        )
         yield Step(str(index), test, variables | _workers(context, index // 2), amount=None)
 
 
@@ -241,32 +374,104 @@ def _simulation(name: str, description: str, minutes: int, *mode: str) -> Sectio
     def steps(context: Context) -> Iterator[Step]:
         plant = ["--plant", context.plant] if context.plant else []
         for index in count():
-            options = ["--from", str(context.seed(index)), "--budget", _time_limit(context), "--jobs", str(CORES)]
-            yield Step(str(index), [SIMULATION, "simulate", *mode, *options, *plant, "--keep", context.folder], amount=None)
+            options = [
+                "--from",
+                str(context.seed(index)),
+                "--budget",
+                _time_limit(context),
+                "--jobs",
+                str(CORES),
+            ]
+            yield Step(
+                str(index),
+                [SIMULATION, "simulate", *mode, *options, *plant, "--keep", context.folder],
+                amount=None,
+            )
 
     return Section(name, f"new seeds of the simulation: {description}", minutes, "seeds", steps)
 
 
-# Without cargo-fuzz, scripts/fuzz runs the same checks as property tests, and the table must not call that fuzzing.
+# Without cargo-fuzz, scripts/fuzz runs the same checks as property tests, and the table must not
+# call that fuzzing.
 _FUZZED = "targets" if shutil.which("cargo-fuzz") else "targets, without libFuzzer"
 
-# Most sections with fixed lists come first, so that the endless ones can use the time that is left over. Sections whose steps take
-# minutes come last, because one such step could use up a short budget.
+# Most sections with fixed lists come first, so that the endless ones can use the time that is left
+# over. Sections whose steps take minutes come last, because one such step could use up a short
+# budget.
 SECTIONS = [
-    Section("tests", "the tests that tests/sections.txt leaves to this run", 11, "tests", _listed_tests("nightly")),
-    Section("planted", "the tests must find each planted mistake", 4, "tests", _listed_tests("planted")),
-    Section("open-plans", "plans of the simulation that have failed, and are not fixed yet", 1, "plans", _open_plans),
-    Section("larger", "ordinary tests with more cases, or with a later etcd", 6, "tests", _larger_tests),
-    Section("outages", "partial faults of real links and disks, with limits for each pause", 7, "faults", _outages),
-    Section("clients", "uses of six clients that survive an outage on etcd must survive it, in four setups", 5, "outages", _clients, INSTALL_CLIENTS),
+    Section(
+        "tests",
+        "the tests that tests/sections.txt leaves to this run",
+        11,
+        "tests",
+        _listed_tests("nightly"),
+    ),
+    Section(
+        "planted", "the tests must find each planted mistake", 4, "tests", _listed_tests("planted")
+    ),
+    Section(
+        "open-plans",
+        "plans of the simulation that have failed, and are not fixed yet",
+        1,
+        "plans",
+        _open_plans,
+    ),
+    Section(
+        "larger", "ordinary tests with more cases, or with a later etcd", 6, "tests", _larger_tests
+    ),
+    Section(
+        "outages",
+        "partial faults of real links and disks, with limits for each pause",
+        7,
+        "faults",
+        _outages,
+    ),
+    Section(
+        "clients",
+        "uses of six clients that survive an outage on etcd must survive it, in four setups",
+        5,
+        "outages",
+        _clients,
+        INSTALL_CLIENTS,
+    ),
     Section("failover", "drills of a primary, a standby and an archive", 6, "drills", _failover),
     Section("runbooks", "each runbook of the manual", 13, "runbooks", _runbooks),
-    Section("arm64", "the demo, formats, log and store under qemu-user", 6, "parts", _arm64, ["scripts/lib/nightly/arm64", "build"]),
-    Section("macos", "`cargo check` for macOS, with the oldest supported Rust", 1, "checks", _macos, CHECK_MACOS),
+    Section(
+        "arm64",
+        "the demo, formats, log and store under qemu-user",
+        6,
+        "parts",
+        _arm64,
+        ["scripts/lib/nightly/arm64", "build"],
+    ),
+    Section(
+        "macos",
+        "`cargo check` for macOS, with the oldest supported Rust",
+        1,
+        "checks",
+        _macos,
+        CHECK_MACOS,
+    ),
     Section("fuzzing", "each decoder", 4, _FUZZED, _fuzzing, ["scripts/fuzz", "--build"]),
-    Section("etcd", "new sequences of requests, compared with etcd", 2, "sequences", _etcd, ["scripts/oracle", "3.5"]),
-    Section("upgrade", "rolling upgrades from the latest release", 2, "upgrades", _upgrade, BUILD_EARLIER),
-    Section("chaos", "random faults on real processes, and the loss of a cluster", 3, "runs", _chaos),
+    Section(
+        "etcd",
+        "new sequences of requests, compared with etcd",
+        2,
+        "sequences",
+        _etcd,
+        ["scripts/oracle", "3.5"],
+    ),
+    Section(
+        "upgrade",
+        "rolling upgrades from the latest release",
+        2,
+        "upgrades",
+        _upgrade,
+        BUILD_EARLIER,
+    ),
+    Section(
+        "chaos", "random faults on real processes, and the loss of a cluster", 3, "runs", _chaos
+    ),
     Section("frontend", "each fault of the balancer and the web apps", 1, "faults", _frontend),
     Section("power-cuts", "power cuts on ext4", 2, "cuts", _power_cuts),
     Section("disk", "failed file operations and damaged files", 4, "cases", _disk),
@@ -279,5 +484,11 @@ SECTIONS = [
     _simulation("sim-restores", "emptied and restored disks", 2, "--restores"),
     Section("kubernetes", "Kubernetes' control plane under faults", 9, "runs", _kubernetes),
     Section("chart", "the scenarios of the Helm chart", 16, "scenarios", _chart, BUILD_EARLIER),
-    Section("properties", "`scripts/test quick slow` with new seeds for the property tests", 2, "runs", _properties),
+    Section(
+        "properties",
+        "`scripts/test quick slow` with new seeds for the property tests",
+        2,
+        "runs",
+        _properties,
+    ),
 ]

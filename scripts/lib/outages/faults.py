@@ -27,7 +27,8 @@ class Fault:
 
     name: str
     title: str
-    # The members that must serve, by their place in `Members`. If empty, it is enough that some member serves.
+    # The members that must serve, by their place in `Members`. If empty, it is enough that some
+    # member serves.
     healthy: tuple[int, ...] = (1, 2)
     prepare: Callable[[Trio], None] = lambda _: None
     writes_large_values: bool = False
@@ -87,7 +88,14 @@ def _stall_follower_disk(trio: Trio, members: Members) -> None:
     trio.disks[members[1]].freeze()
 
 
-@Fault("slow-read", "one read at the leader waits for the disk", ALL, Trio.give_disks, writes_other_keys=True, is_only_for_quorate=True)
+@Fault(
+    "slow-read",
+    "one read at the leader waits for the disk",
+    ALL,
+    Trio.give_disks,
+    writes_other_keys=True,
+    is_only_for_quorate=True,
+)
 def _delay_one_read(trio: Trio, members: Members) -> None:
     read_slowly(trio, members[0])
 
@@ -104,7 +112,13 @@ def _restart_in_turn(trio: Trio, members: Members) -> None:
         trio.restart(node)
 
 
-@Fault("replace", "all disks are replaced in turn with `--join`", (), Trio.let_join, is_only_for_quorate=True)
+@Fault(
+    "replace",
+    "all disks are replaced in turn with `--join`",
+    (),
+    Trio.let_join,
+    is_only_for_quorate=True,
+)
 def _replace_disks_in_turn(trio: Trio, members: Members) -> None:
     for node in members:
         node.process.kill()

@@ -54,7 +54,9 @@ class Load(Workers):
         for member in members:
             self._start_watch(member)
             grant = {"lease_grant": {"lease": member + 1, "ttl_s": TTL_SECONDS}}
-            if not self._call_lease(member, grant, "lease/grant", {"ID": member + 1, "TTL": TTL_SECONDS}):
+            if not self._call_lease(
+                member, grant, "lease/grant", {"ID": member + 1, "TTL": TTL_SECONDS}
+            ):
                 raise Failure(f"{self._nodes[member].name} grants no lease")
         for member in members:
             self.repeat_at_rate(PERIOD_SECONDS, partial(self._write, member))
@@ -73,11 +75,17 @@ class Load(Workers):
 
     def read_all(self, member: int) -> bool:
         """Shows the checkers what the writes without a response have done."""
-        return answer_of(self.history.read_all(next(self._clients), self._nodes[member])) is not None
+        return (
+            answer_of(self.history.read_all(next(self._clients), self._nodes[member])) is not None
+        )
 
     def _write(self, member: int, size: int = VALUE_BYTES) -> None:
         client = next(self._clients)
-        if answer_of(self.history.put(client, self._nodes[member], str(client), size, is_read_back=size == VALUE_BYTES)):
+        if answer_of(
+            self.history.put(
+                client, self._nodes[member], str(client), size, is_read_back=size == VALUE_BYTES
+            )
+        ):
             self.seen[member].writes.append(time.monotonic())
 
     def _read(self, member: int) -> None:
@@ -90,7 +98,11 @@ class Load(Workers):
             self.seen[member].has_lost_lease |= int(answer.get("TTL", 0)) <= 0
 
     def _call_lease(self, member: int, request: Json, method: str, body: Json) -> Json | None:
-        return answer_of(self.history.ask(next(self._clients), self._nodes[member], request, method, body, _lease))
+        return answer_of(
+            self.history.ask(
+                next(self._clients), self._nodes[member], request, method, body, _lease
+            )
+        )
 
     def _start_watch(self, member: int) -> None:
         node = self._nodes[member]
@@ -98,7 +110,9 @@ class Load(Workers):
         connection = http.client.HTTPConnection(node.host, node.client_port)
         # As Kubernetes and etcdctl do.
         headers = {"Grpc-Metadata-Hasleader": "true"}
-        connection.request("POST", "/v3/watch", json.dumps({"create_request": self.history.all_keys}), headers)
+        connection.request(
+            "POST", "/v3/watch", json.dumps({"create_request": self.history.all_keys}), headers
+        )
         self._sockets.append(connection.sock)
         stream = connection.getresponse()
         created = json.loads(stream.readline()).get("result")
@@ -106,18 +120,36 @@ class Load(Workers):
             raise Failure(f"{node.name} starts no watch")
         self.spawn(partial(self._follow, member, stream, started, revision_of(created)))
 
-    def _follow(self, member: int, stream: http.client.HTTPResponse, started: int, revision: int) -> None:
+    def _follow(
+        self, member: int, stream: http.client.HTTPResponse, started: int, revision: int
+    ) -> None:
         responses = []
         with suppress(*BROKEN):
-            while (line := stream.readline()).endswith(b"\n") and (answer := json.loads(line).get("result")):
-                events = [{"put": {"kv": key_value(event["kv"])}} for event in answer.get("events", [])]
+            while (line := stream.readline()).endswith(b"\n") and (
+                answer := json.loads(line).get("result")
+            ):
+                events = [
+                    {"put": {"kv": key_value(event["kv"])}} for event in answer.get("events", [])
+                ]
                 if events:
                     self.seen[member].last_event = time.monotonic()
-                    responses.append({"at_ns": self.history.now(), "revision": revision_of(answer), "events": events})
+                    responses.append(
+                        {
+                            "at_ns": self.history.now(),
+                            "revision": revision_of(answer),
+                            "events": events,
+                        }
+                    )
         self.seen[member].has_watch_ended = True
         request = {"watch": {"watch": member, "keys": {"prefix": PREFIX}}}
         reply = {"watch": {"responses": responses, "end": {"broken": "the stream has ended"}}}
-        self.history.record(next(self._clients), self._nodes[member], started, request, {"ok": {"revision": revision, "reply": reply}})
+        self.history.record(
+            next(self._clients),
+            self._nodes[member],
+            started,
+            request,
+            {"ok": {"revision": revision, "reply": reply}},
+        )
 
 
 def _lease(answer: Json) -> Json:

@@ -47,12 +47,40 @@ class Bench:
 def main(description: str) -> int:
     parser = arguments.parser(description)
     mode = parser.add_mutually_exclusive_group()
-    mode.add_argument("--clients", nargs="*", choices=list(OUTAGES), help="compare which uses of clients survive these outages (default: all)")
-    mode.add_argument("--faults", type=arguments.some_of(FAULTS), default=list(FAULTS), metavar="A,B", help=f"some of {', '.join(FAULTS)}")
-    parser.add_argument("--etcd", action="store_true", help="run etcd too; its results do not change the verdict")
-    parser.add_argument("--seconds", type=int, default=20, metavar="N", help="how long each fault lasts, 10 to 600 (default: 20)")
-    parser.add_argument("--untimed", action="store_true", help="for a busy machine: any pause passes that ends before the fault does; --clients gets longer timeouts")
-    parser.add_argument("--out", type=Path, metavar="DIR", help="an empty or new directory for logs and histories (default: below ./quorate-chaos)")
+    mode.add_argument(
+        "--clients",
+        nargs="*",
+        choices=list(OUTAGES),
+        help="compare which uses of clients survive these outages (default: all)",
+    )
+    mode.add_argument(
+        "--faults",
+        type=arguments.some_of(FAULTS),
+        default=list(FAULTS),
+        metavar="A,B",
+        help=f"some of {', '.join(FAULTS)}",
+    )
+    parser.add_argument(
+        "--etcd", action="store_true", help="run etcd too; its results do not change the verdict"
+    )
+    parser.add_argument(
+        "--seconds",
+        type=int,
+        default=20,
+        metavar="N",
+        help="how long each fault lasts, 10 to 600 (default: 20)",
+    )
+    parser.add_argument(
+        "--untimed",
+        action="store_true",
+        help="for a busy machine: any pause passes that ends before the fault does; --clients gets longer timeouts",
+    )
+    parser.add_argument(
+        "--out",
+        type=Path,
+        metavar="DIR",
+        help="an empty or new directory for logs and histories (default: below ./quorate-chaos)",
+    )
     _add_client_flags(parser)
 
     args = parser.parse_args()
@@ -65,14 +93,36 @@ def main(description: str) -> int:
 
 def _add_client_flags(parser: argparse.ArgumentParser) -> None:
     group = parser.add_argument_group("with --clients")
-    group.add_argument("--setups", type=arguments.some_of(SETUPS), default=list(SETUPS), metavar="A,B", help=f"some of {', '.join(SETUPS)}")
-    group.add_argument("--without-rust", action="store_true", help="leave out the client that has to be compiled")
-    group.add_argument("--jobs", type=int, default=2, metavar="N", help=f"how many clusters run at once, 1 to {JOBS_MAX} (default: 2)")
-    group.add_argument("--reuse-etcd", type=Path, metavar="DIR", help="take etcd's results from the output of an earlier run with the same etcd")
+    group.add_argument(
+        "--setups",
+        type=arguments.some_of(SETUPS),
+        default=list(SETUPS),
+        metavar="A,B",
+        help=f"some of {', '.join(SETUPS)}",
+    )
+    group.add_argument(
+        "--without-rust", action="store_true", help="leave out the client that has to be compiled"
+    )
+    group.add_argument(
+        "--jobs",
+        type=int,
+        default=2,
+        metavar="N",
+        help=f"how many clusters run at once, 1 to {JOBS_MAX} (default: 2)",
+    )
+    group.add_argument(
+        "--reuse-etcd",
+        type=Path,
+        metavar="DIR",
+        help="take etcd's results from the output of an earlier run with the same etcd",
+    )
 
 
 def _find_programs(needs_etcd: bool, clients: list[str]) -> dict[str, Path]:
-    found = {"QUORATE_BINARY": binaries.quorate_for_chaos(), **({"ETCD": binaries.etcd()} if needs_etcd else {})}
+    found = {
+        "QUORATE_BINARY": binaries.quorate_for_chaos(),
+        **({"ETCD": binaries.etcd()} if needs_etcd else {}),
+    }
     return found | ({CLIENTS: programs.install(clients)} if clients else {})
 
 
@@ -83,11 +133,22 @@ def _enter_namespaces(report: Report, needs_etcd: bool, clients: list[str]) -> N
 
 
 def _compare_clients(args: argparse.Namespace, report: Report) -> None:
-    clients = [client for client in programs.CLIENTS if not (args.without_rust and client == programs.RUST_CLIENT)]
+    clients = [
+        client
+        for client in programs.CLIENTS
+        if not (args.without_rust and client == programs.RUST_CLIENT)
+    ]
     _enter_namespaces(report, needs_etcd=True, clients=clients)
 
     outages = list(dict.fromkeys(args.clients or OUTAGES))
-    matrix = Matrix(args.setups, outages, clients, not args.untimed, Path(os.environ[CLIENTS]), report.create_folder(args.out, "outages"))
+    matrix = Matrix(
+        args.setups,
+        outages,
+        clients,
+        not args.untimed,
+        Path(os.environ[CLIENTS]),
+        report.create_folder(args.out, "outages"),
+    )
     if args.reuse_etcd:
         matrix.reuse_etcd_results(args.reuse_etcd)
     with temporary_processes("outages") as processes:
@@ -100,7 +161,14 @@ def _replay_faults(args: argparse.Namespace, report: Report) -> None:
     out = report.create_folder(args.out, "outages")
     with temporary_processes("outages") as processes:
         network = Network(processes)
-        bench = Bench(binaries.quorate_for_chaos(), network, Names(processes.folder), args.seconds, not args.untimed, out)
+        bench = Bench(
+            binaries.quorate_for_chaos(),
+            network,
+            Names(processes.folder),
+            args.seconds,
+            not args.untimed,
+            out,
+        )
         violations = _measure_pauses(bench, args.faults, binaries.etcd() if args.etcd else None)
     print(f"\nFiles: {out}")
     if violations:
@@ -130,7 +198,12 @@ def _trial(bench: Bench, name: str, etcd: Path | None) -> tuple[str, str | None]
     fault, store = FAULTS[name], "etcd" if etcd else "quorate"
     folder = bench.out / f"{name}-{store}"
     with temporary_processes("outage", logs=folder) as processes:
-        trio = Trio(processes, [str(etcd)] if etcd else [str(bench.quorate), "node"], bench.network, bench.names)
+        trio = Trio(
+            processes,
+            [str(etcd)] if etcd else [str(bench.quorate), "node"],
+            bench.network,
+            bench.names,
+        )
         fault.prepare(trio)
         load = Load(trio.start_all().nodes)
         with load.running():
@@ -143,7 +216,9 @@ def _trial(bench: Bench, name: str, etcd: Path | None) -> tuple[str, str | None]
     return cell, failure or violation or _check_history(bench.quorate, load, fault, folder)
 
 
-def _measure(trio: Trio, load: Load, fault: Fault, seconds: float) -> tuple[Result | None, str | None]:
+def _measure(
+    trio: Trio, load: Load, fault: Fault, seconds: float
+) -> tuple[Result | None, str | None]:
     """Also returns what went wrong with the members, such as one that has exited."""
     load.start(fault.writes_large_values, renews_anywhere=not fault.healthy)
     trio.processes.sleep(CALM_SECONDS)
@@ -153,7 +228,9 @@ def _measure(trio: Trio, load: Load, fault: Fault, seconds: float) -> tuple[Resu
     try:
         fault.inject(trio, [trio.nodes[member] for member in members])
         trio.processes.sleep(seconds)
-        result = Result.of(load.seen, [members[place] for place in fault.healthy], began, time.monotonic())
+        result = Result.of(
+            load.seen, [members[place] for place in fault.healthy], began, time.monotonic()
+        )
         trio.repair()
         for node in trio.nodes:
             if node.process.has_exited():

@@ -33,12 +33,16 @@ class Result:
             is_endless=end == ended and pause > SILENT_SECONDS,
             lost_leases=sum(one.has_lost_lease for one in seen),
             wrongly_lost_leases=sum(one.has_lost_lease for group in groups for one in group),
-            silent_watches=sum(not one.has_watch_ended and one.last_event < ended - SILENT_SECONDS for one in seen),
+            silent_watches=sum(
+                not one.has_watch_ended and one.last_event < ended - SILENT_SECONDS for one in seen
+            ),
         )
 
     def violation(self, pause_seconds_max: float | None) -> str | None:
         """Without a limit, leases may expire too."""
-        if self.is_endless or (pause_seconds_max and self.pause_seconds > pause_seconds_max + PERIOD_SECONDS):
+        if self.is_endless or (
+            pause_seconds_max and self.pause_seconds > pause_seconds_max + PERIOD_SECONDS
+        ):
             return f"clients were not served for {self.pause_seconds:.1f} s"
         if pause_seconds_max and self.wrongly_lost_leases:
             return "a lease was lost although it was being renewed"

@@ -20,10 +20,29 @@ def read_slowly(trio: Trio, node: Node) -> None:
     node.must_put(KEY, 2000)
     for _ in range(FILLERS):
         node.must_put("filler", FILLER_BYTES)
-    trio.wait_until("values are in a file", lambda: any(file.stat().st_size > FILLER_BYTES for file in node.data.glob("store/*/values/*")))
+    trio.wait_until(
+        "values are in a file",
+        lambda: any(
+            file.stat().st_size > FILLER_BYTES for file in node.data.glob("store/*/values/*")
+        ),
+    )
     first = min(node.data.glob("store/*/values/*"))
     delay = f"inject=pread64:delay_enter={CALL_SECONDS_MAX + 1}s"
-    tracer = trio.processes.start("strace", "strace", "-f", "-o", os.devnull, "-p", node.process.pid, "-e", "trace=pread64", "-e", delay, "-P", first)
+    tracer = trio.processes.start(
+        "strace",
+        "strace",
+        "-f",
+        "-o",
+        os.devnull,
+        "-p",
+        node.process.pid,
+        "-e",
+        "trace=pread64",
+        "-e",
+        delay,
+        "-P",
+        first,
+    )
     try:
         trio.wait_until("strace is attached", lambda: "attached" in tracer.last_lines())
         with first.open("rb") as file:

@@ -34,7 +34,9 @@ class Names:
         self._hosts.write_text("")
 
     def repair(self) -> None:
-        self._hosts.write_text("".join(f"{address(member)} {host_name(member)}\n" for member in range(MEMBERS)))
+        self._hosts.write_text(
+            "".join(f"{address(member)} {host_name(member)}\n" for member in range(MEMBERS))
+        )
 
 
 class LogPipe:
@@ -71,9 +73,14 @@ class Trio(Site):
 
     call_seconds_max = CALL_SECONDS_MAX
 
-    def __init__(self, processes: Processes, command: list[str], network: Network, names: Names) -> None:
+    def __init__(
+        self, processes: Processes, command: list[str], network: Network, names: Names
+    ) -> None:
         super().__init__(processes, command, [f"n{member}" for member in range(MEMBERS)], network)
-        self.own_flags = {node: {"initial-advertise-peer-urls": _peer_url(member)} for member, node in enumerate(self.nodes)}
+        self.own_flags = {
+            node: {"initial-advertise-peer-urls": _peer_url(member)}
+            for member, node in enumerate(self.nodes)
+        }
         self.names = names
         self.pipes: list[LogPipe] = []
 
@@ -97,7 +104,11 @@ class Trio(Site):
     def _bootstrap_flags(self) -> Flags:
         if self._joins:
             return {"join": ",".join(map(_peer_url, range(MEMBERS))), "bootstrap-expect": MEMBERS}
-        return {"initial-cluster": ",".join(f"n{member}={_peer_url(member)}" for member in range(MEMBERS))}
+        return {
+            "initial-cluster": ",".join(
+                f"n{member}={_peer_url(member)}" for member in range(MEMBERS)
+            )
+        }
 
 
 def _peer_url(member: int) -> str:

@@ -17,7 +17,9 @@ DIFFERENCES_SHOWN = 10
 def nothing_is_set_aside(nodes: list[Node]) -> None:
     for node in nodes:
         for path in node.data.glob("store.damaged-*"):
-            raise Failure(f"{node.name} has set its store aside as {path.name}:\n{node.process.last_lines()}")
+            raise Failure(
+                f"{node.name} has set its store aside as {path.name}:\n{node.process.last_lines()}"
+            )
 
 
 def nothing_is_lost(cluster: Site, ledger: Ledger) -> None:
@@ -25,14 +27,23 @@ def nothing_is_lost(cluster: Site, ledger: Ledger) -> None:
     hashes: dict[str, int] = {}
     for node in cluster.nodes:
         if differences := ledger.compare(_contents(cluster, node)):
-            raise Failure("\n  ".join([f"{node.name} has {len(differences)} wrong items:", *differences[:DIFFERENCES_SHOWN]]))
+            raise Failure(
+                "\n  ".join(
+                    [
+                        f"{node.name} has {len(differences)} wrong items:",
+                        *differences[:DIFFERENCES_SHOWN],
+                    ]
+                )
+            )
         # The hash covers the history, too.
         hashed = _read(cluster, node, "maintenance/hashkv", {})
         revision = int(hashed["header"]["revision"])
         compacted = max(0, int(hashed.get("compact_revision", 0)))
         history = f"the revisions {compacted} to {revision}"
         if revision < ledger.revision or compacted < ledger.compacted:
-            raise Failure(f"{node.name} has {history}, but {ledger.compacted} to {ledger.revision} were acknowledged")
+            raise Failure(
+                f"{node.name} has {history}, but {ledger.compacted} to {ledger.revision} were acknowledged"
+            )
         if hashes.setdefault(history, hashed["hash"]) != hashed["hash"]:
             raise Failure(f"{node.name} differs from another node in {history}")
     if alarms := _read(cluster, cluster.nodes[0], "maintenance/alarm", {}).get("alarms"):
@@ -44,7 +55,12 @@ def _contents(cluster: Site, node: Node) -> dict[str, str]:
     leases = _read(cluster, node, "lease/leases", {}).get("leases", [])
     users = _read(cluster, node, "auth/user/list", {}).get("users", [])
     return (
-        {f"key {b64decode(kv['key']).decode()}": state_of_key(kv.get("value", ""), int(kv.get("lease", 0))) for kv in keys}
+        {
+            f"key {b64decode(kv['key']).decode()}": state_of_key(
+                kv.get("value", ""), int(kv.get("lease", 0))
+            )
+            for kv in keys
+        }
         | {f"lease {lease['ID']}": PRESENT for lease in leases}
         | {f"user {name.rstrip('-')}": PRESENT for name in users}
     )

@@ -25,7 +25,11 @@ class FileChanges:
         if self._descriptor < 0:
             raise OSError(ctypes.get_errno(), "cannot use inotify")
         for folder, _, _ in os.walk(root):
-            watch = libc.inotify_add_watch(self._descriptor, os.fsencode(folder), IN_MODIFY | IN_MOVED_TO | IN_CREATE | IN_DELETE)
+            watch = libc.inotify_add_watch(
+                self._descriptor,
+                os.fsencode(folder),
+                IN_MODIFY | IN_MOVED_TO | IN_CREATE | IN_DELETE,
+            )
             if watch < 0 and ctypes.get_errno() != errno.ENOENT:
                 raise OSError(ctypes.get_errno(), f"cannot watch {folder}")
 

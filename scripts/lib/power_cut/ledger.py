@@ -34,7 +34,10 @@ class Ledger:
                 self.unknown.remove(change)
                 self._apply(change)
         wrong = {item for item, _ in self.items.items() ^ found.items()}
-        return [f"{item} should be {self.items.get(item, 'absent')}, but is {found.get(item, 'absent')}" for item in sorted(wrong)]
+        return [
+            f"{item} should be {self.items.get(item, 'absent')}, but is {found.get(item, 'absent')}"
+            for item in sorted(wrong)
+        ]
 
     def _apply(self, change: Change) -> None:
         for item, state in change.items():

@@ -58,9 +58,19 @@ class Writer:
         lease = old or next(self._numbers)
         keys = [f"leased/{lease}"] if has_key else []
         if old:
-            self._call(client, "lease/revoke", {"ID": lease}, dict.fromkeys([f"lease {lease}", *(f"key {key}" for key in keys)]))
+            self._call(
+                client,
+                "lease/revoke",
+                {"ID": lease},
+                dict.fromkeys([f"lease {lease}", *(f"key {key}" for key in keys)]),
+            )
             return
-        self._call(client, "lease/grant", {"ID": lease, "TTL": LONG_TTL_SECONDS}, {f"lease {lease}": PRESENT})
+        self._call(
+            client,
+            "lease/grant",
+            {"ID": lease, "TTL": LONG_TTL_SECONDS},
+            {f"lease {lease}": PRESENT},
+        )
         for key in keys:
             self._put(client, {key: encoded(key)}, lease)
         self._owned.append(lease)
@@ -76,7 +86,12 @@ class Writer:
         if old:
             self._call(client, "auth/user/delete", {"name": name}, {f"user {user}": None})
         else:
-            self._call(client, "auth/user/add", {"name": name, "options": {"no_password": True}}, {f"user {user}": PRESENT})
+            self._call(
+                client,
+                "auth/user/add",
+                {"name": name, "options": {"no_password": True}},
+                {f"user {user}": PRESENT},
+            )
             self._owned.append(user)
 
     def fill_log(self, client: Client) -> None:
@@ -89,7 +104,8 @@ class Writer:
         if choice < 0.03:
             self._call(client, "maintenance/defragment", {}, {})
         elif choice < 0.15:
-            # Each attempt gets a new revision, because the previous one may have succeeded unnoticed.
+            # Each attempt gets a new revision, because the previous one may have succeeded
+            # unnoticed.
             self.change_keys(client)
             revision = self._ledger.revision
             self._call(client, "kv/compaction", {"revision": revision}, {})
@@ -107,8 +123,16 @@ class Writer:
         return b64encode(self._random.randbytes(size // repeats) * repeats).decode()
 
     def _put(self, client: Client, values: dict[str, str], lease: int) -> None:
-        puts = [{"request_put": {"key": encoded(key), "value": value, "lease": lease}} for key, value in values.items()]
-        self._call(client, "kv/txn", {"success": puts}, {f"key {key}": state_of_key(value, lease) for key, value in values.items()})
+        puts = [
+            {"request_put": {"key": encoded(key), "value": value, "lease": lease}}
+            for key, value in values.items()
+        ]
+        self._call(
+            client,
+            "kv/txn",
+            {"success": puts},
+            {f"key {key}": state_of_key(value, lease) for key, value in values.items()},
+        )
 
     def _call(self, client: Client, method: str, request: object, change: Change) -> None:
         response = client.call("POST", f"/v3/{method}", request)
@@ -122,7 +146,10 @@ class Writer:
 
 Step = Callable[[Writer, Client], None]
 # What each client does, and the seconds between its requests.
-METADATA_CLIENTS: list[tuple[Step, float]] = [(Writer.change_user, 0.02), (Writer.change_lease, 0.02)] * 8
+METADATA_CLIENTS: list[tuple[Step, float]] = [
+    (Writer.change_user, 0.02),
+    (Writer.change_lease, 0.02),
+] * 8
 CLIENTS: list[tuple[Step, float]] = [
     *METADATA_CLIENTS,
     *[(Writer.change_keys, 0.02)] * 2,
@@ -137,12 +164,16 @@ class Load(Workers):
         super().__init__()
         self._nodes = nodes
         self._random = random
-        self._writers = [Writer(number, ledger, Random(random.random())) for number in range(len(CLIENTS))]
+        self._writers = [
+            Writer(number, ledger, Random(random.random())) for number in range(len(CLIENTS))
+        ]
 
     @contextmanager
     def writing(self, has_keys: bool) -> Iterator[None]:
         with ExitStack() as connections, self.running():
-            for writer, (step, pause) in zip(self._writers, CLIENTS if has_keys else METADATA_CLIENTS, strict=False):
+            for writer, (step, pause) in zip(
+                self._writers, CLIENTS if has_keys else METADATA_CLIENTS, strict=False
+            ):
                 node = self._random.choice(self._nodes)
                 client = connections.enter_context(closing(node.client()))
                 self.repeat(pause, partial(self._attempt, step, writer, client, node))

@@ -20,8 +20,15 @@ from .trial import Counts, Trial
 
 def main(description: str) -> int:
     parser = arguments.parser(description)
-    parser.add_argument("--rounds", type=int, default=20, metavar="N", help="number of cuts (default: 20)")
-    parser.add_argument("--nodes", type=int, choices=[1, 3, 5], help="size of the cluster (default: 1, and 3 for a third of the cuts)")
+    parser.add_argument(
+        "--rounds", type=int, default=20, metavar="N", help="number of cuts (default: 20)"
+    )
+    parser.add_argument(
+        "--nodes",
+        type=int,
+        choices=[1, 3, 5],
+        help="size of the cluster (default: 1, and 3 for a third of the cuts)",
+    )
     return conclude(partial(_run, arguments.parse_with_seed(parser)))
 
 
@@ -35,7 +42,9 @@ def _run(args: argparse.Namespace, report: Report) -> None:
     try:
         _run_clusters(args, program, out, counts)
     except Failure as failure:
-        raise (Violation if counts.cuts else Undecided)(f"after {counts.cuts} cuts, {failure}") from None
+        raise (Violation if counts.cuts else Undecided)(
+            f"after {counts.cuts} cuts, {failure}"
+        ) from None
     finally:
         report.figures = {"seed": args.seed, **asdict(counts)}
         report.summary = [

@@ -9,7 +9,8 @@ CLUSTER_CUTS_MAX = 50
 LOAD_SECONDS_MAX = 2.5
 # Enough for sled to reuse segments, however slow the machine is.
 BURST_REQUESTS = 1500
-# Frequent purges make a follower need a snapshot. Each syncs the store, though, which would hide a missing sync.
+# Frequent purges make a follower need a snapshot. Each syncs the store, though, which would hide a
+# missing sync.
 SNAPSHOT_COUNTS = (50, 500_000, 500_000)
 
 

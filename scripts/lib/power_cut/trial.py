@@ -18,7 +18,8 @@ from .ledger import Ledger
 from .load import Load
 from .plan import SNAPSHOT_COUNTS, Cut, Round
 
-# A cut under load waits no longer for the next change of a file, so some cuts come between two commits.
+# A cut under load waits no longer for the next change of a file, so some cuts come between two
+# commits.
 QUIET_SECONDS = 0.4
 # How long a remaining majority continues alone.
 ABSENCE_SECONDS = 1
@@ -40,11 +41,17 @@ class Counts:
 
 
 class Trial:
-    def __init__(self, program: Path, size: int, processes: Processes, random: Random, counts: Counts) -> None:
+    def __init__(
+        self, program: Path, size: int, processes: Processes, random: Random, counts: Counts
+    ) -> None:
         self._processes = processes
         self._random = random
         self._counts = counts
-        self._cluster = Site(processes, [str(program), "node", *TIMEOUTS, LOG_LEVEL], [f"n{number + 1}" for number in range(size)])
+        self._cluster = Site(
+            processes,
+            [str(program), "node", *TIMEOUTS, LOG_LEVEL],
+            [f"n{number + 1}" for number in range(size)],
+        )
         self._cluster.give_disks()
         self._nodes = self._cluster.nodes
         self._cluster.ready_poll_seconds = 0.05
@@ -71,17 +78,24 @@ class Trial:
         (out / "expected.json").write_text(json.dumps(asdict(self._ledger), indent=1))
         for node in self._nodes:
             for folder in filter(Path.exists, [node.data, self._store_after_cut(node)]):
-                shutil.copytree(folder, out / folder.name, ignore=shutil.ignore_patterns("store.reserve"))
+                shutil.copytree(
+                    folder, out / folder.name, ignore=shutil.ignore_patterns("store.reserve")
+                )
 
     def _are_logs_purged(self) -> bool:
         response = self._nodes[0].client().call_once("GET", "/v1/cluster")
-        return response.is_ok and all(member.get("node") and member["node"]["log"]["first"] > 1 for member in response.json()["members"])
+        return response.is_ok and all(
+            member.get("node") and member["node"]["log"]["first"] > 1
+            for member in response.json()["members"]
+        )
 
     def _run_round(self, planned: Round) -> None:
         cut = planned.under_load
         enough = self._ledger.acknowledged + planned.requests
         with self._load.writing(planned.has_keys):
-            self._cluster.wait_until("writes are acknowledged", lambda: self._ledger.acknowledged >= enough)
+            self._cluster.wait_until(
+                "writes are acknowledged", lambda: self._ledger.acknowledged >= enough
+            )
             self._processes.sleep(planned.load_seconds)
             with closing(FileChanges(self._nodes[cut.victims[0]].data / "store")) as changes:
                 changes.reach(cut.file_changes, QUIET_SECONDS)
@@ -102,7 +116,9 @@ class Trial:
         with closing(FileChanges(node.data)) as changes:
             self._start(cut)
             self._processes.wait_until(
-                f"{node.name} starts", lambda: changes.reach(cut.file_changes, QUIET_SECONDS) or node.is_ready(), poll_seconds=0.001
+                f"{node.name} starts",
+                lambda: changes.reach(cut.file_changes, QUIET_SECONDS) or node.is_ready(),
+                poll_seconds=0.001,
             )
             self._cut(cut, "during the start")
         self._counts.cuts_during_starts += 1
@@ -111,7 +127,8 @@ class Trial:
         victims = [self._nodes[index] for index in cut.victims]
         for node in victims:
             node.process.check()
-        # A node must not live to see its disk fail. Not waiting for its end lets the cut interrupt a sync.
+        # A node must not live to see its disk fail. Not waiting for its end lets the cut interrupt
+        # a sync.
         for node in victims:
             node.process.send(signal.SIGKILL)
         for node in victims:
@@ -123,7 +140,9 @@ class Trial:
             self._cluster.disks[node].cut()
         self._counts.cuts += 1
         self._counts.cuts_of_single_nodes += len(self._nodes) == 1
-        say(f"cut {self._counts.cuts}: {', '.join(node.name for node in victims)} of {len(self._nodes)}, {when}")
+        say(
+            f"cut {self._counts.cuts}: {', '.join(node.name for node in victims)} of {len(self._nodes)}, {when}"
+        )
         for node in victims:
             node.process.kill()
             with node.process.log.open("a") as log:

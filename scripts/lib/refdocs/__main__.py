@@ -62,7 +62,9 @@ def pages() -> dict[str, str]:
 def is_current(name: str, expected: str) -> bool:
     found = (PAGES / name).read_text(encoding="utf-8")
     if found != expected:
-        sys.stderr.writelines(difflib.unified_diff(found.splitlines(True), expected.splitlines(True), name, name, n=0))
+        sys.stderr.writelines(
+            difflib.unified_diff(found.splitlines(True), expected.splitlines(True), name, name, n=0)
+        )
         print(f"docs/reference/{name} is out of date: run scripts/reference", file=sys.stderr)
     return found == expected
 

@@ -39,15 +39,28 @@ def rows(source: Source) -> Iterator[list[str]]:
         if call.name == "row":
             yield [*call.arguments, "not executed"]
         elif call.name == "unknown":
-            shared = rust.containing(source.crate, "const fn unknown(").text.partition("const fn unknown(")[2]
-            yield [*(variable(shared.partition("\n}")[0], name) for name in ("code", "http")), *call.arguments, "unknown"]
-        elif closures := re.findall(rf"let {call.name} = \|(.*)\| (row\(.*)", source.text[: call.position]):
+            shared = rust.containing(source.crate, "const fn unknown(").text.partition(
+                "const fn unknown("
+            )[2]
+            yield [
+                *(variable(shared.partition("\n}")[0], name) for name in ("code", "http")),
+                *call.arguments,
+                "unknown",
+            ]
+        elif closures := re.findall(
+            rf"let {call.name} = \|(.*)\| (row\(.*)", source.text[: call.position]
+        ):
             parameters, body = closures[-1]
             given = dict(zip(parameters.split(", "), call.arguments))
-            yield [*(given.get(argument, argument) for argument in rust.inner(body)), "not executed"]
+            yield [
+                *(given.get(argument, argument) for argument in rust.inner(body)),
+                "not executed",
+            ]
     for literal in re.finditer(r"= Row \{", source.text):
         fields = dict(field.split(": ", 1) for field in rust.items(source.text, literal.end()))
-        outcome = {"Executed::No": "not executed", "Executed::Unknown": "unknown"}[fields["executed"]]
+        outcome = {"Executed::No": "not executed", "Executed::Unknown": "unknown"}[
+            fields["executed"]
+        ]
         yield [fields["code"], fields["http"], fields["name"], fields["message"], outcome]
 
 
@@ -57,14 +70,21 @@ def of_node() -> Iterator[Entry]:
             continue
         found = list(rows(source))
         # Any other way to make a row would go unnoticed. "unknown" is an outcome.
-        if unread := set(re.findall(rf"(?<![\\\w])({NAME}),", source.text)) - {row[2] for row in found} - {'"unknown"'}:
+        if (
+            unread := set(re.findall(rf"(?<![\\\w])({NAME}),", source.text))
+            - {row[2] for row in found}
+            - {'"unknown"'}
+        ):
             raise Mismatch(f"{source.path}: cannot read the errors {', '.join(sorted(unread))}")
         for code, http, name, message, outcome in found:
             name = source.string(name)
             texts = f"`{name}`<br>{markdown.text(source.string(message))}".removesuffix("<br>")
             # The REST API does not return the errors of gRPC's transport.
             statuses = [] if source.path.endswith("/transport.rs") else [status(http)]
-            yield name + (" unknown" if outcome == "unknown" else ""), [texts, grpc_code(code), *statuses, outcome]
+            yield (
+                name + (" unknown" if outcome == "unknown" else ""),
+                [texts, grpc_code(code), *statuses, outcome],
+            )
 
 
 def of_rest_api() -> Iterator[Entry]:
@@ -85,7 +105,9 @@ def of_rest_api() -> Iterator[Entry]:
 
 def balancer_name(source: Source, variant: str, kind: str | None) -> str:
     """The identifier in the first match arm that covers an error of the balancer."""
-    for variants, guard, name in re.findall(rf"(ProxyError::[\w:| ]+?)(?: if kind == Kind::(\w+))? => ({NAME})", source.text):
+    for variants, guard, name in re.findall(
+        rf"(ProxyError::[\w:| ]+?)(?: if kind == Kind::(\w+))? => ({NAME})", source.text
+    ):
         if f"ProxyError::{variant}" in variants.split(" | ") and guard in ("", kind):
             return source.string(name)
     raise Mismatch(f"{source.path}: cannot read the identifier of ProxyError::{variant}")
@@ -93,12 +115,16 @@ def balancer_name(source: Source, variant: str, kind: str | None) -> str:
 
 def of_balancer() -> Iterator[Entry]:
     source = rust.containing("loadbalancer", "enum ProxyError ")
-    arms = list(re.finditer(r"\(ProxyError::(\w+), (?:Kind::(\w+)|_)\) =>\s*\{?\s*row\(", source.text))
+    arms = list(
+        re.finditer(r"\(ProxyError::(\w+), (?:Kind::(\w+)|_)\) =>\s*\{?\s*row\(", source.text)
+    )
     if len(arms) != len(re.findall(r"\(ProxyError::\w+.*=>", source.text)):
         raise Mismatch(f"{source.path}: cannot read all arms for ProxyError")
     for arm in arms:
         http, code, outcome, message = rust.items(source.text, arm.end())
-        texts = f"`{balancer_name(source, arm[1], arm[2])}`<br>{markdown.text(source.string(message))}"
+        texts = (
+            f"`{balancer_name(source, arm[1], arm[2])}`<br>{markdown.text(source.string(message))}"
+        )
         cells = [texts, grpc_code(code), status(http), source.string(outcome).replace("_", " ")]
         yield " ".join(filter(None, arm.groups())), cells
 
@@ -106,7 +132,10 @@ def of_balancer() -> Iterator[Entry]:
 def of_command_line() -> Iterator[Entry]:
     source = rust.containing("kv-client/cli", "pub enum Exit ")
     for variant, code in re.findall(r"Exit::(\w+) => (\d+),", source.text):
-        meaning = rust.only(re.findall(rf"/// {code}: (.*)\n *{variant},", source.text), f"the comment of Exit::{variant}")
+        meaning = rust.only(
+            re.findall(rf"/// {code}: (.*)\n *{variant},", source.text),
+            f"the comment of Exit::{variant}",
+        )
         yield variant, [code, markdown.text(meaning[0].upper() + meaning[1:])]
 
 
@@ -122,7 +151,12 @@ class Errors:
 
     def __init__(self) -> None:
         self.cells: dict[str, list[str]] = {}
-        self.tables = {"node": of_node, "rest": of_rest_api, "balancer": of_balancer, "exit": of_command_line}
+        self.tables = {
+            "node": of_node,
+            "rest": of_rest_api,
+            "balancer": of_balancer,
+            "exit": of_command_line,
+        }
         for table, entries in self.tables.items():
             for name, cells in entries():
                 if self.cells.setdefault(f"{table} {name}", cells) != cells:
@@ -142,4 +176,6 @@ class Errors:
     def check_all_listed(self) -> None:
         if self.unlisted:
             missing = "\n".join(f"| {{{{{name}}}}} | REMEDY |" for name in sorted(self.unlisted))
-            raise Mismatch(f"add these errors to scripts/lib/refdocs/templates/errors.md.in:\n{missing}")
+            raise Mismatch(
+                f"add these errors to scripts/lib/refdocs/templates/errors.md.in:\n{missing}"
+            )

@@ -22,8 +22,13 @@ def table(treatment: str) -> str:
         if otherwise.startswith(f"Unsupported::{treatment}("):
             values = [source.string(value) for value in rust.inner(resolved(fine))]
             reason = source.string(rust.inner(otherwise)[0])
-            rows.setdefault((reason, markdown.codes(filter(None, values))), []).append(f"--{source.string(name)}")
-    cells = [[markdown.codes(sorted(names), "<br>"), markdown.text(why), fine] for (why, fine), names in rows.items()]
+            rows.setdefault((reason, markdown.codes(filter(None, values))), []).append(
+                f"--{source.string(name)}"
+            )
+    cells = [
+        [markdown.codes(sorted(names), "<br>"), markdown.text(why), fine]
+        for (why, fine), names in rows.items()
+    ]
     return markdown.table(["flags", "reason", "except with"], sorted(cells))
 
 

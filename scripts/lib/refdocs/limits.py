@@ -59,4 +59,8 @@ def highest(crate: str, variable: str, unit: str) -> str:
     return UNITS[unit](source.number(found[1]))
 
 
-FUNCTIONS: dict[str, Callable[..., str]] = {"default": default, "highest": highest, **{unit: constant_as(unit) for unit in UNITS}}
+FUNCTIONS: dict[str, Callable[..., str]] = {
+    "default": default,
+    "highest": highest,
+    **{unit: constant_as(unit) for unit in UNITS},
+}

@@ -10,7 +10,9 @@ def text(plain: str) -> str:
     def convert(part: re.Match[str]) -> str:
         return f"`{part['code'].strip('`')}`" if part["code"] else f"\\{part[0]}"
 
-    return re.sub(r"(?P<code>`[^`]*`|\B--[a-z][a-z0-9-]*|\b[A-Z]+(_[A-Z]+)+\b)|[\\*<\[\]|]", convert, plain)
+    return re.sub(
+        r"(?P<code>`[^`]*`|\B--[a-z][a-z0-9-]*|\b[A-Z]+(_[A-Z]+)+\b)|[\\*<\[\]|]", convert, plain
+    )
 
 
 def codes(words: Iterable[str], separator: str = ", ") -> str:
@@ -18,4 +20,6 @@ def codes(words: Iterable[str], separator: str = ", ") -> str:
 
 
 def table(headings: list[str], rows: Iterable[list[str]]) -> str:
-    return "\n".join(f"| {' | '.join(cells)} |" for cells in [headings, ["---"] * len(headings), *rows])
+    return "\n".join(
+        f"| {' | '.join(cells)} |" for cells in [headings, ["---"] * len(headings), *rows]
+    )

@@ -39,13 +39,19 @@ def recorded(files: list[Source]) -> list[Metric]:
     for source in files:
         for call in source.calls(rf"describe_(?:{KINDS})!"):
             name, help = map(source.string, call.arguments)
-            metrics[name] = Metric(name, call.name.removeprefix("describe_").removesuffix("!"), help)
+            metrics[name] = Metric(
+                name, call.name.removeprefix("describe_").removesuffix("!"), help
+            )
     for source in files:
         for call in source.calls(rf"(?:{KINDS})!"):
             for name in names(source, call):
                 if name not in metrics or not metrics[name].help:
-                    raise Mismatch(f"{source.path}: the metric {name} has no help text: add describe_{call.name}")
-                metrics[name].labels = list(dict.fromkeys(metrics[name].labels + labels(source, call)))
+                    raise Mismatch(
+                        f"{source.path}: the metric {name} has no help text: add describe_{call.name}"
+                    )
+                metrics[name].labels = list(
+                    dict.fromkeys(metrics[name].labels + labels(source, call))
+                )
     return list(metrics.values())
 
 
@@ -76,7 +82,9 @@ def of_balancer() -> list[Metric]:
             help = re.findall(rf"let help = ({rust.STRING})", source.text[: found.start()])[-1]
         labels = next(labels for start, labels in BALANCER_LABELS.items() if name.startswith(start))
         metrics.append(Metric(f"quorate_lb_{name}", kind, source.string(help), labels))
-    if len(metrics) != len(re.findall(rf'"({KINDS})"', source.text)) or not all(metric.help for metric in metrics):
+    if len(metrics) != len(re.findall(rf'"({KINDS})"', source.text)) or not all(
+        metric.help for metric in metrics
+    ):
         raise Mismatch(f"{source.path}: a metric has no name or no help text")
     return metrics
 
@@ -86,8 +94,13 @@ def table(server: str) -> str:
         metrics = of_balancer()
     else:
         metrics = recorded([source for crate in CRATES[server] for source in rust.sources(crate)])
-    rows = ([f"`{one.name}`", one.kind, markdown.codes(one.labels), markdown.text(one.help)] for one in metrics)
-    return markdown.table(["metric", "type", "labels", "meaning"], sorted(rows, key=lambda row: row[0].strip("`")))
+    rows = (
+        [f"`{one.name}`", one.kind, markdown.codes(one.labels), markdown.text(one.help)]
+        for one in metrics
+    )
+    return markdown.table(
+        ["metric", "type", "labels", "meaning"], sorted(rows, key=lambda row: row[0].strip("`"))
+    )
 
 
 FUNCTIONS: dict[str, Callable[..., str]] = {"table": table}

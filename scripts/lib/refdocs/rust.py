@@ -91,7 +91,9 @@ class Source:
             return str(source.number(value))
 
         python = re.sub(r" as [iu]\w+", "", expression)
-        python = python.replace("Duration::from_secs", "1000 * ").replace("Duration::from_millis", "")
+        python = python.replace("Duration::from_secs", "1000 * ").replace(
+            "Duration::from_millis", ""
+        )
         python = re.sub(r"\b(\w+::)*[A-Z][A-Z0-9_]*\b", of_constant, python)
         try:
             return evaluate(ast.parse(python, mode="eval").body)
@@ -143,20 +145,31 @@ def unwrap_comment(comment: str) -> str:
 
 
 def definitions(files: Sequence[Source], name: str) -> Iterator[Definition]:
-    pattern = re.compile(rf"^((?: *///.*\n)*) *(?:pub\S* )?const {name}: [^=]+=\s*((?:{STRING}|[^;\"])+);", re.MULTILINE)
+    pattern = re.compile(
+        rf"^((?: *///.*\n)*) *(?:pub\S* )?const {name}: [^=]+=\s*((?:{STRING}|[^;\"])+);",
+        re.MULTILINE,
+    )
     for source in files:
         if f"const {name}:" in source.text:
-            yield from (Definition(source, unwrap_comment(found[1]), found[2]) for found in pattern.finditer(source.text))
+            yield from (
+                Definition(source, unwrap_comment(found[1]), found[2])
+                for found in pattern.finditer(source.text)
+            )
 
 
 def constant(crate: str, name: str, hint: str = "") -> Definition:
     """A constant of a crate. If several have this name, `hint` is a part of the comment or the path of the right one."""
-    found = [one for one in definitions(sources(crate), name) if hint in one.comment + one.source.path]
+    found = [
+        one for one in definitions(sources(crate), name) if hint in one.comment + one.source.path
+    ]
     return only(found, f"the constant {name} in {crate}")
 
 
 def containing(crate: str, text: str) -> Source:
-    return only([source for source in sources(crate) if text in source.text], f"a file with `{text}` in {crate}")
+    return only(
+        [source for source in sources(crate) if text in source.text],
+        f"a file with `{text}` in {crate}",
+    )
 
 
 @cache
@@ -164,7 +177,9 @@ def sources(crate: str) -> list[Source]:
     """The files of the crate in a folder."""
     folder = ROOT / crate / "src"
     return [
-        Source(crate, str(file.relative_to(ROOT)), TEST_ITEM.sub("", file.read_text(encoding="utf-8")))
+        Source(
+            crate, str(file.relative_to(ROOT)), TEST_ITEM.sub("", file.read_text(encoding="utf-8"))
+        )
         for file in sorted(folder.rglob("*.rs"))
         if not re.search(r"(tests|fuzz)(\.rs$|/)", str(file.relative_to(folder)))
     ]

@@ -9,7 +9,22 @@ PAGE = ROOT / "docs/operating/runbooks.md"
 # Headings that only group runbooks.
 GROUPS = ("Nodes", "Balancers")
 # Code in running text is a command if it begins with one of these.
-PROGRAMS = ("quorate", "curl", "df", "dmesg", "iostat", "journalctl", "kubectl", "pidstat", "ping", "rm", "smartctl", "ss", "systemctl", "ulimit")
+PROGRAMS = (
+    "quorate",
+    "curl",
+    "df",
+    "dmesg",
+    "iostat",
+    "journalctl",
+    "kubectl",
+    "pidstat",
+    "ping",
+    "rm",
+    "smartctl",
+    "ss",
+    "systemctl",
+    "ulimit",
+)
 BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 
 
@@ -47,7 +62,11 @@ class Runbook:
 
 
 def read() -> list[Runbook]:
-    return [Runbook(heading, text) for heading, text in _sections(PAGE.read_text()) if heading not in GROUPS]
+    return [
+        Runbook(heading, text)
+        for heading, text in _sections(PAGE.read_text())
+        if heading not in GROUPS
+    ]
 
 
 def _sections(page: str) -> list[tuple[str, str]]:
@@ -60,7 +79,9 @@ def _linked(link: str) -> str:
     page = (PAGE.parent / file).read_text() if file else PAGE.read_text()
     if not anchor:
         return page
-    return "".join(text for heading, text in _sections(page) if heading.lower().replace(" ", "-") == anchor)
+    return "".join(
+        text for heading, text in _sections(page) if heading.lower().replace(" ", "-") == anchor
+    )
 
 
 def _spans(text: str) -> list[str]:
@@ -70,9 +91,15 @@ def _spans(text: str) -> list[str]:
 def _lines(text: str, language: str) -> list[str]:
     """Without comments, and with continued lines joined."""
     blocks = "".join(block for kind, block in BLOCK.findall(text) if kind == language)
-    lines = (re.sub(r"(^|\s)# .*", "", line).strip() for line in re.sub(r"\s*\\\n\s*", " ", blocks).splitlines())
+    lines = (
+        re.sub(r"(^|\s)# .*", "", line).strip()
+        for line in re.sub(r"\s*\\\n\s*", " ", blocks).splitlines()
+    )
     return [line for line in lines if line]
 
 
 def _commands(text: str) -> list[str]:
-    return [*(span for span in _spans(text) if span.split()[0] in PROGRAMS and span != "quorate"), *_lines(text, "sh")]
+    return [
+        *(span for span in _spans(text) if span.split()[0] in PROGRAMS and span != "quorate"),
+        *_lines(text, "sh"),
+    ]

@@ -30,4 +30,7 @@ class Site(site.Site):
         self.launch()
 
     def _bootstrap_flags(self) -> Flags:
-        return {"join": ",".join(node.peer_url for node in self._founders), "bootstrap-expect": len(self._founders)}
+        return {
+            "join": ",".join(node.peer_url for node in self._founders),
+            "bootstrap-expect": len(self._founders),
+        }

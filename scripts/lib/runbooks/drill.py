@@ -28,7 +28,14 @@ class Outcome:
 
 
 class Drill:
-    def __init__(self, runbook: Runbook, processes: Processes, quorate: Path, network: Network | None, env: dict[str, str]) -> None:
+    def __init__(
+        self,
+        runbook: Runbook,
+        processes: Processes,
+        quorate: Path,
+        network: Network | None,
+        env: dict[str, str],
+    ) -> None:
         self.runbook = runbook
         self.processes = processes
         self.folder = processes.folder
@@ -38,10 +45,22 @@ class Drill:
         self._network = network
         self._last = ""
 
-    def site(self, flags: Flags | None = None, *, size: int = 3, prefix: str = "n", has_network: bool = False) -> Site:
+    def site(
+        self,
+        flags: Flags | None = None,
+        *,
+        size: int = 3,
+        prefix: str = "n",
+        has_network: bool = False,
+    ) -> Site:
         """A cluster that is not started yet, and to which commands go from now on."""
         names = [f"{prefix}{number + 1}" for number in range(size)]
-        site = Site(self.processes, [str(self.quorate), "node"], names, self._network if has_network else None)
+        site = Site(
+            self.processes,
+            [str(self.quorate), "node"],
+            names,
+            self._network if has_network else None,
+        )
         site.flags = flags or {}
         self.turn_to(site)
         return site
@@ -49,11 +68,25 @@ class Drill:
     def turn_to(self, site: Site) -> None:
         self.env["ETCDCTL_ENDPOINTS"] = site.endpoints
 
-    def run(self, command: str, fill: Mapping[str, object] | None = None, *, link: str | None = None, code: int = 0, typed: str = "") -> str:
+    def run(
+        self,
+        command: str,
+        fill: Mapping[str, object] | None = None,
+        *,
+        link: str | None = None,
+        code: int = 0,
+        typed: str = "",
+    ) -> str:
         """Runs a command of the runbook once. `fill` has the values of its placeholders."""
         return self.do(_filled(self.runbook.command(command, link), fill), code=code, typed=typed)
 
-    def shows(self, command: str, *quotes: str, fill: Mapping[str, object] | None = None, pattern: str = "") -> str:
+    def shows(
+        self,
+        command: str,
+        *quotes: str,
+        fill: Mapping[str, object] | None = None,
+        pattern: str = "",
+    ) -> str:
         """Runs a command of the runbook until it prints what the runbook quotes, and something that matches `pattern`."""
         line = _filled(self.runbook.command(command), fill)
         patterns = [*(re.escape(self.runbook.quote(quote)) for quote in quotes), pattern]
@@ -70,14 +103,21 @@ class Drill:
         """Waits until `quorate status` has a finding that the runbook names, and blames these members."""
         self.shows("quorate status", pattern=rf"\[{self.runbook.quote(code)}\]")
         if culprits:
-            self.wait(f"{code} blames {' and '.join(node.name for node in culprits)}", lambda: self._blamed(code) == {node.name for node in culprits})
+            self.wait(
+                f"{code} blames {' and '.join(node.name for node in culprits)}",
+                lambda: self._blamed(code) == {node.name for node in culprits},
+            )
 
     def logged(self, process: Process, quote: str) -> str:
         """Waits for a message that the runbook quotes, and returns its lines. The file stands for journalctl and `kubectl logs`."""
         self.runbook.quote(quote)
 
         def has_it() -> bool:
-            self._last = "".join(line for line in process.log.read_text(errors="replace").splitlines(keepends=True) if quote in line)
+            self._last = "".join(
+                line
+                for line in process.log.read_text(errors="replace").splitlines(keepends=True)
+                if quote in line
+            )
             return bool(self._last)
 
         self.wait(f"{process.name} has logged `{quote}`", has_it)
@@ -99,7 +139,14 @@ class Drill:
         command = ["bash", "-c", line]
         try:
             done = subprocess.run(
-                command, input=typed, env=self.env, cwd=self.folder, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX, check=False
+                command,
+                input=typed,
+                env=self.env,
+                cwd=self.folder,
+                capture_output=True,
+                text=True,
+                timeout=WAIT_SECONDS_MAX,
+                check=False,
             )
         except subprocess.TimeoutExpired:
             raise Stuck(f"`{line}` does not end") from None
@@ -110,10 +157,16 @@ class Drill:
         if not is_true:
             raise Failure(f"{complaint}\n{self._last}")
 
-    def wait(self, what: str, is_true: Callable[[], bool], poll_seconds: float = POLL_SECONDS) -> None:
-        self.processes.poll(what, is_true, bool, poll_seconds, WAIT_SECONDS_MAX, lambda _: f"\n{self._last}")
+    def wait(
+        self, what: str, is_true: Callable[[], bool], poll_seconds: float = POLL_SECONDS
+    ) -> None:
+        self.processes.poll(
+            what, is_true, bool, poll_seconds, WAIT_SECONDS_MAX, lambda _: f"\n{self._last}"
+        )
 
-    def ends_well(self, *, voters: int = 3, but: str | None = None, takes_writes: bool = True) -> None:
+    def ends_well(
+        self, *, voters: int = 3, but: str | None = None, takes_writes: bool = True
+    ) -> None:
         """Waits until there are no problems, except for one of which the runbook says that it stays."""
         stays = {self.runbook.quote(but)} if but else set()
 
@@ -122,7 +175,9 @@ class Drill:
             if not printed:
                 return False
             status = json.loads(printed)
-            is_whole = status["voters"] == voters and all(member["health"] == "healthy" or stays for member in status["members"])
+            is_whole = status["voters"] == voters and all(
+                member["health"] == "healthy" or stays for member in status["members"]
+            )
             self._last = json.dumps([status["summary"], status["problems"]], indent=1)
             return is_whole and {problem.get("code") for problem in status["problems"]} <= stays
 
@@ -131,9 +186,16 @@ class Drill:
             self.do("quorate put drill done")
 
     def _blamed(self, code: str) -> set[str]:
-        status = json.loads(self.attempt("quorate status -w json").stdout or '{"members": [], "problems": []}')
+        status = json.loads(
+            self.attempt("quorate status -w json").stdout or '{"members": [], "problems": []}'
+        )
         names = {member["id"]: member["name"] for member in status["members"]}
-        return {names.get(culprit, culprit) for problem in status["problems"] if problem["code"] == code for culprit in problem["culprits"]}
+        return {
+            names.get(culprit, culprit)
+            for problem in status["problems"]
+            if problem["code"] == code
+            for culprit in problem["culprits"]
+        }
 
     def _record(self) -> None:
         with (self.folder / "operator.log").open("a") as transcript:

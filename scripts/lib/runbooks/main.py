@@ -37,8 +37,17 @@ class Bench:
 def main(description: str | None) -> int:
     parser = arguments.parser(description)
     parser.add_argument("--only", metavar="NAME,…", help="the runbooks to drill [default: all]")
-    parser.add_argument("--list", action="store_true", help="only check that each runbook has a drill, and list them")
-    parser.add_argument("--out", type=Path, metavar="DIR", help="keep the logs and commands of all drills there [default: of failed ones, in TMPDIR]")
+    parser.add_argument(
+        "--list",
+        action="store_true",
+        help="only check that each runbook has a drill, and list them",
+    )
+    parser.add_argument(
+        "--out",
+        type=Path,
+        metavar="DIR",
+        help="keep the logs and commands of all drills there [default: of failed ones, in TMPDIR]",
+    )
     options = parser.parse_args()
     drills.register()
     runbooks = book.read()
@@ -48,11 +57,20 @@ def main(description: str | None) -> int:
     names = options.only.split(",") if options.only else [runbook.name for runbook in runbooks]
     if unknown := set(names) - {runbook.name for runbook in runbooks}:
         parser.error(f"no runbook is named {', '.join(sorted(unknown))}: see --list")
-    chosen = [runbook for runbook in runbooks if runbook.name in names and runbook.heading in SCENES]
+    chosen = [
+        runbook for runbook in runbooks if runbook.name in names and runbook.heading in SCENES
+    ]
     for heading, reason in NOT_PROVOKED.items():
         print(f"{heading} has no drill: {reason}")
     if options.list:
-        print(table([["runbook", "needs"], *([runbook.name, ", ".join(_needs([runbook]))] for runbook in chosen)]))
+        print(
+            table(
+                [
+                    ["runbook", "needs"],
+                    *([runbook.name, ", ".join(_needs([runbook]))] for runbook in chosen),
+                ]
+            )
+        )
         return 0
     return exit_code(partial(_run, chosen, options.out), "error", Verdict.UNDECIDED)
 
@@ -67,7 +85,9 @@ def _mismatches(runbooks: list[Runbook]) -> list[str]:
 
 def _needs(runbooks: list[Runbook]) -> list[str]:
     scenes = [scene for runbook in runbooks for scene in SCENES[runbook.heading]]
-    return ["root"] * any(scene.needs_root for scene in scenes) + sorted({program for scene in scenes for program in scene.programs})
+    return ["root"] * any(scene.needs_root for scene in scenes) + sorted(
+        {program for scene in scenes for program in scene.programs}
+    )
 
 
 def _run(runbooks: list[Runbook], out: Path | None) -> int:
@@ -76,33 +96,50 @@ def _run(runbooks: list[Runbook], out: Path | None) -> int:
         raise Failure(f"these programs are missing: {', '.join(missing)}")
     quorate = binaries.quorate_for_chaos()
     if "root" in needs:
-        namespaces.require_root("some of these drills need root, for network namespaces and loop devices: see --list")
+        namespaces.require_root(
+            "some of these drills need root, for network namespaces and loop devices: see --list"
+        )
         namespaces.enter(namespaces.NETWORK_AND_MOUNTS, lambda: {"QUORATE_BINARY": quorate})
     began = time.monotonic()
     with temporary_processes("runbooks") as processes:
         network = Network(processes) if "root" in needs else None
         kept = out or Path(tempfile.gettempdir()) / f"quorate-runbooks-{os.getpid()}"
-        bench = Bench(quorate, network, _environment(quorate, processes.folder), kept, out is not None)
+        bench = Bench(
+            quorate, network, _environment(quorate, processes.folder), kept, out is not None
+        )
         rows = [_drill(bench, runbook) for runbook in runbooks]
     print(table([["runbook", "time", "result"], *rows]))
     passed = sum(row[-1] == "passed" for row in rows)
-    print(f"\n{passed} of {len(rows)} passed, in {time.monotonic() - began:.0f} s" + (f". Logs: {kept}" if kept.exists() else ""))
+    print(
+        f"\n{passed} of {len(rows)} passed, in {time.monotonic() - began:.0f} s"
+        + (f". Logs: {kept}" if kept.exists() else "")
+    )
     return 0 if passed == len(rows) else 1
 
 
 def _environment(quorate: Path, folder: Path) -> dict[str, str]:
     """In it, `quorate` is the program under test, and none of the user's settings leads it elsewhere."""
     (folder / "quorate").symlink_to(quorate)
-    own = {name: value for name, value in os.environ.items() if not name.startswith(FOREIGN_VARIABLES) and not name.lower().endswith("_proxy")}
+    own = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith(FOREIGN_VARIABLES) and not name.lower().endswith("_proxy")
+    }
     return own | {"PATH": f"{folder}:{own['PATH']}"}
 
 
 def _drill(bench: Bench, runbook: Runbook) -> list[str]:
     began = time.monotonic()
-    failures = [failure for scene in SCENES[runbook.heading] if (failure := _play(bench, runbook, scene))]
+    failures = [
+        failure for scene in SCENES[runbook.heading] if (failure := _play(bench, runbook, scene))
+    ]
     if not failures and (untried := runbook.untried()):
         failures.append(f"the drill does not run `{'`, `'.join(untried)}`")
-    return [runbook.name, f"{time.monotonic() - began:.0f} s", f"FAILED: {'; '.join(failures)}" if failures else "passed"]
+    return [
+        runbook.name,
+        f"{time.monotonic() - began:.0f} s",
+        f"FAILED: {'; '.join(failures)}" if failures else "passed",
+    ]
 
 
 def _play(bench: Bench, runbook: Runbook, scene: Scene) -> str | None:

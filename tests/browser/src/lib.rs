@@ -1,8 +1,9 @@
 //! A real browser, controlled through the WebDriver protocol (<https://www.w3.org/TR/webdriver2/>).
 //!
-//! The client is written here because all tests share one build with the demo: fantoccini 0.22 would add 20 crates to it, and
-//! thirtyfour 0.38 would add 8 and enable serde_json's `preserve_order`, which changes the product's JSON output.
-//! Every failure panics, because only tests use this crate.
+//! The client is written here because all tests share one build with the demo: fantoccini 0.22
+//! would add 20 crates to it, and thirtyfour 0.38 would add 8 and enable serde_json's
+//! `preserve_order`, which changes the product's JSON output. Every failure panics, because only
+//! tests use this crate.
 
 #![allow(
     clippy::unwrap_used,
@@ -95,7 +96,8 @@ impl Browser {
             .unwrap();
         let server = format!("http://127.0.0.1:{port}");
         let profile = format!("--user-data-dir={}", dir.path().display());
-        // Test machines run as root, where the sandbox of the browser does not work, and have little shared memory.
+        // Test machines run as root, where the sandbox of the browser does not work, and have
+        // little shared memory.
         let arguments = [
             "--headless=new",
             "--no-sandbox",
@@ -110,9 +112,17 @@ impl Browser {
         }}}});
         let started = Instant::now();
         let session = loop {
-            match http.post(format!("{server}/session")).json(&options).send().await {
+            match http
+                .post(format!("{server}/session"))
+                .json(&options)
+                .send()
+                .await
+            {
                 Ok(answer) => break answer.json::<Value>().await.unwrap(),
-                Err(error) => assert!(started.elapsed() < WITHIN, "the driver does not start: {error}"),
+                Err(error) => assert!(
+                    started.elapsed() < WITHIN,
+                    "the driver does not start: {error}"
+                ),
             }
             tokio::time::sleep(PAUSE).await;
         };
@@ -131,8 +141,10 @@ impl Browser {
 
     /// Changes the size of the page. Windows cannot be as narrow as a phone, but pages can.
     pub async fn resize(&self, width: u32, height: u32) {
-        let size = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false});
-        self.devtools("Emulation.setDeviceMetricsOverride", size).await;
+        let size =
+            json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false});
+        self.devtools("Emulation.setDeviceMetricsOverride", size)
+            .await;
     }
 
     /// Uses the dark or the light colours of the page.
@@ -164,8 +176,8 @@ impl Browser {
         .await;
     }
 
-    /// Processor time of the page's scripts so far, in milliseconds. The browser counts timers and event handlers, but neither
-    /// [`Browser::run`] nor what continues after an `await`.
+    /// Processor time of the page's scripts so far, in milliseconds. The browser counts timers and
+    /// event handlers, but neither [`Browser::run`] nor what continues after an `await`.
     pub async fn script_ms(&self) -> f64 {
         // Otherwise, it would also count the time in which other programs used the processor.
         self.devtools("Performance.enable", json!({"timeDomain": "threadTicks"}))
@@ -203,7 +215,8 @@ impl Browser {
         self.command("url", json!({ "url": url })).await.unwrap();
     }
 
-    /// Waits for an element by XPath, and does something with it: `click`, `clear`, or `value` to type a text.
+    /// Waits for an element by XPath, and does something with it: `click`, `clear`, or `value` to
+    /// type a text.
     pub async fn act(&self, path: &str, action: &str, body: Value) {
         let started = Instant::now();
         loop {
@@ -212,7 +225,8 @@ impl Browser {
                     .command("element", json!({"using": "xpath", "value": path}))
                     .await?;
                 let id = found[ELEMENT].as_str().unwrap_or_default();
-                // The browser only scrolls to elements outside the window, and not to those below a fixed header.
+                // The browser only scrolls to elements outside the window, and not to those below a
+                // fixed header.
                 let show = "arguments[0].scrollIntoView({block: 'center'})";
                 self.command("execute/sync", json!({"script": show, "args": [found]}))
                     .await?;
@@ -230,8 +244,9 @@ impl Browser {
 
     /// Presses a button or follows a link with this text or label.
     pub async fn press(&self, text: &str) {
-        let path =
-            format!("//*[self::a or self::button][normalize-space()='{text}' or @aria-label='{text}']");
+        let path = format!(
+            "//*[self::a or self::button][normalize-space()='{text}' or @aria-label='{text}']"
+        );
         self.act(&path, "click", json!({})).await;
     }
 
@@ -251,7 +266,8 @@ impl Browser {
             let stroke = |kind| json!({"type": kind, "value": key});
             [stroke("keyDown"), stroke("keyUp")]
         });
-        let keyboard = json!({"type": "key", "id": "keyboard", "actions": strokes.collect::<Vec<_>>()});
+        let keyboard =
+            json!({"type": "key", "id": "keyboard", "actions": strokes.collect::<Vec<_>>()});
         self.command("actions", json!({"actions": [keyboard]}))
             .await
             .unwrap();
@@ -311,7 +327,8 @@ impl Drop for Browser {
             let path = session.split_once(&address)?.1.to_owned();
             let mut stream = std::net::TcpStream::connect(&address).ok()?;
             stream.set_read_timeout(Some(END_WITHIN)).ok()?;
-            let request = format!("DELETE {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
+            let request =
+                format!("DELETE {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
             std::io::Write::write_all(&mut stream, request.as_bytes()).ok()?;
             std::io::Read::read_to_end(&mut stream, &mut Vec::new()).ok()
         };

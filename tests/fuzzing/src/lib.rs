@@ -1,9 +1,10 @@
 //! Shared code of all fuzz targets, and property tests that run the same checks.
 //!
-//! The check of a target is a function that takes bytes, and panics if the decoder misbehaves. It is in the module
-//! `fuzz` of the decoder's crate, which is only built for the tests of that crate and with the feature `fuzzing`.
-//! Only `fuzz/` enables the feature, and there libFuzzer calls the check. In the tests of the crate, [`twin`]
-//! calls it with the corpus, arbitrary bytes, and modified valid encodings.
+//! The check of a target is a function that takes bytes, and panics if the decoder misbehaves. It
+//! is in the module `fuzz` of the decoder's crate, which is only built for the tests of that crate
+//! and with the feature `fuzzing`. Only `fuzz/` enables the feature, and there libFuzzer calls the
+//! check. In the tests of the crate, [`twin`] calls it with the corpus, arbitrary bytes, and
+//! modified valid encodings.
 
 mod mutate;
 mod pieces;
@@ -24,9 +25,10 @@ const KEEP: &str = "QUORATE_FUZZ_KEEP";
 /// File name prefix of valid encodings in the corpus.
 const VALID: &str = "valid-";
 
-/// Checks one decoder with the corpus of `target`, the valid encodings `seeds`, arbitrary bytes, and modified
-/// inputs from corpus and seeds. `PROPTEST_CASES` is the number of random inputs of each kind, by default 256.
-/// They are the same in every run, unless `PROPTEST_RNG_SEED` selects others.
+/// Checks one decoder with the corpus of `target`, the valid encodings `seeds`, arbitrary bytes,
+/// and modified inputs from corpus and seeds. `PROPTEST_CASES` is the number of random inputs of
+/// each kind, by default 256. They are the same in every run, unless `PROPTEST_RNG_SEED` selects
+/// others.
 ///
 /// # Panics
 /// If `check` panics. A failing random input is minimized and written to `fuzz/artifacts`.
@@ -94,7 +96,9 @@ fn kept(target: &str, prefix: &str) -> Vec<Vec<u8>> {
             .is_some_and(|name| name.to_string_lossy().starts_with(prefix))
     });
     files.sort();
-    let read = |file: &PathBuf| fs::read(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
+    let read = |file: &PathBuf| {
+        fs::read(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()))
+    };
     files.iter().map(read).collect()
 }
 

@@ -13,13 +13,21 @@ enum Edit {
     /// Flips a bit.
     Flip { at: Index, bit: u8 },
     /// Overwrites bytes with a number, to create wrong lengths and counts.
-    Number { at: Index, width: usize, number: u64 },
+    Number {
+        at: Index,
+        width: usize,
+        number: u64,
+    },
     /// Removes bytes.
     Cut { at: Index, count: usize },
     /// Truncates the input.
     End { at: Index },
     /// Inserts a copy of other bytes of the input.
-    Repeat { from: Index, count: usize, to: Index },
+    Repeat {
+        from: Index,
+        count: usize,
+        to: Index,
+    },
     /// Inserts bytes from another input.
     Splice {
         other: Index,
@@ -109,7 +117,11 @@ impl Edit {
                 from,
                 count,
                 to,
-            } => insert(input, to, stretch(other.get::<Vec<u8>>(others), from, *count)),
+            } => insert(
+                input,
+                to,
+                stretch(other.get::<Vec<u8>>(others), from, *count),
+            ),
             Edit::Insert { at, bytes } => insert(input, at, bytes.clone()),
         }
     }

@@ -1,7 +1,7 @@
 //! Reports the tests that cannot run on this machine.
 //!
-//! Rust's test runners count a test that returns early as passed. So a test may only do that after [`Need::is_met`] has
-//! returned false, which reports the test as skipped or failed.
+//! Rust's test runners count a test that returns early as passed. So a test may only do that after
+//! [`Need::is_met`] has returned false, which reports the test as skipped or failed.
 
 use std::{
     env,
@@ -11,8 +11,8 @@ use std::{
     thread,
 };
 
-/// The variable in which `scripts/test` names its list of skipped tests. A line has the fields of the [`Need`] and the name of
-/// the test, separated by tabs.
+/// The variable in which `scripts/test` names its list of skipped tests. A line has the fields of
+/// the [`Need`] and the name of the test, separated by tabs.
 const LIST: &str = "SKIPPED_TESTS";
 
 /// Something that a test needs, and that not every machine has.
@@ -25,7 +25,8 @@ pub struct Need {
 }
 
 impl Need {
-    /// Returns `is_present`. If that is false, the calling test is reported as skipped, and should return.
+    /// Returns `is_present`. If that is false, the calling test is reported as skipped, and should
+    /// return.
     ///
     /// # Panics
     /// If it is false with `CI=true`, or if a report would go unnoticed.
@@ -43,19 +44,25 @@ impl Need {
         let Need { what, cure } = self;
         // Each line is written at once, so that those of concurrent tests do not mix.
         let written = match reporting {
-            Reporting::Ci => panic!("this test needs {what}, and with CI=true no test is skipped: {cure}"),
-            Reporting::None => panic!("this test needs {what}: {cure}, or let scripts/test skip it"),
+            Reporting::Ci => {
+                panic!("this test needs {what}, and with CI=true no test is skipped: {cure}")
+            }
+            Reporting::None => {
+                panic!("this test needs {what}: {cure}, or let scripts/test skip it")
+            }
             Reporting::List(path) => File::options()
                 .create(true)
                 .append(true)
                 .open(path)
-                .and_then(|mut list| list.write_all(format!("{what}\t{cure}\t{test}\n").as_bytes())),
+                .and_then(|mut list| {
+                    list.write_all(format!("{what}\t{cure}\t{test}\n").as_bytes())
+                }),
             // `cargo test` would hide the output of `eprintln!`.
-            Reporting::Terminal => {
-                io::stderr().write_all(format!("SKIPPED {test}, which needs {what}: {cure}\n").as_bytes())
-            }
+            Reporting::Terminal => io::stderr()
+                .write_all(format!("SKIPPED {test}, which needs {what}: {cure}\n").as_bytes()),
         };
-        written.unwrap_or_else(|error| panic!("cannot report that this test needs {what}: {error}"));
+        written
+            .unwrap_or_else(|error| panic!("cannot report that this test needs {what}: {error}"));
     }
 }
 

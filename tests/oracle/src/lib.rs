@@ -22,7 +22,8 @@ const STARTED_WITHIN: Duration = Duration::from_secs(30);
 /// Pause between two checks whether it has started.
 const POLL: Duration = Duration::from_millis(10);
 
-/// The directory in which `scripts/oracle` installs etcd 3.5.1, etcdctl and etcdutl, or that of the program `ETCD`.
+/// The directory in which `scripts/oracle` installs etcd 3.5.1, etcdctl and etcdutl, or that of the
+/// program `ETCD`.
 #[must_use]
 pub fn dir() -> PathBuf {
     let installed = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/etcd-3.5.1").into();
@@ -32,7 +33,8 @@ pub fn dir() -> PathBuf {
         .unwrap_or(installed)
 }
 
-/// Whether etcd, etcdctl and etcdutl are installed. If not, the test counts as skipped, and should return.
+/// Whether etcd, etcdctl and etcdutl are installed. If not, the test counts as skipped, and should
+/// return.
 #[must_use]
 pub fn is_here() -> bool {
     let need = Need {
@@ -79,7 +81,13 @@ impl Etcd {
             .args(["--listen-peer-urls", &peer])
             .args(["--initial-advertise-peer-urls", &peer])
             .args(["--initial-cluster", &format!("default={peer}")])
-            .args(["--unsafe-no-fsync", "--log-level", "panic", "--bcrypt-cost", "4"])
+            .args([
+                "--unsafe-no-fsync",
+                "--log-level",
+                "panic",
+                "--bcrypt-cost",
+                "4",
+            ])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())

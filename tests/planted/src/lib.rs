@@ -1,8 +1,8 @@
 //! Deliberate bugs in consensus, log, store and APIs. They show that the tests find such mistakes.
 //!
-//! Their code is behind the cargo feature `planted`, which only `quorate-sim` and `kv-node-tests` enable. `cargo build`
-//! therefore omits it. With `--workspace`, as in `scripts/build`, cargo includes it,
-//! but a mistake is only active after a call to [`plant`].
+//! Their code is behind the cargo feature `planted`, which only `quorate-sim` and `kv-node-tests`
+//! enable. `cargo build` therefore omits it. With `--workspace`, as in `scripts/build`, cargo
+//! includes it, but a mistake is only active after a call to [`plant`].
 
 use std::sync::OnceLock;
 
@@ -345,8 +345,8 @@ pub fn is(name: &str) -> bool {
     CHOSEN.get().is_some_and(|chosen| chosen.name == name)
 }
 
-/// Does something wrong if a mistake is enabled, or gives a variable a wrong value. Crates call it through their own macro
-/// `planted`, which does nothing without the feature `planted`.
+/// Does something wrong if a mistake is enabled, or gives a variable a wrong value. Crates call it
+/// through their own macro `planted`, which does nothing without the feature `planted`.
 #[macro_export]
 macro_rules! when {
     ($name:literal => let $variable:ident = $wrong:expr) => {

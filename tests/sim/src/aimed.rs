@@ -1,5 +1,5 @@
-//! Plans with faults that random schedules hardly ever produce: they need a certain moment, or a cluster in which nothing else
-//! goes wrong.
+//! Plans with faults that random schedules hardly ever produce: they need a certain moment, or a
+//! cluster in which nothing else goes wrong.
 
 use crate::{
     net::Weather,
@@ -17,7 +17,8 @@ impl Plan {
     }
 }
 
-/// A short plan that repeats one fault under heavy load, so that nearly every seed hits the critical moment.
+/// A short plan that repeats one fault under heavy load, so that nearly every seed hits the
+/// critical moment.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub(crate) enum Aim {
     /// The power fails right after a write was acknowledged, with slow syncs
@@ -46,7 +47,8 @@ impl Aim {
     }
 }
 
-/// Three nodes with the default timeouts, fast disks and a fast network, whose clients share one key.
+/// Three nodes with the default timeouts, fast disks and a fast network, whose clients share one
+/// key.
 fn without_faults(seed: u64) -> Plan {
     let plan = Plan::random(seed, 0);
     Plan {
@@ -76,8 +78,9 @@ fn without_faults(seed: u64) -> Plan {
     }
 }
 
-/// A write that is acknowledged before its sync is lost if the power fails in between. A sync takes much longer than the response to
-/// the client, and the cluster has one node, so that no other copy hides the loss.
+/// A write that is acknowledged before its sync is lost if the power fails in between. A sync takes
+/// much longer than the response to the client, and the cluster has one node, so that no other copy
+/// hides the loss.
 fn power_cuts(random: &mut Random, plan: &mut Plan) -> Vec<Scheduled> {
     plan.duration_s = 16;
     plan.cluster.nodes = 1;
@@ -94,11 +97,13 @@ fn power_cuts(random: &mut Random, plan: &mut Plan) -> Vec<Scheduled> {
     (1..plan.duration_s).map(cut).collect()
 }
 
-/// Messages to one node at a time are delayed. If it is a follower, the leader's response with a read index is in transit while the other
-/// two commit writes. Reads that reach the follower after such a write must not use that index.
+/// Messages to one node at a time are delayed. If it is a follower, the leader's response with a
+/// read index is in transit while the other two commit writes. Reads that reach the follower after
+/// such a write must not use that index.
 fn late_read_index(plan: &mut Plan) -> Vec<Scheduled> {
     plan.duration_s = 6;
-    // A client that reaches the delayed node waits, and enough others must remain to write and then to read.
+    // A client that reaches the delayed node waits, and enough others must remain to write and then
+    // to read.
     plan.load.clients = 16;
     let delay = |turn: u64| {
         let to = turn as usize % 3;
@@ -112,7 +117,8 @@ fn late_read_index(plan: &mut Plan) -> Vec<Scheduled> {
             fault,
         }
     };
-    // Many short delays, because a stale read needs an index that was requested before the first write of its delay.
+    // Many short delays, because a stale read needs an index that was requested before the first
+    // write of its delay.
     (1..plan.duration_s * 4).map(delay).collect()
 }
 
@@ -135,7 +141,8 @@ fn aim(mut plan: Plan) -> Plan {
     plan
 }
 
-/// Followers lose the leader, one at a time. The others still hear it, and that is too short for a handover, so it must stay.
+/// Followers lose the leader, one at a time. The others still hear it, and that is too short for a
+/// handover, so it must stay.
 fn outages(random: &mut Random, plan: &mut Plan) -> Vec<Scheduled> {
     plan.keeps_leader = true;
     let election_ms = plan.cluster.election_ms;
@@ -158,7 +165,8 @@ fn outages(random: &mut Random, plan: &mut Plan) -> Vec<Scheduled> {
     }
 }
 
-/// Members are removed and added, and the leaders crash at the steps of these changes. In small clusters, each voter counts.
+/// Members are removed and added, and the leaders crash at the steps of these changes. In small
+/// clusters, each voter counts.
 fn crashed_changes(random: &mut Random, plan: &mut Plan) -> Vec<Scheduled> {
     let nodes = *random.pick(&[2, 2, 3]);
     plan.cluster.nodes = nodes;
@@ -186,7 +194,8 @@ fn crashed_changes(random: &mut Random, plan: &mut Plan) -> Vec<Scheduled> {
     ]
 }
 
-/// A disk is rolled back, perhaps to an earlier term. Raft does not survive that together with other faults.
+/// A disk is rolled back, perhaps to an earlier term. Raft does not survive that together with
+/// other faults.
 fn rollback(random: &mut Random, plan: &mut Plan) -> Vec<Scheduled> {
     let nodes = plan.cluster.nodes as u64;
     let at_ms = random.among(1000..5000);

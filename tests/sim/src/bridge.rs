@@ -1,5 +1,6 @@
-//! Connects the client library, with which a standby follows another cluster, to the simulated network. The library needs a
-//! stream of bytes, while the network carries calls, so an HTTP/2 server in memory stands between them.
+//! Connects the client library, with which a standby follows another cluster, to the simulated
+//! network. The library needs a stream of bytes, while the network carries calls, so an HTTP/2
+//! server in memory stands between them.
 
 use std::sync::Arc;
 
@@ -18,8 +19,9 @@ const BUFFER_BYTES: usize = 64 << 10;
 pub(crate) fn attach(client: &Client, net: Arc<Net>, process: Process) {
     kv_client::internals::connect_with(client, move |host| {
         let transport = net.client_in(process, host);
-        let carry =
-            service_fn(move |request: Request<Incoming>| transport.clone().oneshot(request.map(Body::new)));
+        let carry = service_fn(move |request: Request<Incoming>| {
+            transport.clone().oneshot(request.map(Body::new))
+        });
         let (near, far) = tokio::io::duplex(BUFFER_BYTES);
         let mut server = http2::Builder::new(TokioExecutor::new());
         // The date would be that of the real clock.

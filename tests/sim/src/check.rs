@@ -7,8 +7,9 @@ use crate::run::Outcome;
 /// With fewer acknowledged operations, a run proves nothing.
 const ACKNOWLEDGED_MIN: u64 = 20;
 
-/// Adds the violations that the checkers find to those found during the run. An undecided verdict counts as a
-/// violation. With `has_strangers`, the history lacks the writes of operators or observers, which have checks of their own.
+/// Adds the violations that the checkers find to those found during the run. An undecided verdict
+/// counts as a violation. With `has_strangers`, the history lacks the writes of operators or
+/// observers, which have checks of their own.
 pub(crate) fn check(outcome: &mut Outcome, history: &[Record], has_strangers: bool) {
     let settings = Settings {
         operations_min: ACKNOWLEDGED_MIN,
@@ -22,6 +23,8 @@ pub(crate) fn check(outcome: &mut Outcome, history: &[Record], has_strangers: bo
             Verdict::Violation { explanation } => explanation,
             Verdict::Undecided { why } => format!("undecided: {why}"),
         };
-        outcome.violations.push(format!("{}: {what}", check.checker));
+        outcome
+            .violations
+            .push(format!("{}: {what}", check.checker));
     }
 }

@@ -114,7 +114,8 @@ struct Choice {
     /// File with a plan to run instead of the seed's
     #[arg(long, conflicts_with = "kind")]
     plan: Option<PathBuf>,
-    /// Further flags of every node, such as "--archive s3://bucket/a". The nodes are 10.0.0.1, 10.0.0.2 and so on
+    /// Further flags of every node, such as "--archive s3://bucket/a". The nodes are 10.0.0.1,
+    /// 10.0.0.2 and so on
     #[arg(
         long,
         conflicts_with = "plan",
@@ -122,7 +123,8 @@ struct Choice {
         value_name = "FLAGS"
     )]
     node_flags: Option<String>,
-    /// Add a standby with these flags, such as "--standby-of s3://bucket/a", which must end with the same data
+    /// Add a standby with these flags, such as "--standby-of s3://bucket/a", which must end with
+    /// the same data
     #[arg(
         long,
         conflicts_with = "plan",
@@ -199,7 +201,9 @@ impl Args {
                 let seed = plan.seed;
                 let faults = plan.faults.len();
                 let out = out.display();
-                println!("{faults} faults remain; repeat with: {PROGRAM} run {seed} --verbose --plan {out}");
+                println!(
+                    "{faults} faults remain; repeat with: {PROGRAM} run {seed} --verbose --plan {out}"
+                );
                 Ok(ExitCode::SUCCESS)
             }
             What::Replay { folder } => replay(&folder),
@@ -218,7 +222,10 @@ impl Args {
 }
 
 /// Runs `play` in simulated time, with a temporary folder. Can only be called once per process.
-pub(crate) fn in_simulation(seed: u64, play: impl AsyncFnOnce(&Path) -> Outcome) -> anyhow::Result<Outcome> {
+pub(crate) fn in_simulation(
+    seed: u64,
+    play: impl AsyncFnOnce(&Path) -> Outcome,
+) -> anyhow::Result<Outcome> {
     // Before the seed, which would give runs at the same time the same name.
     let files = tempfile::tempdir()?;
     entropy::seed(seed);
@@ -230,7 +237,9 @@ pub(crate) fn in_simulation(seed: u64, play: impl AsyncFnOnce(&Path) -> Outcome)
     }));
     std::thread::spawn(|| {
         // On a busy machine, much more time may pass.
-        while Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).is_ok_and(|used| used < RUN_MAX) {
+        while Duration::try_from(clock_gettime(ClockId::ProcessCPUTime))
+            .is_ok_and(|used| used < RUN_MAX)
+        {
             std::thread::sleep(Duration::from_secs(1));
         }
         eprintln!("the run hangs: tasks keep running, but simulated time does not advance");
@@ -291,7 +300,10 @@ fn replay(folder: &Path) -> anyhow::Result<ExitCode> {
         .with_context(|| format!("cannot read {}", folder.display()))?
         .map(|entry| Ok(entry?.path()))
         .collect::<std::io::Result<_>>()?;
-    plans.retain(|path| path.extension().is_some_and(|extension| extension == "json"));
+    plans.retain(|path| {
+        path.extension()
+            .is_some_and(|extension| extension == "json")
+    });
     plans.sort();
     let mut failed = 0;
     for path in &plans {

@@ -1,9 +1,12 @@
-//! Clients. Each sends one request at a time to random nodes, on keys that all clients share, and records the outcome.
+//! Clients. Each sends one request at a time to random nodes, on keys that all clients share, and
+//! records the outcome.
 
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use quorate_checkers::history::{Answer, Compare, Keys, Op, Outcome, Record, Reply, Request, Test, Txn};
+use quorate_checkers::history::{
+    Answer, Compare, Keys, Op, Outcome, Record, Reply, Request, Test, Txn,
+};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -33,8 +36,8 @@ pub(crate) struct Client {
     pub random: Random,
     /// Records the requests and their outcomes.
     pub history: History,
-    /// Cancelled when the client must send no further requests. Requests in flight are completed, because the history
-    /// must contain them.
+    /// Cancelled when the client must send no further requests. Requests in flight are completed,
+    /// because the history must contain them.
     pub enough: CancellationToken,
     load: Load,
     nodes: Arc<Mutex<Vec<Host>>>,
@@ -76,7 +79,8 @@ impl Client {
     /// Sends random requests until `enough` is cancelled.
     pub(crate) async fn run(mut self) {
         loop {
-            self.pause(Duration::from_millis(self.load.pause_ms_max)).await;
+            self.pause(Duration::from_millis(self.load.pause_ms_max))
+                .await;
             if self.enough.is_cancelled() {
                 return;
             }
@@ -139,16 +143,20 @@ impl Client {
         format!("{}-{}", self.number, self.written)
     }
 
-    /// A value that a client recently wrote to a key or read from it, so that comparisons can succeed.
+    /// A value that a client recently wrote to a key or read from it, so that comparisons can
+    /// succeed.
     fn expected(&mut self, key: &str) -> Option<String> {
         let history = self.history.lock();
         let recent = history.iter().rev().take(20);
         let seen = recent.filter_map(|record| match (&record.request, &record.outcome) {
             (Request::Put { key: of, value, .. }, _) if of == key => Some(Some(value.clone())),
-            (Request::CompareAndSet { key: of, value, .. }, _) if of == key => Some(Some(value.clone())),
+            (Request::CompareAndSet { key: of, value, .. }, _) if of == key => {
+                Some(Some(value.clone()))
+            }
             (
                 Request::Read {
-                    keys: Keys::Key(of), ..
+                    keys: Keys::Key(of),
+                    ..
                 },
                 Outcome::Ok(Answer {
                     reply: Reply::Read(read),
@@ -189,7 +197,9 @@ impl Client {
                 key,
                 value: self.value(),
             },
-            80..86 => Request::Delete { keys: Keys::Key(key) },
+            80..86 => Request::Delete {
+                keys: Keys::Key(key),
+            },
             86..90 => Request::Read {
                 keys: Keys::Prefix("r/".to_owned()),
                 serializable: self.random.percent(50),
@@ -216,7 +226,10 @@ impl Client {
             then.push(put(&other, self.value()));
         }
         Request::Txn(Txn {
-            compares: vec![Compare { key: key.clone(), is }],
+            compares: vec![Compare {
+                key: key.clone(),
+                is,
+            }],
             then,
             otherwise: vec![Op::Read(Keys::Key(key)), Op::Read(Keys::Key(other))],
         })

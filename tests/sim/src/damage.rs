@@ -1,4 +1,5 @@
-//! Bits that flip in the blocks of stores, among the other faults. One store is damaged at a time, so each record has a good copy.
+//! Bits that flip in the blocks of stores, among the other faults. One store is damaged at a time,
+//! so each record has a good copy.
 
 use std::time::Duration;
 

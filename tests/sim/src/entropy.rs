@@ -1,8 +1,9 @@
-//! Makes random numbers from the operating system deterministic, such as those for tokio's `select!`, hash maps and
-//! election timeouts.
+//! Makes random numbers from the operating system deterministic, such as those for tokio's
+//! `select!`, hash maps and election timeouts.
 //!
-//! All of this randomness comes from the C library's `getrandom`. This program defines that symbol itself,
-//! with numbers derived from the simulation's seed. std and the crate `getrandom` then use this function.
+//! All of this randomness comes from the C library's `getrandom`. This program defines that symbol
+//! itself, with numbers derived from the simulation's seed. std and the crate `getrandom` then use
+//! this function.
 
 use std::{
     ffi::{c_uint, c_void},
@@ -14,8 +15,8 @@ use crate::random::Random;
 /// The seed of the next call.
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
-/// Sets the seed on which all random numbers of this process depend. Must be called once, before any random number is
-/// used.
+/// Sets the seed on which all random numbers of this process depend. Must be called once, before
+/// any random number is used.
 pub(crate) fn seed(seed: u64) {
     NEXT.store(seed, Ordering::Relaxed);
 }
@@ -29,7 +30,11 @@ pub(crate) fn seed(seed: u64) {
     reason = "a function of the C library cannot be replaced without it"
 )]
 #[unsafe(no_mangle)]
-pub(crate) unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, _flags: c_uint) -> isize {
+pub(crate) unsafe extern "C" fn getrandom(
+    buffer: *mut c_void,
+    length: usize,
+    _flags: c_uint,
+) -> isize {
     let mut random = Random::new(NEXT.fetch_add(1, Ordering::Relaxed));
     for at in 0..length {
         // SAFETY: guaranteed by the caller.

@@ -63,7 +63,8 @@ impl Flaws {
         }
     }
 
-    /// Queues bytes on a link. Returns when they will have been sent, if the link's bandwidth is limited.
+    /// Queues bytes on a link. Returns when they will have been sent, if the link's bandwidth is
+    /// limited.
     pub(crate) fn queue(&mut self, link: Link, bytes: usize) -> Option<Instant> {
         let Flaw::LowBandwidth { bytes_per_s } = self.links.get(&link)? else {
             return None;

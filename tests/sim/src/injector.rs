@@ -99,7 +99,9 @@ impl Injector {
             }
             Fault::Remove { node } => self.remove(node).await,
             Fault::Outage {
-                follower, both_ways, ..
+                follower,
+                both_ways,
+                ..
             } => self.outage(follower, both_ways, lasting).await,
             Fault::CrashedChange { change, blows } => {
                 tokio::join!(self.crash_at_steps(&blows), Box::pin(self.strike(*change)));
@@ -123,7 +125,10 @@ impl Injector {
         let nodes = cluster
             .iter()
             .filter_map(|machine| Some((machine.host, machine.node()?)));
-        let leads = |node: &Node| node.led().is_some_and(|(_, id)| id == node.identity().member_id);
+        let leads = |node: &Node| {
+            node.led()
+                .is_some_and(|(_, id)| id == node.identity().member_id)
+        };
         nodes
             .filter(|(_, node)| leads(node))
             .max_by_key(|(_, node)| node.term())
@@ -158,8 +163,12 @@ impl Injector {
                 .clone()
                 .into_iter()
                 .filter(|other| *other != leader);
-            let links =
-                others.flat_map(|other| [Some((other, leader)), (!blow.is_sent).then_some((leader, other))]);
+            let links = others.flat_map(|other| {
+                [
+                    Some((other, leader)),
+                    (!blow.is_sent).then_some((leader, other)),
+                ]
+            });
             let links: Vec<_> = links.flatten().collect();
             self.net.cut(&links);
             sleep(STORED).await;
@@ -167,12 +176,17 @@ impl Injector {
             // Delayed messages must not arrive after the crash.
             sleep(STORED).await;
             self.net.heal(&links);
-            self.crash(&[leader], Ending::Process, Duration::from_millis(blow.for_ms))
-                .await;
+            self.crash(
+                &[leader],
+                Ending::Process,
+                Duration::from_millis(blow.for_ms),
+            )
+            .await;
         }
     }
 
-    /// Waits until a leader has a membership after the index `seen` in its log, and returns that leader.
+    /// Waits until a leader has a membership after the index `seen` in its log, and returns that
+    /// leader.
     async fn next_step(&self, seen: &mut u64) -> Host {
         loop {
             sleep(Duration::from_millis(1)).await;
@@ -190,9 +204,14 @@ impl Injector {
         }
     }
 
-    /// Kills a node, and restores a copy of its disks that has this age. Returns whether the node has voted since.
+    /// Kills a node, and restores a copy of its disks that has this age. Returns whether the node
+    /// has voted since.
     async fn roll_back(&self, node: Host, age: Duration) -> bool {
-        let term = async || self.cluster.lock().await[node].node().map(|node| node.term());
+        let term = async || {
+            self.cluster.lock().await[node]
+                .node()
+                .map(|node| node.term())
+        };
         let copied_in = term().await;
         let copy = self.cluster.lock().await[node].copy_disks();
         sleep(age).await;
@@ -204,7 +223,8 @@ impl Injector {
         has_voted
     }
 
-    /// A node that has forgotten a vote must stop if it can ask the others. Otherwise it may also catch up.
+    /// A node that has forgotten a vote must stop if it can ask the others. Otherwise it may also
+    /// catch up.
     async fn start_rolled_back(&self, node: Host, has_voted: bool, is_cut_off: bool) {
         self.cluster.lock().await[node].start();
         if is_cut_off {
@@ -214,12 +234,14 @@ impl Injector {
         }
         sleep(NOTICED).await;
         if has_voted && !self.verdict.was_removed(node) {
-            self.verdict
-                .violated(format!("node {node} goes on although it has forgotten a vote"));
+            self.verdict.violated(format!(
+                "node {node} goes on although it has forgotten a vote"
+            ));
         }
     }
 
-    /// Waits until a client has received the response to a write, but not for long, because there may be none.
+    /// Waits until a client has received the response to a write, but not for long, because there
+    /// may be none.
     async fn next_write(&self) {
         let give_up = Instant::now() + NEXT_WRITE;
         let mut seen = self.history.lock().len();

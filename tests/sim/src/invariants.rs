@@ -12,8 +12,8 @@ use crate::{host::Machine, verdict::Verdict};
 
 /// Interval between checks.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The complete state of a node is compared in every n-th check, where n grows by one for each so many revisions. This
-/// way the checks take the same share of the time in long and short runs.
+/// The complete state of a node is compared in every n-th check, where n grows by one for each so
+/// many revisions. This way the checks take the same share of the time in long and short runs.
 const STATE_REVISIONS: i64 = 250;
 /// Maximum number of log bytes that are compared in one check.
 const CHECK_BYTES: usize = 1 << 20;
@@ -57,7 +57,8 @@ impl Invariants {
         }
     }
 
-    /// Checks all nodes once. The complete state is only compared if that is due, or in the last check.
+    /// Checks all nodes once. The complete state is only compared if that is due, or in the last
+    /// check.
     pub(crate) async fn check(&self, is_last: bool) {
         let nodes: Vec<Node> = self
             .cluster
@@ -117,7 +118,9 @@ impl Seen {
             let ours = (entry.position.term, crc32c::crc32c(&entry.payload));
             let first = *self.entries.entry(index).or_insert(ours);
             if first != ours {
-                return Err(format!("entry {index} is {first:?} and, on {id:x}, {ours:?}"));
+                return Err(format!(
+                    "entry {index} is {first:?} and, on {id:x}, {ours:?}"
+                ));
             }
             self.compared.insert(id, index);
         }

@@ -1,7 +1,8 @@
-//! Deterministic simulation: a whole cluster on one thread. Time, network, disks and random numbers derive from a seed.
+//! Deterministic simulation: a whole cluster on one thread. Time, network, disks and random numbers
+//! derive from a seed.
 //!
-//! The nodes are the real ones, from bootstrap to shutdown, with consensus, log, store, watches, leases and APIs. Only
-//! their environment is replaced, through [`kv_node::Env`]:
+//! The nodes are the real ones, from bootstrap to shutdown, with consensus, log, store, watches,
+//! leases and APIs. Only their environment is replaced, through [`kv_node::Env`]:
 //!
 //! | replaced | by |
 //! | --- | --- |
@@ -12,11 +13,12 @@
 //! | the clock | tokio's paused clock, which advances when no task is ready |
 //! | random numbers | [`entropy`] for those of the nodes, [`random`] for faults and clients |
 //!
-//! Each run needs its own process, because static variables of other libraries would influence a second run.
-//! A [`plan::Plan`] contains everything that is chosen in advance, [`run::Run`] executes it, and [`shrink`] removes
-//! faults from a plan that fails. [`liveness`] checks that a majority serves while faults last. [`sites`] runs several clusters with an archive, and an operator.
-//! [`restores`] empties disks, and replaces them with earlier images.
-//! The unit tests in `scenarios` are scripts about the order of events, on the same machines and network.
+//! Each run needs its own process, because static variables of other libraries would influence a
+//! second run. A [`plan::Plan`] contains everything that is chosen in advance, [`run::Run`]
+//! executes it, and [`shrink`] removes faults from a plan that fails. [`liveness`] checks that a
+//! majority serves while faults last. [`sites`] runs several clusters with an archive, and an
+//! operator. [`restores`] empties disks, and replaces them with earlier images. The unit tests in
+//! `scenarios` are scripts about the order of events, on the same machines and network.
 
 mod aimed;
 mod bridge;

@@ -8,7 +8,8 @@ pub(crate) const DURATION_S: u64 = 360;
 /// The kind of plan. The flags of the group `kind` exclude each other.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Mode {
-    /// Seconds of simulated time with faults. --outage, --aimed, --sites and --restores choose their own
+    /// Seconds of simulated time with faults. --outage, --aimed, --sites and --restores choose
+    /// their own
     #[arg(long, default_value_t = DURATION_S)]
     seconds: u64,
     /// Simulate a busy machine, on which no leader may be replaced

@@ -1,8 +1,9 @@
 //! The simulated network between nodes, and between clients and nodes.
 //!
-//! The network behaves like TCP and HTTP/2: each stream is in order, and lost packets are sent again after a delay. Calls can
-//! overtake each other. If a link is cut, data in transit arrive when it is restored. A connection breaks some time
-//! after its link was cut or its peer was killed, together with all calls on it.
+//! The network behaves like TCP and HTTP/2: each stream is in order, and lost packets are sent
+//! again after a delay. Calls can overtake each other. If a link is cut, data in transit arrive
+//! when it is restored. A connection breaks some time after its link was cut or its peer was
+//! killed, together with all calls on it.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -38,7 +39,8 @@ use crate::{
 
 /// The timeout for connecting, unless the caller has its own.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// A connection without a sign of life breaks after this time, as with the probes on the real network.
+/// A connection without a sign of life breaks after this time, as with the probes on the real
+/// network.
 const KEEPALIVE: Duration = Duration::from_secs(2);
 /// Time until a lost packet is sent again. It doubles with each further loss.
 const RETRANSMISSION: Duration = Duration::from_millis(200);
@@ -164,7 +166,8 @@ impl NetState {
             delay_ms_max,
             lost_percent,
         } = *self.storms.last().map_or(&self.weather, |(_, storm)| storm);
-        let mut delay = DELAY_MIN + Duration::from_millis(self.random.among(delay_ms_min..delay_ms_max + 1));
+        let mut delay =
+            DELAY_MIN + Duration::from_millis(self.random.among(delay_ms_min..delay_ms_max + 1));
         let mut wait = RETRANSMISSION;
         while self.random.percent(lost_percent) && wait < 8 * RETRANSMISSION {
             delay += wait;
@@ -223,7 +226,10 @@ impl Net {
             Lookups::Slow => sleep(LOOKUP_TIMEOUT).await,
             Lookups::Failing => return Err(io::Error::other("the name server has failed")),
         }
-        let host: Option<u8> = name.trim_matches(|c: char| !c.is_ascii_digit()).parse().ok();
+        let host: Option<u8> = name
+            .trim_matches(|c: char| !c.is_ascii_digit())
+            .parse()
+            .ok();
         let host = host.ok_or_else(|| io::Error::other("there is no such name"))?;
         Ok(vec![SocketAddr::from(([10, 0, 0, host + 1], 0))])
     }
@@ -253,16 +259,24 @@ impl Net {
 
     /// Ends one [`Net::storm`]. Others continue.
     pub(crate) fn calm(&self, number: u64) {
-        self.state.lock().storms.retain(|(storm, _)| *storm != number);
+        self.state
+            .lock()
+            .storms
+            .retain(|(storm, _)| *storm != number);
     }
 
     /// Connects a process to the network.
     pub(crate) fn attach(&self, process: Process, ports: Ports) {
-        let before = self.state.lock().up.insert(process.host, (process.boot, ports));
+        let before = self
+            .state
+            .lock()
+            .up
+            .insert(process.host, (process.boot, ports));
         assert!(before.is_none(), "a host runs only one process");
     }
 
-    /// Disconnects a process. If `closes_connections`, its kernel still runs and closes the connections. Otherwise they time out.
+    /// Disconnects a process. If `closes_connections`, its kernel still runs and closes the
+    /// connections. Otherwise they time out.
     pub(crate) fn detach(self: &Arc<Net>, process: Process, closes_connections: bool) {
         {
             let mut state = self.state.lock();
@@ -375,7 +389,11 @@ impl Net {
             self.changed.notified().await;
         }
         for done in (0..bytes).step_by(TURN_BYTES) {
-            let sent = self.state.lock().flaws.queue(link, TURN_BYTES.min(bytes - done));
+            let sent = self
+                .state
+                .lock()
+                .flaws
+                .queue(link, TURN_BYTES.min(bytes - done));
             let Some(sent) = sent else { return };
             sleep_until(sent).await;
         }
@@ -446,7 +464,10 @@ impl Net {
             self.travel(from.host, to).await;
             self.travel(to, from.host).await;
         };
-        if timeout(route.connect_timeout, there_and_back).await.is_err() {
+        if timeout(route.connect_timeout, there_and_back)
+            .await
+            .is_err()
+        {
             return Err(io::ErrorKind::TimedOut.into());
         }
         let mut state = self.state.lock();
@@ -496,13 +517,17 @@ impl Net {
             // The caller notices when the connection breaks.
             return std::future::pending().await;
         };
-        let request = request.map(|body| self.clone().carried(connection.clone(), (here, there), body));
+        let request = request.map(|body| {
+            self.clone()
+                .carried(connection.clone(), (here, there), body)
+        });
         self.trace.note(&[
             here as u64,
             there as u64,
             u64::from(crc32c::crc32c(request.uri().path().as_bytes())),
         ]);
-        self.state.lock().snapshots += u64::from(request.uri().path().ends_with("/InstallSnapshot"));
+        self.state.lock().snapshots +=
+            u64::from(request.uri().path().ends_with("/InstallSnapshot"));
         // A separate task, because a caller that stops waiting does not always cancel the request.
         let answering = tokio::spawn(match to {
             To::Peers => peers.call(request).boxed(),
@@ -515,13 +540,21 @@ impl Net {
         };
         self.travel(there, here).await;
         self.transmit(&connection, (there, here), 0).await;
-        self.trace
-            .note(&[there as u64, here as u64, u64::from(response.status().as_u16())]);
+        self.trace.note(&[
+            there as u64,
+            here as u64,
+            u64::from(response.status().as_u16()),
+        ]);
         Ok(response.map(|body| self.carried(connection, (there, here), Body::new(body))))
     }
 
     /// A body as it arrives at the other end.
-    fn carried(self: Arc<Net>, connection: Arc<Connection>, link: (Host, Host), body: Body) -> Body {
+    fn carried(
+        self: Arc<Net>,
+        connection: Arc<Connection>,
+        link: (Host, Host),
+        body: Body,
+    ) -> Body {
         let carrier = Carrier {
             net: self,
             connection,
@@ -587,7 +620,8 @@ impl Net {
                     Some(connection) => connection,
                     None => {
                         let connected = net.connect(from, &route).await;
-                        let refused = |error: io::Error| CarryError(ConnectError(error.into()).into());
+                        let refused =
+                            |error: io::Error| CarryError(ConnectError(error.into()).into());
                         let connection = connected.map_err(refused)?;
                         *open.lock() = Some(connection.clone());
                         connection
@@ -677,7 +711,10 @@ impl Carrier {
     async fn deliver(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
         let (from, to) = self.link;
         let broken = self.connection.broken.clone();
-        let frame = self.on_its_way.front().and_then(|(_, frame)| frame.as_ref().ok());
+        let frame = self
+            .on_its_way
+            .front()
+            .and_then(|(_, frame)| frame.as_ref().ok());
         let bytes = frame.and_then(Frame::data_ref).map_or(0, Bytes::len);
         let net = self.net.clone();
         let connection = self.connection.clone();
@@ -701,7 +738,9 @@ impl Carrier {
         let (_, frame) = self.on_its_way.pop_front()?;
         if let Ok(frame) = &frame {
             let data = frame.data_ref().map_or(0, |data| crc32c::crc32c(data));
-            self.net.trace.note(&[from as u64, to as u64, u64::from(data)]);
+            self.net
+                .trace
+                .note(&[from as u64, to as u64, u64::from(data)]);
         }
         Some(frame)
     }

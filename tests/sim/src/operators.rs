@@ -43,25 +43,37 @@ pub(crate) async fn run(mut client: Client, requests: Requests) {
             _ => Ending::Unknown,
         };
         let number = client.number;
-        client
-            .trace
-            .say(format_args!("operator {number} sent {rewrite:?}: {ending:?}"));
+        client.trace.say(format_args!(
+            "operator {number} sent {rewrite:?}: {ending:?}"
+        ));
         requests.lock().push((rewrite, ending));
     }
 }
 
 fn draw(client: &mut Client, requests: &Requests) -> Rewrite {
     let requests = requests.lock();
-    let written = requests.iter().rev().filter_map(|(_, ending)| match ending {
-        Ending::Wrote(revision) => Some(*revision),
-        _ => None,
-    });
+    let written = requests
+        .iter()
+        .rev()
+        .filter_map(|(_, ending)| match ending {
+            Ending::Wrote(revision) => Some(*revision),
+            _ => None,
+        });
     let recent: Vec<u64> = written.take(3).collect();
     match client.random.below(3) {
-        0 if !recent.is_empty() => Rewrite::Undo(*client.random.pick(&recent), client.random.percent(30)),
-        1 if !recent.is_empty() => Rewrite::Revert(*client.random.pick(&recent) - client.random.below(2)),
+        0 if !recent.is_empty() => {
+            Rewrite::Undo(*client.random.pick(&recent), client.random.percent(30))
+        }
+        1 if !recent.is_empty() => {
+            Rewrite::Revert(*client.random.pick(&recent) - client.random.below(2))
+        }
         _ => {
-            let keys = (0..3).map(|_| (format!("{PREFIX}{}", client.random.below(KEYS)), client.value()));
+            let keys = (0..3).map(|_| {
+                (
+                    format!("{PREFIX}{}", client.random.below(KEYS)),
+                    client.value(),
+                )
+            });
             Rewrite::Import(keys.collect(), client.random.percent(30))
         }
     }
@@ -70,7 +82,10 @@ fn draw(client: &mut Client, requests: &Requests) -> Rewrite {
 /// The body of the response, if there is one.
 async fn send(client: &mut Client, rewrite: &Rewrite) -> Option<Value> {
     let (target, body) = match rewrite {
-        Rewrite::Undo(revision, force) => (format!("undo?revision={revision}&force={force}"), Value::Null),
+        Rewrite::Undo(revision, force) => (
+            format!("undo?revision={revision}&force={force}"),
+            Value::Null,
+        ),
         Rewrite::Revert(to) => (format!("revert?prefix={PREFIX}&to={to}"), Value::Null),
         Rewrite::Import(keys, prune) => {
             let keys: Vec<Value> = keys
@@ -85,7 +100,9 @@ async fn send(client: &mut Client, rewrite: &Rewrite) -> Option<Value> {
         _ => unreachable!("not drawn"),
     };
     let body = Body::new(Full::new(bytes::Bytes::from(body.to_string())));
-    let request = http::Request::post(format!("/v1/{target}")).body(body).ok()?;
+    let request = http::Request::post(format!("/v1/{target}"))
+        .body(body)
+        .ok()?;
     let node = client.node();
     let transport = client.net.client(CLIENTS + client.number as usize, node);
     let response = transport.oneshot(request).await.ok()?;

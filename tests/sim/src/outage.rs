@@ -1,4 +1,5 @@
-//! The plan of an outage. A seed picks a majority of the voters that has healthy disks and links, and puts faults everywhere else.
+//! The plan of an outage. A seed picks a majority of the voters that has healthy disks and links,
+//! and puts faults everywhere else.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ pub(crate) const LASTS: Duration = Duration::from_secs(15);
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Outage {
     pub nodes: usize,
-    /// The healthy majority. Empty if all members share the fault, which then must not cause an election.
+    /// The healthy majority. Empty if all members share the fault, which then must not cause an
+    /// election.
     #[serde(rename = "sound")]
     pub healthy: Vec<usize>,
     pub faults: Vec<Partial>,
@@ -56,7 +58,9 @@ impl Outage {
             faults.extend(faults_of(random, *node, nodes));
         }
         if random.percent(25) {
-            faults.push(Partial::Lookups(*random.pick(&[Lookups::Slow, Lookups::Failing])));
+            faults.push(Partial::Lookups(
+                *random.pick(&[Lookups::Slow, Lookups::Failing]),
+            ));
         }
         Outage {
             nodes,
@@ -93,7 +97,9 @@ impl Outage {
 
     pub(crate) fn is_down(&self, node: usize) -> bool {
         let faults = [Partial::Killed, Partial::PoweredOff, Partial::Frozen];
-        faults.iter().any(|fault| self.faults.contains(&fault(node)))
+        faults
+            .iter()
+            .any(|fault| self.faults.contains(&fault(node)))
     }
 
     pub(crate) fn has_low_bandwidth_link(&self) -> bool {
@@ -108,7 +114,9 @@ impl Outage {
 }
 
 fn links_from(node: usize, nodes: usize) -> impl Iterator<Item = Link> {
-    (0..nodes).filter(move |to| *to != node).map(move |to| (node, to))
+    (0..nodes)
+        .filter(move |to| *to != node)
+        .map(move |to| (node, to))
 }
 
 /// The faults of a member outside the majority.

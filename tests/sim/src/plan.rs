@@ -1,5 +1,5 @@
-//! The plan of a run: the settings of the cluster, the load, and a schedule of faults. It is derived from a seed. It is
-//! plain data, so that plans can be shortened and saved.
+//! The plan of a run: the settings of the cluster, the load, and a schedule of faults. It is
+//! derived from a seed. It is plain data, so that plans can be shortened and saved.
 
 use std::time::Duration;
 
@@ -64,7 +64,8 @@ pub(crate) struct ClusterSettings {
     /// Whether the nodes accept values of 1 MB.
     #[serde(default)]
     pub has_large_values: bool,
-    /// Whether the nodes probe their links. That changes the timing of a run, so plans without it keep their seeds.
+    /// Whether the nodes probe their links. That changes the timing of a run, so plans without it
+    /// keep their seeds.
     #[serde(default)]
     pub diagnoses: bool,
 }
@@ -125,7 +126,8 @@ pub(crate) enum Fault {
         for_ms: u64,
         /// Seed that determines what happens to the writes.
         chance: u64,
-        /// The power fails right after a client has received the response to a write, if one arrives soon.
+        /// The power fails right after a client has received the response to a write, if one
+        /// arrives soon.
         #[serde(default)]
         after_write: bool,
     },
@@ -188,7 +190,8 @@ pub(crate) enum Fault {
         /// Duration in milliseconds.
         for_ms: u64,
     },
-    /// During a change of the membership, the leader is killed each time that it has appended a step.
+    /// During a change of the membership, the leader is killed each time that it has appended a
+    /// step.
     CrashedChange {
         /// The change.
         change: Box<Fault>,
@@ -227,7 +230,8 @@ pub(crate) struct LeaderCrash {
 }
 
 impl Plan {
-    /// Adds operators to the plan. They need the whole history, and write keys that a watcher of all keys would not expect.
+    /// Adds operators to the plan. They need the whole history, and write keys that a watcher of
+    /// all keys would not expect.
     pub(crate) fn with_operators(mut self) -> Plan {
         self.load.operators = 3;
         self.load.compaction_ms_max = 0;
@@ -257,7 +261,8 @@ impl Plan {
             has_large_values: outage.has_low_bandwidth_link(),
             ..plan.cluster
         };
-        // The observers write keys too, so no watcher can have all, and explain what tenants have done without a response.
+        // The observers write keys too, so no watcher can have all, and explain what tenants have
+        // done without a response.
         plan.load = Load {
             clients: 3,
             watchers: 1,
@@ -281,7 +286,8 @@ impl Plan {
 
     /// Shortens the run so that it ends soon after the last fault.
     pub(crate) fn end_after_the_last(&mut self) {
-        let end_ms = |scheduled: &Scheduled| scheduled.at_ms + scheduled.fault.duration().as_millis() as u64;
+        let end_ms =
+            |scheduled: &Scheduled| scheduled.at_ms + scheduled.fault.duration().as_millis() as u64;
         let last_ms = self.faults.iter().map(end_ms).max().unwrap_or(0);
         self.duration_s = self.duration_s.min(last_ms / 1000 + 30);
     }
@@ -292,8 +298,8 @@ impl Plan {
         let cluster = ClusterSettings::draw(&mut random);
         let load = Load {
             clients: random.among(3..7) as usize,
-            // At least one client watches all keys. Otherwise too little may be known about operations with an unknown
-            // outcome.
+            // At least one client watches all keys. Otherwise too little may be known about
+            // operations with an unknown outcome.
             watchers: random.among(1..5),
             tenants: random.below(4),
             keys: random.among(1..6),
@@ -313,15 +319,19 @@ impl Plan {
         }
     }
 
-    /// A cluster with the default timeouts on a machine that other programs keep busy: threads are delayed, and syncs
-    /// are slow.
+    /// A cluster with the default timeouts on a machine that other programs keep busy: threads are
+    /// delayed, and syncs are slow.
     pub(crate) fn busy(seed: u64, duration_s: u64) -> Plan {
         let mut random = Random::of(seed, "busy");
         let mut faults = Vec::new();
         for node in 0..3 {
             let for_ms = duration_s * 1000;
             let by_ms = random.among(100..BUSY_SYNC_MS_MAX);
-            let fault = Fault::SlowDisk { node, by_ms, for_ms };
+            let fault = Fault::SlowDisk {
+                node,
+                by_ms,
+                for_ms,
+            };
             faults.push(Scheduled { at_ms: 0, fault });
             let mut at_ms = random.below(1000);
             while at_ms < for_ms {
@@ -381,7 +391,11 @@ impl ClusterSettings {
 
     /// The largest record of a log.
     pub(crate) fn record_bytes_max(&self) -> usize {
-        if self.has_large_values { 2 << 20 } else { 24 << 10 }
+        if self.has_large_values {
+            2 << 20
+        } else {
+            24 << 10
+        }
     }
 
     fn draw(random: &mut Random) -> ClusterSettings {
@@ -398,7 +412,10 @@ impl ClusterSettings {
             snapshot_count: *random.pick(&[20, 50, 100, 400]),
             sync_ms_max: *random.pick(&[1, 2, 5, 20, heartbeat_ms / 2]),
             drift_ppm: (0..nodes + JOINERS_MAX)
-                .map(|_| random.below(SLOW_PPM_MAX + FAST_PPM_MAX).cast_signed() - SLOW_PPM_MAX.cast_signed())
+                .map(|_| {
+                    random.below(SLOW_PPM_MAX + FAST_PPM_MAX).cast_signed()
+                        - SLOW_PPM_MAX.cast_signed()
+                })
                 .collect(),
             weather: Weather {
                 delay_ms_min,
@@ -418,8 +435,8 @@ impl ClusterSettings {
 pub(crate) const JOINERS_MAX: usize = 3;
 /// How slow a clock can be, in parts per million: a bad quartz.
 const SLOW_PPM_MAX: u64 = 500;
-/// How fast a clock can be, in parts per million. Leases can expire early by as much as the clocks differ, and the
-/// checker has no tolerance for this.
+/// How fast a clock can be, in parts per million. Leases can expire early by as much as the clocks
+/// differ, and the checker has no tolerance for this.
 const FAST_PPM_MAX: u64 = 20;
 
 /// Chooses the kinds of faults in a run, their number and their times.
@@ -537,7 +554,9 @@ fn split(nodes: usize, side: &[usize], both: bool) -> Vec<(usize, usize)> {
 fn bridge(nodes: usize, seen_by: usize) -> Vec<(usize, usize)> {
     let others: Vec<usize> = (0..nodes).filter(|node| *node != seen_by).collect();
     let (left, right) = others.split_at(others.len() / 2);
-    let pairs = left.iter().flat_map(|a| right.iter().map(move |b| (*a, *b)));
+    let pairs = left
+        .iter()
+        .flat_map(|a| right.iter().map(move |b| (*a, *b)));
     pairs.flat_map(|(a, b)| [(a, b), (b, a)]).collect()
 }
 

@@ -26,19 +26,26 @@ pub(crate) fn plant(name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs seeds with each mistake until one fails that succeeds without it, and prints the table. The exit code is a
-/// failure if a mistake is not found.
+/// Runs seeds with each mistake until one fails that succeeds without it, and prints the table. The
+/// exit code is a failure if a mistake is not found.
 ///
 /// # Errors
 /// If a run cannot be started.
-pub(crate) fn find(names: &[String], from: u64, seeds: u64, seconds: u64) -> anyhow::Result<ExitCode> {
+pub(crate) fn find(
+    names: &[String],
+    from: u64,
+    seeds: u64,
+    seconds: u64,
+) -> anyhow::Result<ExitCode> {
     println!("| mistake | description | similar to | found by | runs | seconds | seed |");
     println!("| --- | --- | --- | --- | --- | --- | --- |");
     let mut missed = 0;
-    let asked = |mistake: &&Mistake| names.is_empty() || names.iter().any(|name| name == mistake.name);
+    let asked =
+        |mistake: &&Mistake| names.is_empty() || names.iter().any(|name| name == mistake.name);
     for Mistake { name, what, like } in MISTAKES.iter().filter(asked) {
         let began = Instant::now();
-        let found = (from..from + seeds).find_map(|seed| violation(seed, seconds, name).transpose());
+        let found =
+            (from..from + seeds).find_map(|seed| violation(seed, seconds, name).transpose());
         let took_s = began.elapsed().as_secs_f64();
         match found.transpose()? {
             Some((seed, by)) => {
@@ -75,7 +82,11 @@ fn violation(seed: u64, seconds: u64, mistake: &str) -> anyhow::Result<Option<(u
 
 /// The first line, shortened for the table.
 fn short(violation: &str) -> String {
-    let line = violation.lines().next().unwrap_or_default().replace('|', "/");
+    let line = violation
+        .lines()
+        .next()
+        .unwrap_or_default()
+        .replace('|', "/");
     match line.char_indices().nth(90) {
         Some((at, _)) => format!("{}…", &line[..at]),
         None => line,

@@ -31,7 +31,9 @@ impl ChildRun {
     pub(crate) fn of_seed(seed: u64, flags: &[impl AsRef<OsStr>]) -> anyhow::Result<ChildRun> {
         let program = std::env::current_exe().context("cannot find this program's executable")?;
         let mut command = Command::new(program);
-        command.args(["run", &seed.to_string(), "--json"]).args(flags);
+        command
+            .args(["run", &seed.to_string(), "--json"])
+            .args(flags);
         let child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
         Ok(ChildRun(child.context("cannot start a run")?))
     }
@@ -52,7 +54,8 @@ impl ChildRun {
         self.outcome_within(TIMEOUT)
     }
 
-    /// Waits for the outcome, and kills the process after `timeout`. A crash or a timeout is reported as a violation.
+    /// Waits for the outcome, and kills the process after `timeout`. A crash or a timeout is
+    /// reported as a violation.
     ///
     /// # Errors
     /// If the output cannot be read.

@@ -68,12 +68,17 @@ impl Promise {
         if !votes.contains(&found.vote) {
             return Err("has lost a vote that its log had reported as durable".to_owned());
         }
-        let is_purged = |last: &Position| wal.purged().is_some_and(|purged| purged.index >= last.index);
+        let is_purged = |last: &Position| {
+            wal.purged()
+                .is_some_and(|purged| purged.index >= last.index)
+        };
         match last {
-            Some(last) if !is_purged(&last) && wal.position(last.index) != Some(last) => Err(format!(
-                "has lost entry {} that its log had reported as durable",
-                last.index
-            )),
+            Some(last) if !is_purged(&last) && wal.position(last.index) != Some(last) => {
+                Err(format!(
+                    "has lost entry {} that its log had reported as durable",
+                    last.index
+                ))
+            }
             _ => Ok(()),
         }
     }

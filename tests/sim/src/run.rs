@@ -1,4 +1,5 @@
-//! One run: a cluster, clients and the faults of the plan. After the faults have ended, everything must recover.
+//! One run: a cluster, clients and the faults of the plan. After the faults have ended, everything
+//! must recover.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -202,7 +203,9 @@ impl Run {
             clients.spawn(self.client(number as u32).until(&enough).run());
         }
         for number in 0..self.plan.load.tenants {
-            clients.spawn(tenants::live(self.client(TENANTS + number as u32).until(&enough)));
+            clients.spawn(tenants::live(
+                self.client(TENANTS + number as u32).until(&enough),
+            ));
         }
         for number in 0..self.plan.load.operators {
             let client = self.client(OPERATORS + number).until(&enough);
@@ -259,7 +262,13 @@ impl Run {
     /// Starts all nodes that were not removed, and waits until each of them serves reads.
     async fn come_back(&self) -> bool {
         self.trace.say(format_args!("peace"));
-        for machine in self.cluster.lock().await.iter_mut().take(self.plan.cluster.nodes) {
+        for machine in self
+            .cluster
+            .lock()
+            .await
+            .iter_mut()
+            .take(self.plan.cluster.nodes)
+        {
             machine.start();
         }
         self.wait_until_all_serve("the last fault").await
@@ -325,13 +334,15 @@ impl Run {
         let mut left: Vec<Host> = self.serving.lock().clone();
         while let Some(&node) = left.first() {
             let answers = matches!(reader.ask(node, read_all()).await, history::Outcome::Ok(_));
-            let is_removed = self.cluster.lock().await[node].is_removed || self.verdict.was_removed(node);
+            let is_removed =
+                self.cluster.lock().await[node].is_removed || self.verdict.was_removed(node);
             if answers || is_removed {
                 left.remove(0);
             } else if Instant::now() > give_up {
                 let after_s = SETTLE.as_secs();
-                self.verdict
-                    .violated(format!("node {node} does not respond {after_s} s after {since}"));
+                self.verdict.violated(format!(
+                    "node {node} does not respond {after_s} s after {since}"
+                ));
                 return false;
             } else {
                 sleep(Duration::from_millis(100)).await;
@@ -342,11 +353,18 @@ impl Run {
 
     fn outcome(&self, history: &[Record]) -> Outcome {
         let (trace, notes) = self.trace.hash();
-        let acknowledged = history.iter().filter(|record| record.answer().is_some()).count() as u64;
-        let power_cuts = self.plan.faults.iter().map(|scheduled| match &scheduled.fault {
-            Fault::PowerCut { nodes, .. } => nodes.len() as u64,
-            _ => 0,
-        });
+        let acknowledged = history
+            .iter()
+            .filter(|record| record.answer().is_some())
+            .count() as u64;
+        let power_cuts = self
+            .plan
+            .faults
+            .iter()
+            .map(|scheduled| match &scheduled.fault {
+                Fault::PowerCut { nodes, .. } => nodes.len() as u64,
+                _ => 0,
+            });
         Outcome {
             seed: self.plan.seed,
             trace,
@@ -354,7 +372,8 @@ impl Run {
             simulated_ms: self.trace.now_ns() / 1_000_000,
             operations: history.len() as u64,
             acknowledged,
-            faults: (self.plan.faults.len() + self.plan.outage.as_ref().map_or(0, Outage::faults)) as u64,
+            faults: (self.plan.faults.len() + self.plan.outage.as_ref().map_or(0, Outage::faults))
+                as u64,
             power_cuts: power_cuts.sum(),
             counts: BTreeMap::new(),
             violations: self.verdict.all(),

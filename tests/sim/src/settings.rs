@@ -1,4 +1,5 @@
-//! The settings of a simulated node. They come from flags, like those of a real one, so a plan can give it any of them.
+//! The settings of a simulated node. They come from flags, like those of a real one, so a plan can
+//! give it any of them.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -59,7 +60,8 @@ impl Outside {
     }
 }
 
-/// The settings of a process, with the simulated object store and network in place of the real ones.
+/// The settings of a process, with the simulated object store and network in place of the real
+/// ones.
 pub(crate) fn of(
     process: Process,
     cluster: &ClusterSettings,
@@ -92,7 +94,8 @@ fn flags(host: Host, cluster: &ClusterSettings) -> String {
     let (members, state, own) = match &cluster.standby_flags {
         Some(flags) if host == cluster.standby_host() => (host..host + 1, "new", flags),
         _ if founders.contains(&host) => (founders, "new", &cluster.flags),
-        // For a new node an operator lists all members, because the founders may have been removed by then.
+        // For a new node an operator lists all members, because the founders may have been removed
+        // by then.
         _ => (
             founders.start..founders.end + JOINERS_MAX,
             "existing",

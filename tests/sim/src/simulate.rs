@@ -57,7 +57,8 @@ pub(crate) struct Simulate {
     /// Enable a planted mistake in each run, see tests/planted
     #[arg(long, value_name = "NAME")]
     plant: Option<String>,
-    /// Folder to write the plan of each failing seed to, as MODE-SEED.json. Seeds of --sites and --restores have no plan
+    /// Folder to write the plan of each failing seed to, as MODE-SEED.json. Seeds of --sites and
+    /// --restores have no plan
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
 }
@@ -76,7 +77,8 @@ impl Simulate {
             crate::planted::named(name)?;
         }
         if let Some(folder) = &self.keep {
-            fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
+            fs::create_dir_all(folder)
+                .with_context(|| format!("cannot create {}", folder.display()))?;
         }
         let began = Instant::now();
         let started = &AtomicU64::new(0);
@@ -107,7 +109,8 @@ impl Simulate {
         let flags = self.flags();
         let timeout = Duration::from_secs(self.timeout);
         while let Some(seed) = self.next_seed(started, began) {
-            let outcome = ChildRun::of_seed(seed, &flags).and_then(|run| run.outcome_within(timeout));
+            let outcome =
+                ChildRun::of_seed(seed, &flags).and_then(|run| run.outcome_within(timeout));
             if finished.send((seed, outcome)).is_err() {
                 return;
             }
@@ -127,7 +130,8 @@ impl Simulate {
         self.from.checked_add(offset.ok()?)
     }
 
-    /// Adds outcomes to the summary until all workers have ended, and reports failures and progress.
+    /// Adds outcomes to the summary until all workers have ended, and reports failures and
+    /// progress.
     fn collect(
         &self,
         finished: Receiver<Finished>,
@@ -162,7 +166,8 @@ impl Simulate {
         {
             let path = folder.join(format!("{}-{seed}.json", self.mode.name()));
             let plan = serde_json::to_string_pretty(&self.mode.plan(seed))?;
-            fs::write(&path, plan + "\n").with_context(|| format!("cannot write {}", path.display()))?;
+            fs::write(&path, plan + "\n")
+                .with_context(|| format!("cannot write {}", path.display()))?;
             println!("  plan: {}", path.display());
         }
         Ok(())

@@ -15,7 +15,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) async fn check(standby: &Machine, primary: &Machines) -> Result<(), String> {
     let compared = async {
         loop {
-            let nodes: Vec<_> = primary.lock().await.iter().filter_map(Machine::node).collect();
+            let nodes: Vec<_> = primary
+                .lock()
+                .await
+                .iter()
+                .filter_map(Machine::node)
+                .collect();
             let newest = nodes.into_iter().max_by_key(|node| node.store().revision());
             if let Some((copy, source)) = standby.node().zip(newest)
                 && copy.store().revision() == source.store().revision()
@@ -38,6 +43,9 @@ fn keys(node: &Node) -> Result<Vec<KeyValue>, String> {
         range_end: "\0".into(),
         ..Range::default()
     };
-    let read = node.store().range(&all).map_err(|error| error.to_string())?;
+    let read = node
+        .store()
+        .range(&all)
+        .map_err(|error| error.to_string())?;
     Ok(read.result.kvs)
 }

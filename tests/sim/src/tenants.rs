@@ -13,8 +13,8 @@ const TTL_S: std::ops::Range<u64> = 2..20;
 /// Number of locks.
 const LOCKS: u64 = 2;
 
-/// Grants leases one after the other. Each is used for a key or for a lock, and is then renewed, revoked, or left to
-/// expire.
+/// Grants leases one after the other. Each is used for a key or for a lock, and is then renewed,
+/// revoked, or left to expire.
 pub(crate) async fn live(mut client: Client) {
     let mut lease = i64::from(client.number) << 32;
     loop {
@@ -67,7 +67,8 @@ async fn stay(client: &mut Client, lease: i64, ttl_s: u64) {
     }
 }
 
-/// Waits until a lease of `ttl_s` seconds is about to expire, if its time began with the last response.
+/// Waits until a lease of `ttl_s` seconds is about to expire, if its time began with the last
+/// response.
 async fn last_moment(client: &mut Client, ttl_s: u64) {
     let margin = Duration::from_millis(200);
     let almost = Duration::from_secs(ttl_s) - margin;

@@ -54,10 +54,12 @@ impl Verdict {
     /// A node has failed.
     pub(crate) fn node_failed(&self, host: Host, why: &str) {
         let is_removal = why.contains("was removed") && self.may_be_removed.lock().contains(&host);
-        let is_rollback = why.contains("older copy") && self.may_be_rolled_back.lock().contains(&host);
+        let is_rollback =
+            why.contains("older copy") && self.may_be_rolled_back.lock().contains(&host);
         if is_removal || is_rollback {
             self.removed.lock().push(host);
-            self.trace.say(format_args!("node {host} stops for good: {why}"));
+            self.trace
+                .say(format_args!("node {host} stops for good: {why}"));
         } else if why.contains("has to be replaced") {
             self.restarts.lock().insert(host);
         } else {
@@ -65,7 +67,8 @@ impl Verdict {
         }
     }
 
-    /// Whether a node has asked since the last call to be started again, which the program does by itself.
+    /// Whether a node has asked since the last call to be started again, which the program does by
+    /// itself.
     pub(crate) fn take_restart(&self, host: Host) -> bool {
         self.restarts.lock().remove(&host)
     }

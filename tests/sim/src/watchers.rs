@@ -43,7 +43,12 @@ pub(crate) struct Watcher {
 
 impl Watcher {
     /// A client that watches keys until `enough` is cancelled.
-    pub(crate) fn new(mut client: Client, keys: Keys, seen: Seen, enough: CancellationToken) -> Watcher {
+    pub(crate) fn new(
+        mut client: Client,
+        keys: Keys,
+        seen: Seen,
+        enough: CancellationToken,
+    ) -> Watcher {
         Watcher {
             watch: u64::from(client.number),
             prev_kv: client.random.percent(30),

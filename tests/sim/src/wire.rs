@@ -76,7 +76,11 @@ pub(crate) async fn call(transport: Transport, request: &Request) -> Result<Answ
             };
             answer(deleted.header, reply)
         }
-        Request::CompareAndSet { key, expected, value } => {
+        Request::CompareAndSet {
+            key,
+            expected,
+            value,
+        } => {
             let done = kv
                 .txn(compare_and_set(key, expected.as_deref(), value))
                 .await?
@@ -135,7 +139,10 @@ pub(crate) async fn call(transport: Transport, request: &Request) -> Result<Answ
                 revision: revision.cast_signed(),
                 physical: false,
             };
-            answer(kv.compact(asked).await?.into_inner().header, Reply::Compacted)
+            answer(
+                kv.compact(asked).await?.into_inner().header,
+                Reply::Compacted,
+            )
         }
         other => Err(Status::unimplemented(format!("{other:?}"))),
     }
@@ -157,8 +164,8 @@ async fn lease(mut leases: LeaseClient<Transport>, request: &Request) -> Result<
             let asked = futures::stream::iter([pb::LeaseKeepAliveRequest { id: lease }]);
             let mut renewed = leases.lease_keep_alive(asked).await?.into_inner();
             let renewed = renewed.message().await?;
-            let renewed =
-                renewed.ok_or_else(|| Status::unavailable("the stream ended without a response"))?;
+            let renewed = renewed
+                .ok_or_else(|| Status::unavailable("the stream ended without a response"))?;
             let ttl_s = seconds(renewed.ttl);
             answer(renewed.header, Reply::Lease { ttl_s })
         }

@@ -1,10 +1,12 @@
-//! Checks that the simulation finds each planted mistake. This is a short form of `quorate-sim planted`, which begins
-//! with a seed that has found the mistake before.
+//! Checks that the simulation finds each planted mistake. This is a short form of
+//! `quorate-sim planted`, which begins with a seed that has found the mistake before.
 //!
-//! Any change in the timing of a run changes what happens with its seed. Then one of the following seeds must find the
-//! mistake, and `quorate-sim planted --seconds 60` shows which seed to begin with.
+//! Any change in the timing of a run changes what happens with its seed. Then one of the following
+//! seeds must find the mistake, and `quorate-sim planted --seconds 60` shows which seed to begin
+//! with.
 //!
-//! Every run of the tests includes the module `every_run`. The other mistakes are left to `scripts/test nightly`.
+//! Every run of the tests includes the module `every_run`. The other mistakes are left to
+//! `scripts/test nightly`.
 
 use std::process::Command;
 
@@ -21,7 +23,11 @@ const SEEDS_MAX: u64 = 30;
 const AIMED: [&str; 2] = ["given-up-leader-stays-lost", "older-disk-goes-on"];
 
 fn finds(mistake: &str, first: u64, by: &str) {
-    let step = if AIMED.contains(&mistake) { AIMED_EVERY } else { 1 };
+    let step = if AIMED.contains(&mistake) {
+        AIMED_EVERY
+    } else {
+        1
+    };
     let mut seeds = (0..SEEDS_MAX).map(|run| first + run * step);
     assert!(
         seeds.any(|seed| is_found(seed, mistake, by)),
@@ -29,7 +35,8 @@ fn finds(mistake: &str, first: u64, by: &str) {
     );
 }
 
-/// For a mistake with a plan of its own, which must not depend on a lucky seed, and must pass without the mistake.
+/// For a mistake with a plan of its own, which must not depend on a lucky seed, and must pass
+/// without the mistake.
 fn most_seeds_find(mistake: &str, by: &str) {
     let seeds = 0..3;
     for seed in seeds.clone() {
@@ -40,7 +47,10 @@ fn most_seeds_find(mistake: &str, by: &str) {
         );
     }
     let missed: Vec<u64> = seeds.filter(|seed| !is_found(*seed, mistake, by)).collect();
-    assert!(missed.len() <= 1, "the seeds {missed:?} do not find {mistake}");
+    assert!(
+        missed.len() <= 1,
+        "the seeds {missed:?} do not find {mistake}"
+    );
 }
 
 fn is_found(seed: u64, mistake: &str, by: &str) -> bool {
@@ -60,7 +70,8 @@ fn run(seed: u64, mistake: &str, more: &[&str]) -> Outcome {
     serde_json::from_slice(&output.stdout).expect("it prints the outcome")
 }
 
-/// Makes a test for each mistake, from its name, the seed that finds it, and a part of the violation. `TESTED` lists the names.
+/// Makes a test for each mistake, from its name, the seed that finds it, and a part of the
+/// violation. `TESTED` lists the names.
 macro_rules! found {
     ($($mistake:ident $seed:literal $by:literal;)*) => {
         $(
@@ -86,7 +97,10 @@ mod every_run {
 
     #[test]
     fn read_joins_old_round() {
-        most_seeds_find("read-joins-old-round", "transactions are strictly serializable");
+        most_seeds_find(
+            "read-joins-old-round",
+            "transactions are strictly serializable",
+        );
     }
 
     found! {
@@ -97,7 +111,12 @@ mod every_run {
 
     #[test]
     fn none_is_left_out() {
-        let tested = [crate::TESTED, TESTED, &["flushed_early", "read_joins_old_round"]].concat();
+        let tested = [
+            crate::TESTED,
+            TESTED,
+            &["flushed_early", "read_joins_old_round"],
+        ]
+        .concat();
         for mistake in MISTAKES {
             assert!(
                 tested.contains(&mistake.name.replace('-', "_").as_str()),

@@ -1,4 +1,5 @@
-//! The entries for a command line, from clap's tree of commands. Unlike the help, the tree also has what is hidden.
+//! The entries for a command line, from clap's tree of commands. Unlike the help, the tree also has
+//! what is hidden.
 
 use clap::{Arg, Command};
 
@@ -70,7 +71,8 @@ impl CommandLine {
     }
 }
 
-/// All names of a flag, the long one first. An argument is known by its position, because its name is never typed.
+/// All names of a flag, the long one first. An argument is known by its position, because its name
+/// is never typed.
 fn names(arg: &Arg) -> Vec<String> {
     let longs = arg
         .get_long()
@@ -105,7 +107,11 @@ mod tests {
 
     #[test]
     fn what_is_hidden_is_listed_too() {
-        let size = Arg::new("size").long("size").short('s').alias("old").env("SIZE");
+        let size = Arg::new("size")
+            .long("size")
+            .short('s')
+            .alias("old")
+            .env("SIZE");
         let size = size
             .hide(true)
             .value_parser([PossibleValue::new("l").alias("large")]);

@@ -1,4 +1,5 @@
-//! The text of a listing. It has one entry a line, except that the traits of a type share one: they would be most of the file.
+//! The text of a listing. It has one entry a line, except that the traits of a type share one: they
+//! would be most of the file.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +52,8 @@ mod tests {
 
     #[test]
     fn each_trait_on_a_line_is_an_entry() {
-        let text = "a::B fn new() -> B\na::B implements From<(u8, u8)> | Send\na::C implements Send\n";
+        let text =
+            "a::B fn new() -> B\na::B implements From<(u8, u8)> | Send\na::C implements Send\n";
         let entries = unfold(text);
         assert_eq!(entries.len(), 4);
         assert!(entries.contains("a::B implements From<(u8, u8)>"));

@@ -1,7 +1,8 @@
-//! Listings of what each release offers to its users, and the check that none of it disappears and nothing is added unnoticed.
+//! Listings of what each release offers to its users, and the check that none of it disappears and
+//! nothing is added unnoticed.
 //!
-//! A test observes the entries of one [`Kind`], and passes them to [`check`]. The README of this package says where these
-//! tests are, and how to write the listing of a release.
+//! A test observes the entries of one [`Kind`], and passes them to [`check`]. The README of this
+//! package says where these tests are, and how to write the listing of a release.
 
 mod command_line;
 mod folding;

@@ -1,4 +1,5 @@
-//! The listings in `releases/` and `unreleased/`: reading them, writing them, and comparing them with what exists now.
+//! The listings in `releases/` and `unreleased/`: reading them, writing them, and comparing them
+//! with what exists now.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -11,11 +12,13 @@ use crate::folding::{Entries, fold, unfold};
 use crate::kind::Kind;
 use crate::shapes;
 
-/// If this variable is set, [`check`] writes the listing that it names: [`UNRELEASED`], or the number of a release.
+/// If this variable is set, [`check`] writes the listing that it names: [`UNRELEASED`], or the
+/// number of a release.
 const WRITE: &str = "QUORATE_SURFACE_WRITE";
 const UNRELEASED: &str = "unreleased";
 
-/// Checks that the entries of this kind that exist now are those of all releases, and the listed additions.
+/// Checks that the entries of this kind that exist now are those of all releases, and the listed
+/// additions.
 ///
 /// # Errors
 /// Names every entry that is missing, or else every one that is not listed.
@@ -46,7 +49,8 @@ impl Listings {
     /// Writes a file of a release, after which nothing of this kind is unreleased.
     ///
     /// # Errors
-    /// If the file exists, because replacing it would hide what has disappeared. Otherwise as [`Listings::update`].
+    /// If the file exists, because replacing it would hide what has disappeared. Otherwise as
+    /// [`Listings::update`].
     pub fn release(&self, version: &str, kind: Kind, now: &Entries) -> anyhow::Result<()> {
         // Once written, a new exhaustive type would count as released.
         if !self.of_releases(kind)?.is_empty() {
@@ -75,8 +79,12 @@ impl Listings {
     fn compare(&self, kind: Kind, now: &Entries) -> anyhow::Result<()> {
         let additions = self.additions(kind, now)?;
         let listed = read(&self.unreleased, kind)?;
-        let new = additions.difference(&listed).map(|entry| format!("  + {entry}"));
-        let gone = listed.difference(&additions).map(|entry| format!("  - {entry}"));
+        let new = additions
+            .difference(&listed)
+            .map(|entry| format!("  + {entry}"));
+        let gone = listed
+            .difference(&additions)
+            .map(|entry| format!("  - {entry}"));
         let diff = Vec::from_iter(new.chain(gone));
         ensure!(
             diff.is_empty(),
@@ -164,8 +172,18 @@ mod tests {
     fn two_releases() -> (tempfile::TempDir, Listings) {
         let dir = tempfile::tempdir().unwrap();
         let listings = Listings::at(dir.path());
-        create(&listings.releases.join("1"), Kind::Flags, &entries("--a --b")).unwrap();
-        create(&listings.releases.join("2"), Kind::Flags, &entries("--b --c")).unwrap();
+        create(
+            &listings.releases.join("1"),
+            Kind::Flags,
+            &entries("--a --b"),
+        )
+        .unwrap();
+        create(
+            &listings.releases.join("2"),
+            Kind::Flags,
+            &entries("--b --c"),
+        )
+        .unwrap();
         (dir, listings)
     }
 
@@ -191,7 +209,10 @@ mod tests {
         let with = entries("--a --b --c --new");
         let without = entries("--a --b --c");
         listings.update(Kind::Flags, &with).unwrap();
-        assert_eq!(named(listings.compare(Kind::Flags, &without)), ["  - --new"]);
+        assert_eq!(
+            named(listings.compare(Kind::Flags, &without)),
+            ["  - --new"]
+        );
         listings.update(Kind::Flags, &without).unwrap();
         listings.compare(Kind::Flags, &without).unwrap();
 

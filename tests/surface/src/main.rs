@@ -1,5 +1,5 @@
-//! Compares the public items of the libraries with the listings. Reads what `scripts/lint-rustc` has written during
-//! `scripts/test build`.
+//! Compares the public items of the libraries with the listings. Reads what `scripts/lint-rustc`
+//! has written during `scripts/test build`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -9,7 +9,8 @@ use clap::Parser;
 use quorate_surface::{Entries, Kind, check, items};
 use serde::Deserialize;
 
-/// Crates that replace dependencies of openraft, in this or an earlier release, and are not public API.
+/// Crates that replace dependencies of openraft, in this or an earlier release, and are not public
+/// API.
 const STAND_INS: [&str; 2] = ["base2histogram", "chrono_tz"];
 
 /// Compare the public items of the libraries with the listings. Run `scripts/test build` first.
@@ -57,9 +58,14 @@ fn main() -> anyhow::Result<()> {
         );
         let is_listed = |entry: &String| !is_for_fuzzing(entry, name);
         entries.extend(items::of_library(&json)?.into_iter().filter(is_listed));
-        shapes.extend(items::shapes_of_library(&json)?.into_iter().filter(is_listed));
+        shapes.extend(
+            items::shapes_of_library(&json)?
+                .into_iter()
+                .filter(is_listed),
+        );
     }
-    // Check shapes first, because a new field would otherwise be reported as an addition that only has to be listed.
+    // Check shapes first, because a new field would otherwise be reported as an addition that only
+    // has to be listed.
     check(Kind::Shapes, &shapes)?;
     check(Kind::Items, &entries)?;
     println!(
@@ -75,7 +81,8 @@ fn is_for_fuzzing(entry: &str, library: &str) -> bool {
     rest == " mod fuzz" || rest.starts_with("::fuzz ") || rest.starts_with("::fuzz::")
 }
 
-/// The libraries for users. cargo is asked for them, because the JSON of a library remains after it was removed.
+/// The libraries for users. cargo is asked for them, because the JSON of a library remains after it
+/// was removed.
 fn libraries(workspace: &Path) -> anyhow::Result<Vec<Target>> {
     let output = Command::new("cargo")
         .args(["metadata", "--no-deps", "--offline", "--format-version=1"])
@@ -90,6 +97,9 @@ fn libraries(workspace: &Path) -> anyhow::Result<Vec<Target>> {
         let is_for_tests = path.is_ok_and(|path| path.iter().any(|folder| folder == "tests"));
         target.kind == ["lib"] && !is_for_tests && !STAND_INS.contains(&target.name.as_str())
     };
-    let targets = metadata.packages.into_iter().flat_map(|package| package.targets);
+    let targets = metadata
+        .packages
+        .into_iter()
+        .flat_map(|package| package.targets);
     Ok(targets.filter(is_for_users).collect())
 }

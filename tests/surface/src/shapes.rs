@@ -1,4 +1,5 @@
-//! The rules for shapes. A *shape* names all members of an exhaustive type, or all required members of a trait:
+//! The rules for shapes. A *shape* names all members of an exhaustive type, or all required members
+//! of a trait:
 //!
 //! ```text
 //! sample::Point is struct { x, y }
@@ -7,8 +8,8 @@
 //! sample::Visit is trait { visit }
 //! ```
 //!
-//! Programs that construct, match or implement these break with any new member. That member changes the entry, so the released one
-//! is missing.
+//! Programs that construct, match or implement these break with any new member. That member changes
+//! the entry, so the released one is missing.
 
 use anyhow::ensure;
 

@@ -1,6 +1,7 @@
 //! Which changes to a library fail the check, with the real rustdoc.
 //!
-//! cargo builds the program of a package along with the tests only if the package has a test in this folder.
+//! cargo builds the program of a package along with the tests only if the package has a test in
+//! this folder.
 
 // A panic fails the test, also in helper functions.
 #![allow(clippy::unwrap_used)]
@@ -52,22 +53,27 @@ fn format_is_known() -> bool {
         what: "a format of rustdoc that public-api reads",
         cure: "use the Rust of the job lint in .github/workflows/test.yml",
     };
-    let is_unknown =
-        read(LIBRARY, items::of_library).is_err_and(|error| error.to_string().contains("rustdoc-types"));
+    let is_unknown = read(LIBRARY, items::of_library)
+        .is_err_and(|error| error.to_string().contains("rustdoc-types"));
     need.is_met(!is_unknown)
 }
 
 fn replaced(source: &str, replacements: &[(&str, &str)]) -> String {
-    replacements.iter().fold(source.to_owned(), |source, (from, to)| {
-        assert!(source.contains(from), "{from}");
-        source.replace(from, to)
-    })
+    replacements
+        .iter()
+        .fold(source.to_owned(), |source, (from, to)| {
+            assert!(source.contains(from), "{from}");
+            source.replace(from, to)
+        })
 }
 
 /// The entries that disappear with these replacements in the source.
 fn lost_by(replacements: &[(&str, &str)]) -> Vec<String> {
     let changed = replaced(LIBRARY, replacements);
-    entries(LIBRARY).difference(&entries(&changed)).cloned().collect()
+    entries(LIBRARY)
+        .difference(&entries(&changed))
+        .cloned()
+        .collect()
 }
 
 #[test]
@@ -81,7 +87,10 @@ fn harmless_changes_lose_nothing() {
         ("pub fn new", "pub const fn new"),
         ("'a", "'value"),
         ("T", "Value"),
-        ("secret: u8", "secret: std::marker::PhantomPinned, pub added: u8"),
+        (
+            "secret: u8",
+            "secret: std::marker::PhantomPinned, pub added: u8",
+        ),
         ("Clone, Debug", "Clone, Debug, Default"),
         (
             "pub mod keys {",
@@ -217,8 +226,16 @@ fn exhaustive_types_cannot_be_opened_or_hide_a_member() {
         ("pub x", "z: u8, pub x", "Point"),
         ("pub x", "#[doc(hidden)] pub z: u8, pub x", "Point"),
         ("pub u16", "pub u16, u8", "Id"),
-        ("pub struct Point", "#[non_exhaustive] pub struct Point", "Point"),
-        ("pub enum Color", "#[non_exhaustive] pub enum Color", "Color"),
+        (
+            "pub struct Point",
+            "#[non_exhaustive] pub struct Point",
+            "Point",
+        ),
+        (
+            "pub enum Color",
+            "#[non_exhaustive] pub enum Color",
+            "Color",
+        ),
         ("Red", "Red, #[doc(hidden)] Blue", "Color"),
         ("Closed", "#[non_exhaustive] Closed", "Error::Closed"),
         ("ms: u64", "ms: u64, #[doc(hidden)] ns: u64", "Error::Late"),

@@ -1,4 +1,5 @@
-//! Runs the example in docs/how-to/announce.md as it is printed there, except for its ports, and looks at `quorate services`.
+//! Runs the example in docs/how-to/announce.md as it is printed there, except for its ports, and
+//! looks at `quorate services`.
 
 use kv_process::child::Signal;
 use serde_json::json;
@@ -26,7 +27,9 @@ fn rows(text: &str) -> Vec<Vec<&str>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_service_of_the_guide_is_scaled_to_three() {
-    let Some(rig) = Rig::start(1).await else { return };
+    let Some(rig) = Rig::start(1).await else {
+        return;
+    };
     let (_balancer, web) = rig.balancer();
     let first = free_ports(3);
     let ports = [first, first + 1, first + 2];
@@ -39,7 +42,9 @@ async fn the_service_of_the_guide_is_scaled_to_three() {
                 ("8003", ports[2]),
                 ("8080", web),
             ];
-            let found = replaced.iter().find(|(printed, _)| part.starts_with(printed));
+            let found = replaced
+                .iter()
+                .find(|(printed, _)| part.starts_with(printed));
             found.map_or(part.to_owned(), |(printed, port)| {
                 part.replace(printed, &port.to_string())
             })
@@ -54,8 +59,10 @@ async fn the_service_of_the_guide_is_scaled_to_three() {
         .unwrap();
     assert!(service.lines().count() <= 10);
     std::fs::write(rig.dir().join("hello.py"), service).unwrap();
-    // With job control, as at a prompt. A signal to the shell stands for the moment at which the reader types `kill %1`.
-    let script = format!("set -m; trap 'kill %1' USR1\n{start}\nwait; wait %1; echo \"exit code $?\"; wait");
+    // With job control, as at a prompt. A signal to the shell stands for the moment at which the
+    // reader types `kill %1`.
+    let script =
+        format!("set -m; trap 'kill %1' USR1\n{start}\nwait; wait %1; echo \"exit code $?\"; wait");
     let shell = rig.script("shell", &script);
     all_answer(web, "/hello", &ports).await;
 
@@ -63,8 +70,17 @@ async fn the_service_of_the_guide_is_scaled_to_three() {
     let rows = rows(&seen);
     assert_eq!(rows.len(), 4, "{seen}");
     for port in ports {
-        assert!(seen.contains(&format!("Hello from port {port}\n")), "{seen}");
-        let expected = ["hello", &format!("hello-{port}"), &url(port), "/hello", "up"];
+        assert!(
+            seen.contains(&format!("Hello from port {port}\n")),
+            "{seen}"
+        );
+        let expected = [
+            "hello",
+            &format!("hello-{port}"),
+            &url(port),
+            "/hello",
+            "up",
+        ];
         assert!(rows.iter().any(|row| row[..5] == expected), "{seen}");
     }
 
@@ -77,7 +93,9 @@ async fn the_service_of_the_guide_is_scaled_to_three() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_list_says_what_is_wrong() {
-    let Some(rig) = Rig::start(1).await else { return };
+    let Some(rig) = Rig::start(1).await else {
+        return;
+    };
     assert_eq!(
         rig.output("quorate services").await,
         "no services are announced\n"
@@ -97,10 +115,17 @@ async fn the_list_says_what_is_wrong() {
     let listing = rig.services().await;
     let app = &listing["services"][0];
     let instances = &listing["services"][0]["instances"];
-    assert_eq!((&app["name"], &app["reserved"]), (&json!("app"), &json!(["/a"])));
-    let summary =
-        |at: usize| ["name", "address", "paths", "healthy"].map(|field| instances[at][field].clone());
-    assert_eq!(json!(summary(0)), json!(["app-1", url(port), ["/a", "/b"], true]));
+    assert_eq!(
+        (&app["name"], &app["reserved"]),
+        (&json!("app"), &json!(["/a"]))
+    );
+    let summary = |at: usize| {
+        ["name", "address", "paths", "healthy"].map(|field| instances[at][field].clone())
+    };
+    assert_eq!(
+        json!(summary(0)),
+        json!(["app-1", url(port), ["/a", "/b"], true])
+    );
     assert_eq!(json!(summary(1)), json!(["app-2", nobody, [], false]));
     let rejected = json!([{"key": "services/app/\u{1b}[2J", "reason": "the address is missing"}]);
     assert_eq!(listing["rejected"], rejected);
@@ -118,6 +143,9 @@ async fn the_list_says_what_is_wrong() {
         r#"did you mean "timeout"?"#,
         "the path /b is reserved for the service other",
     ] {
-        assert!(rows[7..].iter().any(|row| row[1].contains(warning)), "{tables}");
+        assert!(
+            rows[7..].iter().any(|row| row[1].contains(warning)),
+            "{tables}"
+        );
     }
 }

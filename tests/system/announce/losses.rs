@@ -17,7 +17,9 @@ async fn restored(rig: &Rig, lost: &KeyValue) -> KeyValue {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_server_is_announced_again_after_every_loss() {
-    let Some(rig) = Rig::start(1).await else { return };
+    let Some(rig) = Rig::start(1).await else {
+        return;
+    };
     let (mut announce, port) = rig.announce("");
     let _server = rig.script("server", &format!("exec python -m server {port}"));
     let kv = rig.announced(1).await.remove(0);
@@ -62,7 +64,9 @@ async fn an_outage_of_the_store_ends_only_locks() {
     let (during, port) = rig.announce("-- python -m server $port");
     assert_eq!(leaving.terminate(DEADLINE).await.code(), Some(143));
     assert!(leaving.log().contains("cannot withdraw"));
-    during.until_logged("cannot announce this instance yet").await;
+    during
+        .until_logged("cannot announce this instance yet")
+        .await;
     get(port, "/").await.unwrap();
     before.until_logged("could not be renewed").await;
     keeper.until_logged("still trying").await;
@@ -72,7 +76,9 @@ async fn an_outage_of_the_store_ends_only_locks() {
     let renewed = renewals();
     rig.cluster.nodes[0].start_again();
     eventually("a renewal", || async {
-        (renewals() > renewed).then_some(()).ok_or_else(|| keeper.log())
+        (renewals() > renewed)
+            .then_some(())
+            .ok_or_else(|| keeper.log())
     })
     .await;
     during.until_logged("announced key=").await;
@@ -86,7 +92,9 @@ async fn an_outage_of_the_store_ends_only_locks() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refusal_is_an_error_and_the_password_stays_secret() {
-    let Some(rig) = Rig::start(1).await else { return };
+    let Some(rig) = Rig::start(1).await else {
+        return;
+    };
     rig.output(
         "set -e
         quorate user add root:secret; quorate role add root; quorate user grant-role root root

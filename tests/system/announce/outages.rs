@@ -9,8 +9,8 @@ use serde_json::json;
 
 use super::rig::{get, url};
 use crate::harness::{
-    Browser, Cluster, Execute, Launcher, Process, client_command, eventually, free_ports, put_request,
-    quorate,
+    Browser, Cluster, Execute, Launcher, Process, client_command, eventually, free_ports,
+    put_request, quorate,
 };
 use crate::routes::serve;
 
@@ -191,7 +191,11 @@ async fn a_balancer_follows_a_restore_and_retains_what_the_backup_lacks() {
 async fn announcements_of_another_cluster_are_not_used() {
     let mut ours = Launcher::new(1).start().await;
     let mut theirs = Launcher::new(1).prepare();
-    let flags = format!("--seed {},{} --web-routes", theirs.addresses(), ours.addresses());
+    let flags = format!(
+        "--seed {},{} --web-routes",
+        theirs.addresses(),
+        ours.addresses()
+    );
     let balancer = Balancer::start(ours.dir(), &flags);
     announce(&ours.client(), "first", 0).await;
     balancer.until_status("/first", 200).await;
@@ -199,7 +203,10 @@ async fn announcements_of_another_cluster_are_not_used() {
     ours.kill_all();
     theirs.start_all();
     announce(&theirs.client(), "foreign", 0).await;
-    balancer.process.until_logged("belongs to another cluster").await;
+    balancer
+        .process
+        .until_logged("belongs to another cluster")
+        .await;
 
     ours.start_all();
     announce(&ours.client(), "second", 0).await;
@@ -228,7 +235,9 @@ async fn announcements_are_followed_over_tls_after_the_only_seed_has_died() {
     let mut config = Config::new(cluster.urls());
     config.tls.ca = Some(ca.clone().into());
     let client = Client::new(config).unwrap();
-    let seed = cluster.members[0].client_url.replace("127.0.0.1", "localhost");
+    let seed = cluster.members[0]
+        .client_url
+        .replace("127.0.0.1", "localhost");
     let balancer = Balancer::start(
         dir.path(),
         &format!("--seed {seed} --backend-cacert {ca} --web-routes"),

@@ -1,4 +1,5 @@
-//! The lifecycle of `quorate announce` and its child. Signals go to the process group, as those from a terminal do.
+//! The lifecycle of `quorate announce` and its child. Signals go to the process group, as those
+//! from a terminal do.
 
 use std::time::Duration;
 
@@ -12,7 +13,9 @@ const WRAPPED: &str = r#"-- sh -c "echo \$\$ >wrapper; python -m server $port; e
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_finish_before_the_command_gets_the_signal() {
-    let Some(rig) = Rig::start(1).await else { return };
+    let Some(rig) = Rig::start(1).await else {
+        return;
+    };
     let (_balancer, web) = rig.balancer();
     let (mut app, port) = rig.announce("--path / --drain-timeout 1h -- python -m server $port");
     all_answer(web, "/", &[port]).await;
@@ -39,9 +42,13 @@ async fn requests_finish_before_the_command_gets_the_signal() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_that_never_ends_does_not_keep_the_command() {
-    let Some(rig) = Rig::start(1).await else { return };
+    let Some(rig) = Rig::start(1).await else {
+        return;
+    };
     for (limit, second_signal) in [("1h", Some(Signal::TERM)), ("100ms", None)] {
-        let (mut app, port) = rig.announce(&format!("--drain-timeout {limit} -- python -m server $port"));
+        let (mut app, port) = rig.announce(&format!(
+            "--drain-timeout {limit} -- python -m server $port"
+        ));
         rig.announced(1).await;
         let slow = tokio::spawn(get(port, "/slow"));
         app.until_logged("a slow request has begun").await;
@@ -55,7 +62,9 @@ async fn a_request_that_never_ends_does_not_keep_the_command() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_process_keeps_the_port() {
-    let Some(rig) = Rig::start(1).await else { return };
+    let Some(rig) = Rig::start(1).await else {
+        return;
+    };
     let (mut stopped, port) = rig.announce(WRAPPED);
     rig.announced(1).await;
     assert_eq!(stopped.terminate(DEADLINE).await.code(), Some(143));
@@ -73,14 +82,18 @@ async fn no_process_keeps_the_port() {
     rig.announced(1).await;
     killed.kill();
     eventually("a free port", || async {
-        (!is_listening(port).await).then_some(()).ok_or(String::new())
+        (!is_listening(port).await)
+            .then_some(())
+            .ok_or(String::new())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_is_announced_only_once_it_is_healthy() {
-    let Some(rig) = Rig::start(1).await else { return };
+    let Some(rig) = Rig::start(1).await else {
+        return;
+    };
     let (app, _) = rig.announce("--health /ready -- python -m server $port");
     app.until_logged("not announced yet").await;
     rig.announced(0).await;
@@ -90,7 +103,9 @@ async fn a_command_is_announced_only_once_it_is_healthy() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_command_runs_as_it_would_alone() {
-    let Some(rig) = Rig::start(1).await else { return };
+    let Some(rig) = Rig::start(1).await else {
+        return;
+    };
     let announce = format!(
         "quorate announce app --address 127.0.0.1:{}",
         crate::harness::free_ports(1)
@@ -110,8 +125,11 @@ async fn the_command_runs_as_it_would_alone() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_path_of_another_service_causes_a_warning() {
-    let Some(rig) = Rig::start(1).await else { return };
-    rig.output(r#"quorate put services/other '{"path": "/b"}'"#).await;
+    let Some(rig) = Rig::start(1).await else {
+        return;
+    };
+    rig.output(r#"quorate put services/other '{"path": "/b"}'"#)
+        .await;
     let (app, _) = rig.announce("--path /a,/b -- python -m server $port");
     app.until_logged("the path /b is reserved for the service other")
         .await;

@@ -43,7 +43,8 @@ impl Rig {
         self.cluster.dir()
     }
 
-    /// Runs a script in the folder of the test. It finds `quorate`, Python's programs, and the store.
+    /// Runs a script in the folder of the test. It finds `quorate`, Python's programs, and the
+    /// store.
     pub(super) fn script(&self, name: &str, script: &str) -> Process {
         let quoted = |path: &Path| kv_process::shell::word(path);
         let script = format!(
@@ -55,7 +56,12 @@ impl Rig {
             quoted(Path::new(PROGRAMS)),
             self.cluster.endpoints(),
         );
-        Process::start_program(Path::new("bash"), name, self.dir(), vec!["-c".to_owned(), script])
+        Process::start_program(
+            Path::new("bash"),
+            name,
+            self.dir(),
+            vec!["-c".to_owned(), script],
+        )
     }
 
     /// The output of a script that must succeed.
@@ -124,7 +130,12 @@ impl Rig {
 
     /// The output of `quorate services -w json`.
     pub(super) async fn services(&self) -> Value {
-        serde_json::from_str(&self.output("quorate -w json services --check-timeout 60s").await).unwrap()
+        serde_json::from_str(
+            &self
+                .output("quorate -w json services --check-timeout 60s")
+                .await,
+        )
+        .unwrap()
     }
 }
 
@@ -140,7 +151,8 @@ pub(super) async fn get(port: u16, path: &str) -> Result<String, String> {
     }
 }
 
-/// Waits until each of these instances has answered through the balancer. Their responses contain their ports.
+/// Waits until each of these instances has answered through the balancer. Their responses contain
+/// their ports.
 pub(super) async fn all_answer(balancer: u16, path: &str, ports: &[u16]) {
     let waiting = parking_lot::Mutex::new(ports.to_vec());
     eventually("responses from all instances", || async {
@@ -157,5 +169,7 @@ pub(super) async fn all_answer(balancer: u16, path: &str, ports: &[u16]) {
 }
 
 pub(super) async fn is_listening(port: u16) -> bool {
-    tokio::net::TcpStream::connect(("127.0.0.1", port)).await.is_ok()
+    tokio::net::TcpStream::connect(("127.0.0.1", port))
+        .await
+        .is_ok()
 }

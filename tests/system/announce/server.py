@@ -28,5 +28,7 @@ class Handler(BaseHTTPRequestHandler):
 
 signal.signal(signal.SIGINT, signal.SIG_DFL)
 for passed_on in (signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
-    signal.signal(passed_on, lambda number, _: os.write(1, f"got {signal.Signals(number).name}\n".encode()))
+    signal.signal(
+        passed_on, lambda number, _: os.write(1, f"got {signal.Signals(number).name}\n".encode())
+    )
 ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()

@@ -1,4 +1,5 @@
-//! A Flask app and a WebSocket chat, three instances of each, serve through the balancer while processes are killed.
+//! A Flask app and a WebSocket chat, three instances of each, serve through the balancer while
+//! processes are killed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -10,7 +11,8 @@ use tokio::task::JoinSet;
 use super::rig::{Rig, all_answer, exit_code, url};
 use crate::harness::{DEADLINE, Process, eventually};
 
-/// Each `quorate announce` writes the ID of the process group of its command to a file that is named after the port.
+/// Each `quorate announce` writes the ID of the process group of its command to a file that is
+/// named after the port.
 const SITE: &str = r#"--path /site -- sh -c "echo \$\$ >$port; exec gunicorn --threads 4 --bind 127.0.0.1:$port site_in_flask:app""#;
 const CHAT: &str = r#"--path /chat -- sh -c "echo \$\$ >$port; exec python -m chat $port""#;
 

@@ -3,7 +3,8 @@
 use super::{folder, passes};
 use crate::harness::{Execute, quorate};
 
-/// Injects a fault once. Returns the output of the run, and how often the web apps have started and have stopped gracefully.
+/// Injects a fault once. Returns the output of the run, and how often the web apps have started and
+/// have stopped gracefully.
 fn inject(fault: &str) -> (String, [usize; 2]) {
     let dir = tempfile::tempdir().unwrap();
     let args = [fault, "--rounds=1", "--rate=200"];

@@ -29,12 +29,15 @@ fn a_leader_behind_a_faulty_link_gives_way() {
         return;
     }
     let out = tempfile::tempdir().unwrap();
-    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chaos/outages"))
-        .env("QUORATE_BINARY", QUORATE)
-        // The simulation checks the timing. Here, other tests keep the machine busy.
-        .args(["--faults", "mtu", "--seconds", "15", "--untimed", "--out"])
-        .arg(out.path())
-        .run();
+    let output = Command::new(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/scripts/chaos/outages"
+    ))
+    .env("QUORATE_BINARY", QUORATE)
+    // The simulation checks the timing. Here, other tests keep the machine busy.
+    .args(["--faults", "mtu", "--seconds", "15", "--untimed", "--out"])
+    .arg(out.path())
+    .run();
     print!("{}", String::from_utf8_lossy(&output.stderr));
     print!("{}", String::from_utf8_lossy(&output.stdout));
     assert_eq!(output.status.code(), Some(0));

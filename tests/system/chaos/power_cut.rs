@@ -28,12 +28,15 @@ fn can_cut_power() -> bool {
 
 /// Returns the verdict of a run that must exit with `code`.
 fn power_cut(program: &Path, out: &Path, rounds: &str, code: i32) -> Value {
-    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chaos/power-cut"))
-        .env("QUORATE_BINARY", program)
-        // With this seed, the cluster of three loses one node in one round, and all in another.
-        .args(["--seed", "900", "--rounds", rounds, "--out"])
-        .arg(out)
-        .run();
+    let output = Command::new(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/scripts/chaos/power-cut"
+    ))
+    .env("QUORATE_BINARY", program)
+    // With this seed, the cluster of three loses one node in one round, and all in another.
+    .args(["--seed", "900", "--rounds", rounds, "--out"])
+    .arg(out)
+    .run();
     print!("{}", String::from_utf8_lossy(&output.stderr));
     print!("{}", String::from_utf8_lossy(&output.stdout));
     assert_eq!(output.status.code(), Some(code));
@@ -72,6 +75,11 @@ exec "{QUORATE}" "$@"
     fs::set_permissions(&forgetful, PermissionsExt::from_mode(0o755)).unwrap();
     let out = dir.path().join("out");
     let verdict = power_cut(&forgetful, &out, "1", 1);
-    assert!(verdict["reason"].as_str().unwrap().contains("but is absent"));
+    assert!(
+        verdict["reason"]
+            .as_str()
+            .unwrap()
+            .contains("but is absent")
+    );
     assert!(out.join("evidence/n1-store-after-cut/CURRENT").exists());
 }

@@ -16,11 +16,18 @@ fn the_commands_of_two_runbooks_make_the_cluster_healthy() {
         return;
     }
     let out = tempfile::tempdir().unwrap();
-    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chaos/runbooks"))
-        .env("QUORATE_BINARY", QUORATE)
-        .args(["--only", "QuorateFinding,QuorateNoFailureTolerance", "--out"])
-        .arg(out.path())
-        .run();
+    let output = Command::new(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/scripts/chaos/runbooks"
+    ))
+    .env("QUORATE_BINARY", QUORATE)
+    .args([
+        "--only",
+        "QuorateFinding,QuorateNoFailureTolerance",
+        "--out",
+    ])
+    .arg(out.path())
+    .run();
     print!("{}", String::from_utf8_lossy(&output.stderr));
     print!("{}", String::from_utf8_lossy(&output.stdout));
     assert_eq!(output.status.code(), Some(0));

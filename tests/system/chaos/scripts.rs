@@ -1,4 +1,5 @@
-//! Which program `scripts/chaos/run` chooses, in a tree whose builds only print their names, and the help of the scripts.
+//! Which program `scripts/chaos/run` chooses, in a tree whose builds only print their names, and
+//! the help of the scripts.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -36,13 +37,19 @@ fn the_scripts_use_a_current_build_or_the_one_that_is_named() {
     let root = &dir.path().canonicalize().unwrap().join("Ada's tree");
     let script = root.join("scripts/chaos/run");
     write(&script, include_str!("../../../scripts/chaos/run"), 1);
-    write(&root.join("scripts/build"), "#!/bin/sh\necho new/quorate", 1);
+    write(
+        &root.join("scripts/build"),
+        "#!/bin/sh\necho new/quorate",
+        1,
+    );
     for file in [SOURCE, "Cargo.toml", "Cargo.lock"] {
         write(&root.join(file), "", 1);
     }
     let run = |variables: &[(&str, &str)]| {
         let mut command = Command::new(&script);
-        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
+        command
+            .env_clear()
+            .env("PATH", std::env::var_os("PATH").unwrap());
         command
             .envs(variables.iter().copied())
             .current_dir(root)
@@ -86,7 +93,10 @@ fn the_help_of_each_script_describes_its_own_fault() {
     for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chaos")).unwrap() {
         let script = entry.unwrap().path();
         let name = script.file_name().unwrap().to_str().unwrap();
-        let is_wrapper = name != "run" && fs::read_to_string(&script).unwrap().starts_with("#!/bin/sh");
+        let is_wrapper = name != "run"
+            && fs::read_to_string(&script)
+                .unwrap()
+                .starts_with("#!/bin/sh");
         if !is_wrapper {
             continue;
         }

@@ -15,14 +15,24 @@ use crate::demo::{Demo, PORTS};
 use crate::harness::{Browser, DEADLINE, Execute, QUORATE, free_ports, quorate};
 use faulty_site::Mistake;
 
-/// Runs on a site with these mistakes. Exactly one check must fail for each of the explanations, also with `--again`.
+/// Runs on a site with these mistakes. Exactly one check must fail for each of the explanations,
+/// also with `--again`.
 fn finds(mistakes: &'static [Mistake], explanations: &[&str]) -> Run {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _context = runtime.enter();
     let dir = tempfile::tempdir().unwrap();
-    let binary = format!("--binary={}", faulty_site::plant(dir.path(), mistakes).display());
+    let binary = format!(
+        "--binary={}",
+        faulty_site::plant(dir.path(), mistakes).display()
+    );
 
-    let args = ["kill-random", "--rounds=1", "--rate=100", "--pause=0", &binary];
+    let args = [
+        "kill-random",
+        "--rounds=1",
+        "--rate=100",
+        "--pause=0",
+        &binary,
+    ];
     let run = chaos(dir.path(), &args);
     let again = quorate()
         .args(["chaos", "--again"])
@@ -109,16 +119,27 @@ async fn an_interrupted_run_removes_only_its_own_names() {
         ..RangeRequest::default()
     };
     let left = Client::new(config).unwrap().range(all).await.unwrap().kvs;
-    assert_eq!(left.len(), 3, "one entry and its rows in two indexes: {left:?}");
+    assert_eq!(
+        left.len(),
+        3,
+        "one entry and its rows in two indexes: {left:?}"
+    );
 
     demo.signal(Signal::INT);
     assert!(demo.ended().await.success());
 }
 
-/// Starts a run on the demo, does something during its first fault, and presses Ctrl-C. Returns the output.
+/// Starts a run on the demo, does something during its first fault, and presses Ctrl-C. Returns the
+/// output.
 async fn interrupted_run(dir: &Path, meanwhile: impl Future) -> String {
     let mut run = tokio::process::Command::new(QUORATE)
-        .args(["chaos", "add-webapp", "--demo", "--rounds=100", "--rate=200"])
+        .args([
+            "chaos",
+            "add-webapp",
+            "--demo",
+            "--rounds=100",
+            "--rate=200",
+        ])
         .current_dir(dir)
         .stdout(Stdio::piped())
         .kill_on_drop(true)

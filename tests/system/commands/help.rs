@@ -19,7 +19,9 @@ fn the_help_has_one_line_per_option() {
     let (_, rest) = text.split_once("Connection and output:\n").unwrap();
     let (options, _) = rest.split_once("\n\n").unwrap();
     assert!(
-        options.lines().all(|line| line.trim_start().starts_with('-')),
+        options
+            .lines()
+            .all(|line| line.trim_start().starts_with('-')),
         "{options}"
     );
     assert!(
@@ -34,8 +36,14 @@ fn commands_refer_to_the_global_options() {
     for program in ["kv-client", "quorate", "etcdctl"] {
         for words in ["ls --help", "help member add"] {
             let text = help(&format!("{program} {words}"));
-            assert!(text.lines().count() < 30 && !text.contains("--cacert"), "{text}");
-            assert!(text.contains(&format!("'{program} help options'")), "{text}");
+            assert!(
+                text.lines().count() < 30 && !text.contains("--cacert"),
+                "{text}"
+            );
+            assert!(
+                text.contains(&format!("'{program} help options'")),
+                "{text}"
+            );
         }
 
         let text = help(&format!("{program} help options"));
@@ -57,7 +65,9 @@ async fn the_examples_work() {
     let text = help("kv-client --help");
     let (_, rest) = text.split_once("Examples:\n").unwrap();
     let examples = rest.lines().take_while(|line| !line.is_empty());
-    let outputs: Vec<_> = examples.map(|line| client(line).run().assert_success()).collect();
+    let outputs: Vec<_> = examples
+        .map(|line| client(line).run().assert_success())
+        .collect();
     assert_eq!(outputs.len(), 3);
     assert_eq!(outputs[..2], ["OK\n", "hello\n"]);
     assert!(outputs[2].contains("created greeting"), "{outputs:?}");
@@ -75,7 +85,11 @@ fn every_parser_makes_safe_suggestions() {
     for (line, expected, dangerous) in [
         ("kv-client remove k", "'kv-client del --help'", "recover"),
         ("quorate remove k", "'quorate del --help'", "recover"),
-        ("quorate -w json remove k", "'quorate del --help'", "recover"),
+        (
+            "quorate -w json remove k",
+            "'quorate del --help'",
+            "recover",
+        ),
         ("quorate dem", "'demo'", "'del'"),
         ("quorate recover --yess", "unexpected argument", "'--yes'"),
         (

@@ -1,4 +1,5 @@
-//! The console for somebody who uses a keyboard or a screen reader, has a wrong clock, or watches a cluster with a long history.
+//! The console for somebody who uses a keyboard or a screen reader, has a wrong clock, or watches a
+//! cluster with a long history.
 
 use quorate_browser::{ENTER, TAB};
 use serde_json::json;
@@ -13,7 +14,8 @@ const WRONG_CLOCK: &str = "
     let wrong = Date.now() + 86_400_000;
     Date.now = () => (wrong += 3_600_000);";
 
-/// Gives the cluster 50 minutes of load, a backup from ten minutes ago, long names, and terms of many lengths.
+/// Gives the cluster 50 minutes of load, a backup from ten minutes ago, long names, and terms of
+/// many lengths.
 const LONG_HISTORY: &str = "
     const send = window.fetch;
     const load = [{ age_ms: 3_000_000, writes_per_s: 3500, reads_per_s: 0 }];
@@ -32,7 +34,8 @@ const LONG_HISTORY: &str = "
         return report;
     };";
 
-/// Whether any term is labelled, and the visible labels of terms and nodes that are wider than their shapes.
+/// Whether any term is labelled, and the visible labels of terms and nodes that are wider than
+/// their shapes.
 const CUT_LABELS: &str = "
     const box = (element) => element.getBoundingClientRect();
     const shape = (label) => box(label.parentNode.querySelector('circle') ?? label.parentNode);
@@ -43,7 +46,8 @@ const CUT_LABELS: &str = "
 
 const AXES: &str = "return [...document.querySelectorAll('.chart:first-child .axis span')].map((label) => label.textContent).join('|')";
 
-/// Whether screen readers announce changes to the cluster's health, and to the checker's running count.
+/// Whether screen readers announce changes to the cluster's health, and to the checker's running
+/// count.
 const ANNOUNCED: &str = "return ['h1', '.verdict'].map((part) => document.querySelector(part).closest('[aria-live], [role=status]') !== null)";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -102,13 +106,16 @@ async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
     browser.tab_to("0000000/").await;
     browser.type_keys(TAB).await;
     assert_eq!(browser.run(FOCUSED).await, "Live changes");
-    browser.run("document.querySelector('.tree a').focus()").await;
+    browser
+        .run("document.querySelector('.tree a').focus()")
+        .await;
     browser.type_keys(&format!("{END}{UP}{ENTER}")).await;
     console.shows(FOCUSED, json!("many/0000148a")).await;
     browser.type_keys(&TAB.repeat(2)).await;
     assert_eq!(browser.run(FOCUSED).await, "Delete");
 
-    // A change replaces the button. The page does not say when its watch has begun, so the write is repeated.
+    // A change replaces the button. The page does not say when its watch has begun, so the write is
+    // repeated.
     browser.run("window.before = document.activeElement").await;
     eventually("the change", || async {
         put(&client, key, "").await.unwrap();

@@ -8,9 +8,9 @@ use serde_json::json;
 use super::{Console, NAMES, enable_users};
 use crate::harness::put_request;
 
-const ROWS: &str = "return [...document.querySelectorAll('.tree li')].map((row) => row.textContent)";
-const ERRORS: &str =
-    "return [...document.querySelectorAll('main .bad')].filter((it) => it.checkVisibility()).length";
+const ROWS: &str =
+    "return [...document.querySelectorAll('.tree li')].map((row) => row.textContent)";
+const ERRORS: &str = "return [...document.querySelectorAll('main .bad')].filter((it) => it.checkVisibility()).length";
 /// Too large for a number in JavaScript.
 const LEASE: i64 = 0x7fff_ffff_ffff_fff1;
 
@@ -77,7 +77,9 @@ async fn pages_show_what_a_restricted_user_may_read() {
 
     browser.go(&console.url("keys")).await;
     console.log_in("bob", "secret").await;
-    console.shows(ROWS, json!(["app/", "motd", "x/", "z"])).await;
+    console
+        .shows(ROWS, json!(["app/", "motd", "x/", "z"]))
+        .await;
     assert_eq!(browser.run(ERRORS).await, 0);
     browser.press("app/").await;
     console.shows(ROWS, json!(["web/"])).await;

@@ -13,7 +13,12 @@ const SELECTION: &str = "const text = (part) => document.querySelector(part)?.te
 const KEYS: [(&[u8], &str, &str, &str); 5] = [
     (b"app/color", "app/", "color", "app/color"),
     (b"app/", "app/", "(empty name)", "app/?key=app/"),
-    (b"a?key=#%41 +", "", "a?key=#%41 +", "a%3fkey%3d%23%2541%20%2b"),
+    (
+        b"a?key=#%41 +",
+        "",
+        "a?key=#%41 +",
+        "a%3fkey%3d%23%2541%20%2b",
+    ),
     (b"\xff/a\n", "%ff/", "a\\u000a", "%ff/a%0a"),
     (b"..", "", "..", ".."),
 ];
@@ -33,7 +38,11 @@ async fn a_selection_survives_a_reload_and_follows_the_back_button() {
         let selected = json!([format!("#/keys/{address}"), row, row]);
         browser.go(&console.url(&format!("keys/{folder}"))).await;
         browser
-            .act(&format!("//button[@class='key'][.='{row}']"), "click", json!({}))
+            .act(
+                &format!("//button[@class='key'][.='{row}']"),
+                "click",
+                json!({}),
+            )
             .await;
         console.shows(SELECTION, selected.clone()).await;
 

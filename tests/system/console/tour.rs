@@ -7,7 +7,8 @@ use super::{Console, FOCUSED};
 
 /// What a browser leaves of a screen of 1366×768 pixels.
 const LAPTOP: (u32, u32) = (1366, 650);
-/// The parts of the nodes' cards that are below the fold, or not level with those of the other cards.
+/// The parts of the nodes' cards that are below the fold, or not level with those of the other
+/// cards.
 const MISPLACED: &str = "
     return ['header', '.faults', '.strip', '.indexes', 'dl > :last-child'].filter((part) => {
         const shown = [...document.querySelectorAll(`.member ${part}`)].filter((it) => it.checkVisibility());
@@ -15,7 +16,8 @@ const MISPLACED: &str = "
         return !boxes.length || boxes.some(({ top, bottom }) => top !== boxes[0].top || bottom + scrollY > innerHeight);
     })";
 
-/// Presses the button of the tour that begins with a text. The focus must be in the tour before, and never leave it.
+/// Presses the button of the tour that begins with a text. The focus must be in the tour before,
+/// and never leave it.
 async fn press(browser: &Browser, text: &str) {
     let tour = "//section[contains(@class, 'lesson')]/div[1]";
     browser
@@ -48,7 +50,9 @@ async fn the_tour_registers_a_name_and_keeps_the_focus() {
     let console = Console::open_with(true, &["--ephemeral"]).await;
     let browser = &console.browser;
     browser.resize(LAPTOP.0, LAPTOP.1).await;
-    browser.finds("//form[@class='register'][not(@hidden)]").await;
+    browser
+        .finds("//form[@class='register'][not(@hidden)]")
+        .await;
     browser.tab_to("Name").await;
     for answer in ["sent “<i>Ada” to the web app web", "The name is taken."] {
         browser.type_keys(&format!("<i>Ada{ENTER}")).await;
@@ -87,7 +91,8 @@ async fn the_tour_registers_a_name_and_keeps_the_focus() {
     press(browser, "Next").await;
     browser.go(link.as_str().unwrap()).await;
     browser.sees("<i>Ada").await;
-    let site = crate::harness::Browser::new(format!("http://127.0.0.1:{}", console.demo.base_port + 1));
+    let site =
+        crate::harness::Browser::new(format!("http://127.0.0.1:{}", console.demo.base_port + 1));
     assert_eq!(site.names().await.unwrap(), ["<i>Ada"]);
     console.end().await;
 }

@@ -6,8 +6,8 @@ use serde_json::json;
 use super::{Console, write_folders};
 use crate::harness::put;
 
-/// Answers the next confirmed change as a node does at its deadline, after MEANWHILE has happened. A real timeout would leave
-/// that to chance.
+/// Answers the next confirmed change as a node does at its deadline, after MEANWHILE has happened.
+/// A real timeout would leave that to chance.
 const TIME_OUT: &str = "
     const send = window.fetch;
     window.fetch = async (path, options) => {
@@ -32,7 +32,11 @@ async fn an_undo_that_times_out_takes_effect_once_and_is_shown() {
     for (meanwhile, shown, value) in [
         (APPLIED, "//a[.='many/']", "1"),
         ("", "//a[.='many/']", "1"),
-        (OVERTAKEN, "//dialog//h2[.='The outcome is unknown']", "other"),
+        (
+            OVERTAKEN,
+            "//dialog//h2[.='The outcome is unknown']",
+            "other",
+        ),
     ] {
         let delete = DeleteRangeRequest {
             key: key.into(),

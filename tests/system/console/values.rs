@@ -17,7 +17,10 @@ async fn open_key(console: &Console, key: &str, values: &[&[u8]]) {
             .await
             .unwrap();
     }
-    console.browser.go(&console.url(&format!("keys/{key}"))).await;
+    console
+        .browser
+        .go(&console.url(&format!("keys/{key}")))
+        .await;
     console.browser.finds(&format!("//h2[.='{key}']")).await;
 }
 
@@ -36,7 +39,12 @@ async fn check_views(console: &Console) {
     open_key(console, "json", &[stored]).await;
     console.shows(VIEW, json!(formatted)).await;
 
-    open_key(console, "hidden", &["\u{feff}a\r\0\u{202e}\u{fffd}".as_bytes()]).await;
+    open_key(
+        console,
+        "hidden",
+        &["\u{feff}a\r\0\u{202e}\u{fffd}".as_bytes()],
+    )
+    .await;
     console
         .shows(VIEW, json!("\\ufeffa\\r\\u0000\\u202e\u{fffd}"))
         .await;
@@ -56,7 +64,12 @@ async fn check_diffs(console: &Console) {
         .await;
 
     let diff = |old, new| json!(format!("     [\nold:   {old}\nnew:   {new}\n     ]\n"));
-    open_key(console, "id", &[b"[9007199254740992]", b"[9007199254740993]"]).await;
+    open_key(
+        console,
+        "id",
+        &[b"[9007199254740992]", b"[9007199254740993]"],
+    )
+    .await;
     console
         .shows(DIFF, diff("9007199254740992", "9007199254740993"))
         .await;

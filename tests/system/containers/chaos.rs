@@ -1,4 +1,5 @@
-//! `quorate chaos --compose` removes only what it has added, and includes the balancer and the web apps.
+//! `quorate chaos --compose` removes only what it has added, and includes the balancer and the web
+//! apps.
 
 use std::path::Path;
 
@@ -30,7 +31,11 @@ fn chaos(project: &Project, fault: &str, code: i32, words: &str) {
         ])
         .arg(out.path())
         .current_dir(ROOT)
-        .envs(compose.get_envs().map(|(name, value)| (name, value.unwrap())))
+        .envs(
+            compose
+                .get_envs()
+                .map(|(name, value)| (name, value.unwrap())),
+        )
         .env("COMPOSE_PROJECT_NAME", &project.name)
         .env("PATH", path)
         .run();

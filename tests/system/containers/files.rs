@@ -20,7 +20,8 @@ fn config(compose: &[String], folder: &str, flag: &str) -> String {
         .assert_success()
 }
 
-/// This test also reports a machine on which the other tests had to substitute another version of Compose.
+/// This test also reports a machine on which the other tests had to substitute another version of
+/// Compose.
 #[test]
 fn each_compose_accepts_every_file() {
     let need = Need {
@@ -32,7 +33,11 @@ fn each_compose_accepts_every_file() {
         return;
     }
 
-    for compose in versions.into_iter().flatten().chain(Compose::Legacy.installed()) {
+    for compose in versions
+        .into_iter()
+        .flatten()
+        .chain(Compose::Legacy.installed())
+    {
         for folder in FOLDERS {
             let services = config(&compose, folder, "--services");
             assert!(
@@ -46,7 +51,8 @@ fn each_compose_accepts_every_file() {
 #[test]
 fn the_main_files_omit_the_pull_policy_that_swarm_rejects() {
     for folder in FOLDERS {
-        let file = std::fs::read_to_string(Path::new(ROOT).join(folder).join("docker-compose.yml")).unwrap();
+        let file = std::fs::read_to_string(Path::new(ROOT).join(folder).join("docker-compose.yml"))
+            .unwrap();
         assert!(!file.contains("pull_policy:"), "{folder}");
     }
 }
@@ -64,11 +70,15 @@ fn services_share_one_build_and_are_otherwise_independent() {
     let compose = compose.unwrap();
 
     for folder in FOLDERS {
-        let project: Value = serde_json::from_str(&config(&compose, folder, "--format=json")).unwrap();
+        let project: Value =
+            serde_json::from_str(&config(&compose, folder, "--format=json")).unwrap();
         let mut services = project["services"].as_object().unwrap().clone();
         let image = services.remove("image").unwrap();
         assert!(image["build"].is_object());
-        assert!(image["pull_policy"].is_null(), "a published image must be pulled");
+        assert!(
+            image["pull_policy"].is_null(),
+            "a published image must be pulled"
+        );
 
         for (name, service) in services {
             println!("checking {name} in {folder:?}");

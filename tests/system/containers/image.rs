@@ -27,7 +27,10 @@ patched = { path = "patched" }
 /// A workspace with each kind of crate that the skeleton treats differently.
 const WORKSPACE: [(&str, &str); 7] = [
     ("Cargo.toml", MANIFEST),
-    ("build.rs", r#"fn main() { println!("cargo::rustc-env=A=1"); }"#),
+    (
+        "build.rs",
+        r#"fn main() { println!("cargo::rustc-env=A=1"); }"#,
+    ),
     (
         "src/main.rs",
         r#"fn main() { print!("{} {} {}", env!("A"), member::B, patched::C); }"#,
@@ -118,7 +121,11 @@ fn image_on_macos(binary: &str) -> Finished {
     write(&dir.path().join("uname"), "#!/bin/sh\necho Darwin");
     write(&dir.path().join("docker"), "#!/bin/sh\necho \"$@\" >&2");
 
-    let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap());
+    let path = format!(
+        "{}:{}",
+        dir.path().display(),
+        std::env::var("PATH").unwrap()
+    );
     Command::new(Path::new(ROOT).join("scripts/image"))
         .env("PATH", path)
         .env("QUORATE_BINARY", binary)

@@ -1,4 +1,5 @@
-//! Runs the Compose commands of README.md as they are written, except for their image name, ports and pauses.
+//! Runs the Compose commands of README.md as they are written, except for their image name, ports
+//! and pauses.
 
 use std::process::Command;
 
@@ -7,7 +8,8 @@ use crate::harness::{Execute, Finished, QUORATE, eventually};
 
 const README: &str = include_str!("../../../README.md");
 
-/// Both spellings run the project's Compose. Instead of sleeping, the test repeats the last command.
+/// Both spellings run the project's Compose. Instead of sleeping, the test repeats the last
+/// command.
 const SHELL_FUNCTIONS: &str = r#"
 compose=("$@")
 docker-compose() { command "${compose[@]}" "$@"; }
@@ -27,7 +29,9 @@ struct Example {
 impl Example {
     fn read(compose: Compose) -> Example {
         let mut blocks = README.split("```").skip(1).step_by(2);
-        let block = blocks.find(|block| block.contains("docker compose up")).unwrap();
+        let block = blocks
+            .find(|block| block.contains("docker compose up"))
+            .unwrap();
         let lines: Vec<&str> = block.lines().skip(1).collect();
         let [exports, start, status, output, legacy] = lines[..] else {
             panic!("README's commands for Compose have changed: {lines:?}");
@@ -50,12 +54,19 @@ impl Example {
     fn run(&self, project: &Project, line: &str) -> Finished {
         assert!(self.exports.contains("QUORATE_IMAGE=quorate:demo "));
         let mut exports = self.exports.replace("quorate:demo", &project.image);
-        for (written, free) in ["=9080", "=9379", "=9404"].into_iter().zip(project.http_port..) {
+        for (written, free) in ["=9080", "=9379", "=9404"]
+            .into_iter()
+            .zip(project.http_port..)
+        {
             exports = exports.replace(written, &format!("={free}"));
         }
 
         Command::new("bash")
-            .args(["-ec", &format!("{SHELL_FUNCTIONS}{exports}\n{line}"), "bash"])
+            .args([
+                "-ec",
+                &format!("{SHELL_FUNCTIONS}{exports}\n{line}"),
+                "bash",
+            ])
             .args(&project.compose)
             .current_dir(ROOT)
             .env("COMPOSE_PROJECT_NAME", &project.name)
@@ -73,7 +84,11 @@ pub(super) async fn start_five_nodes(project: &Project, compose: Compose) {
 
     eventually(example.output, || async {
         let status = example.run(project, example.status).into_result()?;
-        if example.output.split('…').all(|part| status.contains(part.trim())) {
+        if example
+            .output
+            .split('…')
+            .all(|part| status.contains(part.trim()))
+        {
             return Ok(());
         }
         tokio::time::sleep(INSPECT_PAUSE).await;

@@ -1,4 +1,5 @@
-//! Random sequences of `up`, `scale`, `stop`, `kill` and `down` lose no name and cause no false alarm.
+//! Random sequences of `up`, `scale`, `stop`, `kill` and `down` lose no name and cause no false
+//! alarm.
 //!
 //! `QUORATE_COMPOSE_SEED` repeats the commands of a run.
 
@@ -17,8 +18,16 @@ const ROUNDS: usize = 5;
 const REPLICAS: usize = 3;
 /// With more, the nodes that a plain `up` starts after a `kill` may be no quorum.
 const REPLICAS_MAX: usize = 5;
-/// The commands between two starts. Those with `kill` are more frequent, because no node can leave the cluster then.
-const INTERRUPTIONS: [&[&str]; 6] = [&[], &["stop"], &["down"], &["kill"], &["kill"], &["kill", "down"]];
+/// The commands between two starts. Those with `kill` are more frequent, because no node can leave
+/// the cluster then.
+const INTERRUPTIONS: [&[&str]; 6] = [
+    &[],
+    &["stop"],
+    &["down"],
+    &["kill"],
+    &["kill"],
+    &["kill", "down"],
+];
 
 /// Runs a Compose command, and prints it for the log of a failed test.
 fn compose(project: &Project, line: &str) {
@@ -44,15 +53,23 @@ fn change(project: &Project, random: &mut StdRng) -> usize {
     count
 }
 
-/// Checks the members and the findings. All nodes must be healthy, which means that they have announced their names.
+/// Checks the members and the findings. All nodes must be healthy, which means that they have
+/// announced their names.
 async fn check_members(project: &Project) {
     let endpoints: Vec<String> = project.nodes().into_iter().map(|(_, url)| url).collect();
     let client = Client::new(Config::new(endpoints.clone())).unwrap();
     let list = eventually("the members", || async {
-        client.member_list(true).await.map_err(|error| error.to_string())
+        client
+            .member_list(true)
+            .await
+            .map_err(|error| error.to_string())
     })
     .await;
-    let names: BTreeSet<&str> = list.members.iter().map(|member| member.name.as_str()).collect();
+    let names: BTreeSet<&str> = list
+        .members
+        .iter()
+        .map(|member| member.name.as_str())
+        .collect();
     assert_eq!(
         names.len(),
         list.members.len(),
@@ -102,7 +119,9 @@ async fn run_sequence(reap_after: &'static str) {
         check_members(&project).await;
         eventually("all names, newest first", || async {
             let listed = browser.names().await?;
-            (listed == registered).then_some(()).ok_or(format!("{listed:?}"))
+            (listed == registered)
+                .then_some(())
+                .ok_or(format!("{listed:?}"))
         })
         .await;
     }

@@ -8,7 +8,8 @@ use super::World;
 use crate::harness::eventually;
 
 fn timelines(world: &World, url: &str) -> Vec<Value> {
-    let listed: Value = serde_json::from_str(&world.run(&format!("archive list {url} -w json"))).unwrap();
+    let listed: Value =
+        serde_json::from_str(&world.run(&format!("archive list {url} -w json"))).unwrap();
     listed["timelines"].as_array().unwrap().clone()
 }
 
@@ -43,18 +44,27 @@ async fn a_destroyed_cluster_comes_back_at_a_chosen_time() {
     assert_eq!(site.keys_at(0).await.len(), 5 + 2);
     site.has_archived(last + 1).await;
     for url in [url.clone(), format!("{url}/")] {
-        world.fails(&site.line(&format!("snapshot save {url}")), &["is an archive"]);
+        world.fails(
+            &site.line(&format!("snapshot save {url}")),
+            &["is an archive"],
+        );
     }
     let verified = site.run(&format!(
         "archive verify {url} --against-cluster --identity {identity}"
     ));
-    assert!(verified.contains("the same hash as the cluster"), "{verified}");
+    assert!(
+        verified.contains("the same hash as the cluster"),
+        "{verified}"
+    );
     let mut other = world.site("other", 1);
     other.start("").await;
     for (keys, what) in [(1, "the cluster has revision"), (20, "the cluster differs")] {
         other.write("other", keys).await;
         let verify = format!("archive verify {url} --against-cluster --identity {identity}");
-        world.fails(&other.line(&verify), &[what, "timeline 1 belongs to cluster"]);
+        world.fails(
+            &other.line(&verify),
+            &[what, "timeline 1 belongs to cluster"],
+        );
     }
     other.destroy();
 
@@ -76,7 +86,10 @@ async fn a_destroyed_cluster_comes_back_at_a_chosen_time() {
     );
     for member in &site.cluster.members {
         let dir = &member.data_dir;
-        world.run(&format!("{restore} {} --identity {identity}", dir.display()));
+        world.run(&format!(
+            "{restore} {} --identity {identity}",
+            dir.display()
+        ));
     }
     site.start("").await;
     assert_eq!(site.keys_at(0).await, kept);
@@ -104,7 +117,11 @@ async fn a_destroyed_cluster_comes_back_at_a_chosen_time() {
         ));
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{said}");
-        assert_eq!(said.contains("a larger --bump-revision"), is_too_small, "{said}");
+        assert_eq!(
+            said.contains("a larger --bump-revision"),
+            is_too_small,
+            "{said}"
+        );
     }
 }
 
@@ -150,7 +167,11 @@ async fn an_archive_that_hangs_stops_no_write_and_reports_its_gap() {
     );
 
     site.destroy();
-    assert!(world.run(&format!("archive list {url}")).contains("with gaps"));
+    assert!(
+        world
+            .run(&format!("archive list {url}"))
+            .contains("with gaps")
+    );
     world.fails(&format!("archive verify {url}"), &["the archive has a gap"]);
     world.warns(
         &format!("archive verify {url} --allow-gaps"),
@@ -178,7 +199,11 @@ async fn damage_is_named_with_the_last_point_before_it() {
     }
     site.destroy();
     assert_eq!(
-        fs::metadata(world.path("archive")).unwrap().permissions().mode() & 0o077,
+        fs::metadata(world.path("archive"))
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o077,
         0
     );
     let files = |folder: &str| {
@@ -187,7 +212,10 @@ async fn damage_is_named_with_the_last_point_before_it() {
         files.sort();
         files
     };
-    let restore = format!("snapshot restore {url} --data-dir {}", world.path("restored"));
+    let restore = format!(
+        "snapshot restore {url} --data-dir {}",
+        world.path("restored")
+    );
     let segment = files("archive/0001/log").into_iter().rev().nth(1).unwrap();
     let backup = files("archive/0001/backup").remove(0);
     for (file, reach) in [
@@ -225,7 +253,8 @@ async fn after_a_change_of_keys_the_new_one_restores_the_newest_point() {
     let (_, old) = world.keys("old");
     let (identity, new) = world.keys("new");
     let mut site = world.site("n", 1);
-    site.start(&format!("--archive={url} --encrypt-to={old}")).await;
+    site.start(&format!("--archive={url} --encrypt-to={old}"))
+        .await;
     site.has_archived(site.write("a", 1).await).await;
     site.kill();
     site.cluster.nodes[0].program().arguments.pop();
@@ -261,17 +290,27 @@ async fn backups_can_be_at_urls_and_encrypted() {
     site.write("a", 3).await;
     let kept = site.keys_at(0).await;
     world.fails(
-        &format!("snapshot restore {url} --data-dir {}", world.path("missing")),
+        &format!(
+            "snapshot restore {url} --data-dir {}",
+            world.path("missing")
+        ),
         &["neither a backup nor an archive", &url],
     );
     site.run(&format!("snapshot save {url}"));
     site.run(&format!("snapshot save file://{}", world.path("local")));
     assert_eq!(
-        fs::metadata(world.path("local")).unwrap().permissions().mode() & 0o077,
+        fs::metadata(world.path("local"))
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o077,
         0
     );
     site.destroy();
-    world.run(&format!("snapshot restore {url} --data-dir {}", world.path("n1")));
+    world.run(&format!(
+        "snapshot restore {url} --data-dir {}",
+        world.path("n1")
+    ));
     fs::create_dir(world.path("scheduled")).unwrap();
     site.start(&format!(
         "--backup-dir={} --backup-interval=1s --encrypt-to={public}",
@@ -309,7 +348,10 @@ async fn an_archive_of_the_first_format_is_restored() {
         "/tests/system/copies/archive-1"
     );
     let mut site = world.site("n", 1);
-    world.run(&format!("snapshot restore {url} --data-dir {}", world.path("n1")));
+    world.run(&format!(
+        "snapshot restore {url} --data-dir {}",
+        world.path("n1")
+    ));
     site.start("").await;
     assert_eq!(site.run("get --prefix app/"), "app/held\n3\napp/kept\n2\n");
     assert_eq!(
@@ -317,5 +359,10 @@ async fn an_archive_of_the_first_format_is_restored() {
         ("ada\n".to_owned(), "reader\n".to_owned())
     );
     assert!(site.run("lease list").starts_with("found 1 leases"));
-    assert_eq!(site.run("history app/gone").matches("from 127.0.0.1").count(), 2);
+    assert_eq!(
+        site.run("history app/gone")
+            .matches("from 127.0.0.1")
+            .count(),
+        2
+    );
 }

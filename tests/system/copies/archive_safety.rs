@@ -23,7 +23,10 @@ impl Site<'_> {
     /// The command that restores the archive into the directory of the first node.
     fn restore_command(&self) -> String {
         let dir = self.cluster.members[0].data_dir.display();
-        format!("snapshot restore {} --data-dir {dir}", self.world.url("archive"))
+        format!(
+            "snapshot restore {} --data-dir {dir}",
+            self.world.url("archive")
+        )
     }
 
     /// Archives one key, and kills the nodes.
@@ -46,7 +49,9 @@ async fn an_empty_cluster_serves_only_after_its_archive_is_restored() {
     site.start("").await;
     site.warns("until it can read its archive").await;
     world.repair_archive();
-    site.cluster.nodes[0].until_logged("its archive has data").await;
+    site.cluster.nodes[0]
+        .until_logged("its archive has data")
+        .await;
     let status = world.output(&site.line("status --check"));
     assert!(
         !status.status.success() && status.text().contains("Reads and writes are rejected"),
@@ -67,7 +72,8 @@ async fn a_new_cluster_serves_once_it_can_read_its_archive() {
     let mut site = world.site("n", 1);
     fs::create_dir(world.path("archive")).unwrap();
     world.break_archive();
-    site.start(&format!("--archive={}", world.url("archive"))).await;
+    site.start(&format!("--archive={}", world.url("archive")))
+        .await;
     site.warns("until it can read its archive").await;
     let write = site.line("put a 1 --command-timeout 2s");
     eventually("a refusal that names the cause", || async {
@@ -123,7 +129,9 @@ async fn compacted_revisions_outlast_an_outage_and_a_restart() {
         &site.line(&format!("get hot/0 --rev {overwritten}")),
         &["compacted"],
     );
-    let checkpoint = site.cluster.members[0].data_dir.join("revisions.unarchived");
+    let checkpoint = site.cluster.members[0]
+        .data_dir
+        .join("revisions.unarchived");
     eventually("a checkpoint", || async {
         fs::metadata(&checkpoint).map_err(|error| error.to_string())
     })
@@ -174,12 +182,17 @@ async fn a_practice_restore_while_production_is_down_is_no_default_and_fences_no
     practice.archive_a_key("").await;
     practice.cluster.wipe(0);
 
-    world.fails(&practice.restore_command(), &["timelines 1 and 2", "--timeline"]);
+    world.fails(
+        &practice.restore_command(),
+        &["timelines 1 and 2", "--timeline"],
+    );
     let restored = world.run(&format!("{} --timeline 1", practice.restore_command()));
     assert!(restored.contains("the data of revision 2."), "{restored}");
 
     production.start("").await;
-    production.has_archived(production.write("later/", 1).await).await;
+    production
+        .has_archived(production.write("later/", 1).await)
+        .await;
     assert!(!fs::exists(world.path("archive/0001/successor")).unwrap());
 }
 
@@ -212,6 +225,10 @@ fn only_local_times_need_a_readable_time_zone() {
             .args(["--data-dir", &world.path("restored")])
             .env("TZ", "Europe/Berln")
             .run();
-        assert_eq!(output.text().contains("Europe/Berln"), is_local, "{output:?}");
+        assert_eq!(
+            output.text().contains("Europe/Berln"),
+            is_local,
+            "{output:?}"
+        );
     }
 }

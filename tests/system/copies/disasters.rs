@@ -1,4 +1,5 @@
-//! Disaster recovery through the command line. `tests/sim/src/sites` covers many more orders of events.
+//! Disaster recovery through the command line. `tests/sim/src/sites` covers many more orders of
+//! events.
 
 use kv_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest, request_op::Request};
 
@@ -20,9 +21,9 @@ impl Site<'_> {
 
     pub(super) async fn start_with(&mut self, flags: &str) {
         for node in &mut self.cluster.nodes {
-            node.program()
-                .arguments
-                .retain(|flag| !flag.starts_with("--archive=") && !flag.starts_with("--encrypt-to="));
+            node.program().arguments.retain(|flag| {
+                !flag.starts_with("--archive=") && !flag.starts_with("--encrypt-to=")
+            });
         }
         self.start(flags).await;
     }
@@ -31,7 +32,9 @@ impl Site<'_> {
     pub(super) async fn copy_disk(&mut self, to: &str) {
         self.stop().await;
         let mut copy = std::process::Command::new("cp");
-        copy.arg("-a").arg(&self.cluster.members[0].data_dir).arg(to);
+        copy.arg("-a")
+            .arg(&self.cluster.members[0].data_dir)
+            .arg(to);
         assert!(copy.status().unwrap().success());
         self.start("").await;
     }
@@ -55,7 +58,9 @@ impl Site<'_> {
                 .problems
                 .iter()
                 .any(|problem| problem.text.contains(words));
-            has_it.then_some(()).ok_or(format!("{:?}", cluster.problems))
+            has_it
+                .then_some(())
+                .ok_or(format!("{:?}", cluster.problems))
         })
         .await;
     }
@@ -106,14 +111,22 @@ async fn a_clean_stop_completes_the_archive_and_empty_disks_keep_off_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_keeps_its_data_when_the_primary_continues_from_an_older_disk() {
-    // Whether the standby sees the primary before the compaction, and the keys that the primary writes until then.
-    for (has_seen_it, keys) in [(true, "xxxx"), (false, "xyz"), (false, "xxx"), (false, "xyzzz")] {
+    // Whether the standby sees the primary before the compaction, and the keys that the primary
+    // writes until then.
+    for (has_seen_it, keys) in [
+        (true, "xxxx"),
+        (false, "xyz"),
+        (false, "xxx"),
+        (false, "xyzzz"),
+    ] {
         let world = World::without_s3();
         let mut east = world.site("east", 1);
         let mut west = world.site("west", 1);
         east.start("").await;
-        west.start(&format!("--standby-of={}", east.endpoints())).await;
-        west.is_standby("following", east.write("shared/", 1).await).await;
+        west.start(&format!("--standby-of={}", east.endpoints()))
+            .await;
+        west.is_standby("following", east.write("shared/", 1).await)
+            .await;
         east.copy_disk(&world.path("copy")).await;
         let last = east.write("lost/", 2).await;
         west.is_standby("following", last).await;
@@ -229,7 +242,9 @@ async fn an_archive_that_has_stopped_does_not_pass_for_current() {
     world.fails(&verify("1ms"), &behind);
     let now = kv_process::time::utc(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64);
     world.fails(
-        &east.line(&format!("revert later/ --prefix --to {now} --from {url} --yes")),
+        &east.line(&format!(
+            "revert later/ --prefix --to {now} --from {url} --yes"
+        )),
         &["the archive reaches only revision 2 "],
     );
     world.warns(
@@ -295,7 +310,10 @@ fn a_list_of_unset_keys_is_refused() {
         .current_dir(&dir)
         .run();
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains("no key"), "{said}");
+    assert!(
+        !output.status.success() && said.contains("no key"),
+        "{said}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -304,7 +322,8 @@ async fn a_leader_without_the_flags_refuses_until_they_are_turned_off() {
     let url = world.url("archive");
     let mut east = world.site("east", 1);
     let (_, key) = world.keys("key");
-    east.start(&format!("--archive={url} --encrypt-to={key}")).await;
+    east.start(&format!("--archive={url} --encrypt-to={key}"))
+        .await;
     east.has_archived(east.write("secret/", 1).await).await;
     let has_plain_backup = || {
         world
@@ -442,27 +461,35 @@ fn a_switchover_and_a_forced_promotion_under_load_lose_nothing_that_was_copied()
         what: "Python",
         cure: "install the Debian package python3",
     };
-    let has_python = need.is_met(std::process::Command::new("python3").arg("-V").output().is_ok());
+    let has_python = need.is_met(
+        std::process::Command::new("python3")
+            .arg("-V")
+            .output()
+            .is_ok(),
+    );
     let Some(minio) = super::minio().filter(|_| has_python) else {
         return;
     };
     let out = tempfile::tempdir().unwrap();
-    let output = std::process::Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chaos/failover"))
-        .env("QUORATE_BINARY", QUORATE)
-        .env("MINIO", minio)
-        .args([
-            "--nodes",
-            "1",
-            "--drills",
-            "switchover,force",
-            "--rounds",
-            "2",
-            "--seed",
-            "1",
-            "--out",
-        ])
-        .arg(out.path())
-        .run();
+    let output = std::process::Command::new(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/scripts/chaos/failover"
+    ))
+    .env("QUORATE_BINARY", QUORATE)
+    .env("MINIO", minio)
+    .args([
+        "--nodes",
+        "1",
+        "--drills",
+        "switchover,force",
+        "--rounds",
+        "2",
+        "--seed",
+        "1",
+        "--out",
+    ])
+    .arg(out.path())
+    .run();
     let said = output.text();
     assert!(output.status.success() && said.contains("PASSED"), "{said}");
 }

@@ -88,7 +88,9 @@ impl World {
 
     fn output_with(&self, line: &str, variables: Vec<(String, String)>) -> Finished {
         let mut command = quorate();
-        command.args(line.split(' ')).args(["--command-timeout", "60s"]);
+        command
+            .args(line.split(' '))
+            .args(["--command-timeout", "60s"]);
         tokio::task::block_in_place(|| command.envs(variables).env("TZ", "UTC").run())
     }
 
@@ -227,8 +229,9 @@ impl Site<'_> {
     async fn has_archived(&self, revision: i64) {
         self.reports("a complete archive", |copies| {
             let archive = copies.archive.as_ref();
-            archive
-                .is_some_and(|archive| archive.revision >= Some(revision) && archive.backup_unix_ms.is_some())
+            archive.is_some_and(|archive| {
+                archive.revision >= Some(revision) && archive.backup_unix_ms.is_some()
+            })
         })
         .await;
     }

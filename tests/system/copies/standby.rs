@@ -28,7 +28,8 @@ async fn write_until_fenced(client: Client, prefix: &str) -> Vec<String> {
     acknowledged
 }
 
-/// Promotes a standby while the primary is written to, and checks that it has every acknowledged write.
+/// Promotes a standby while the primary is written to, and checks that it has every acknowledged
+/// write.
 async fn hand_over(from: &Site<'_>, to: &Site<'_>, prefix: &'static str) {
     let writer = tokio::spawn(write_until_fenced(from.client.clone(), prefix));
     // Otherwise the primary could be fenced before its first write.
@@ -48,7 +49,9 @@ async fn hand_over(from: &Site<'_>, to: &Site<'_>, prefix: &'static str) {
     let keys: BTreeSet<_> = to.keys_at(0).await.into_iter().map(|kv| kv.key).collect();
     assert!(!acknowledged.is_empty());
     assert_eq!(
-        acknowledged.iter().find(|key| !keys.contains(key.as_bytes())),
+        acknowledged
+            .iter()
+            .find(|key| !keys.contains(key.as_bytes())),
         None
     );
 }
@@ -60,7 +63,10 @@ async fn hand_over_roles(from: &Site<'_>, to: &Site<'_>, prefix: &'static str) {
         let mut acknowledged = Vec::new();
         for number in 0.. {
             let name = format!("{prefix}{number}");
-            match client.role_add(AuthRoleAddRequest { name: name.clone() }).await {
+            match client
+                .role_add(AuthRoleAddRequest { name: name.clone() })
+                .await
+            {
                 Ok(_) => acknowledged.push(name),
                 Err(error) if error.to_string().contains("is a standby") => break,
                 Err(_) => {}
@@ -83,7 +89,10 @@ async fn hand_over_roles(from: &Site<'_>, to: &Site<'_>, prefix: &'static str) {
 
 async fn has_the_same(standby: &Site<'_>, primary: &Site<'_>, revision: i64) {
     standby.is_standby("following", revision).await;
-    assert_eq!(standby.keys_at(revision).await, primary.keys_at(revision).await);
+    assert_eq!(
+        standby.keys_at(revision).await,
+        primary.keys_at(revision).await
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -93,7 +102,8 @@ async fn a_standby_takes_over_and_hands_back_without_losing_a_write() {
     let mut west = world.site("west", 3);
     east.start("").await;
     east.run(&format!("compact {}", east.write("before", 5).await));
-    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    west.start(&format!("--standby-of={}", east.endpoints()))
+        .await;
     world.fails(&west.line("put a 1"), &["is a standby"]);
     east.run("role add reader");
     east.run("put held 1 --ttl 1h");
@@ -117,14 +127,16 @@ async fn a_standby_takes_over_and_hands_back_without_losing_a_write() {
     east.is_standby("fenced", 0).await;
     west.write("d", 5).await;
     east.kill();
-    east.start(&format!("--standby-of={}", west.endpoints())).await;
+    east.start(&format!("--standby-of={}", west.endpoints()))
+        .await;
     has_the_same(&east, &west, west.write("e", 1).await).await;
 
     hand_over(&west, &east, "second").await;
     has_the_same(&west, &east, east.write("f", 5).await).await;
 }
 
-/// The primary follows its successor from the moment at which it is fenced, so a second before that has its last writes.
+/// The primary follows its successor from the moment at which it is fenced, so a second before that
+/// has its last writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fenced_primary_takes_nothing_from_a_successor_that_is_still_behind() {
     let world = World::without_s3();
@@ -134,8 +146,10 @@ async fn a_fenced_primary_takes_nothing_from_a_successor_that_is_still_behind() 
     east.start(&format!("--archive={url}")).await;
     east.write("before", 1).await;
     east.kill();
-    east.start(&format!("--standby-of={}", west.endpoints())).await;
-    west.start(&format!("--archive={url} --standby-of={url}")).await;
+    east.start(&format!("--standby-of={}", west.endpoints()))
+        .await;
+    west.start(&format!("--archive={url} --standby-of={url}"))
+        .await;
     has_the_same(&west, &east, east.write("a", 1).await).await;
 
     hand_over_roles(&east, &west, "first").await;
@@ -165,14 +179,19 @@ async fn a_fenced_primary_keeps_its_last_role_after_a_failed_promotion() {
     east.start("").await;
     east.write("before", 1).await;
     east.kill();
-    east.start(&format!("--standby-of={}", west.endpoints())).await;
-    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    east.start(&format!("--standby-of={}", west.endpoints()))
+        .await;
+    west.start(&format!("--standby-of={}", east.endpoints()))
+        .await;
     has_the_same(&west, &east, east.write("a", 1).await).await;
     // The standby has fenced the primary, and then reaches it no more.
     west.kill();
     west.cluster.nodes[0].program().arguments.pop();
-    west.start(&format!("--standby-of={}", world.site("down", 1).endpoints()))
-        .await;
+    west.start(&format!(
+        "--standby-of={}",
+        world.site("down", 1).endpoints()
+    ))
+    .await;
     east.run("role add last");
     let successor = west
         .client
@@ -202,11 +221,16 @@ async fn a_fenced_primary_keeps_its_last_role_after_a_failed_promotion() {
     .await;
     let status = world.output(&east.line("status"));
     let status = String::from_utf8_lossy(&status.stdout);
-    assert!(status.contains("Neither may be accepting writes"), "{status}");
+    assert!(
+        status.contains("Neither may be accepting writes"),
+        "{status}"
+    );
     west.kill();
     let says_both = || async {
-        let status = String::from_utf8_lossy(&world.output(&east.line("status")).stdout).into_owned();
-        let has_both = status.contains("Neither may be") && status.contains("cannot follow its source");
+        let status =
+            String::from_utf8_lossy(&world.output(&east.line("status")).stdout).into_owned();
+        let has_both =
+            status.contains("Neither may be") && status.contains("cannot follow its source");
         has_both.then_some(()).ok_or(status)
     };
     eventually("the warning and its cause", says_both).await;
@@ -223,7 +247,8 @@ async fn a_forced_promotion_has_all_of_the_newest_timeline() {
     let mut west = world.site("west", 1);
     east.start(&format!("--archive={url}")).await;
     let first = east.write("a", 1).await;
-    west.start(&format!("--archive={url} --standby-of={url}")).await;
+    west.start(&format!("--archive={url} --standby-of={url}"))
+        .await;
     has_the_same(&west, &east, first).await;
     east.destroy();
     west.run("standby promote --force --yes");
@@ -245,11 +270,16 @@ async fn two_empty_clusters_that_follow_each_other_say_so() {
     let world = World::without_s3();
     let mut east = world.site("east", 1);
     let mut west = world.site("west", 1);
-    east.start(&format!("--standby-of={}", west.endpoints())).await;
-    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    east.start(&format!("--standby-of={}", west.endpoints()))
+        .await;
+    west.start(&format!("--standby-of={}", east.endpoints()))
+        .await;
     for site in [&east, &west] {
         site.reports("the way out", |copies| {
-            let error = copies.standby.as_ref().and_then(|standby| standby.error.as_ref());
+            let error = copies
+                .standby
+                .as_ref()
+                .and_then(|standby| standby.error.as_ref());
             error.is_some_and(|error| error.contains("without --standby-of"))
         })
         .await;
@@ -263,20 +293,24 @@ async fn a_revision_that_a_standby_has_archived_late_keeps_its_time() {
     let mut east = world.site("east", 1);
     let mut west = world.site("west", 1);
     east.start(&format!("--archive={url}")).await;
-    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    west.start(&format!("--standby-of={}", east.endpoints()))
+        .await;
     let before = east.write("a", 1).await;
     has_the_same(&west, &east, before).await;
     east.has_archived(before).await;
     west.run("standby promote");
     east.kill();
     let copied = west.write("b", 1).await;
-    east.start(&format!("--standby-of={}", west.endpoints())).await;
+    east.start(&format!("--standby-of={}", west.endpoints()))
+        .await;
     east.has_archived(copied).await;
 
     let history: Value = serde_json::from_str(&west.run("history b0 -w json")).unwrap();
     let time = history["revisions"][0]["time"].as_str().unwrap();
     let dir = world.path("restored");
-    let said = world.output(&format!("snapshot restore {url} --to {copied} --data-dir {dir}"));
+    let said = world.output(&format!(
+        "snapshot restore {url} --to {copied} --data-dir {dir}"
+    ));
     let said = String::from_utf8_lossy(&said.stderr);
     assert!(
         said.contains(&format!("revision {copied} of {time}")),
@@ -290,7 +324,8 @@ async fn a_standby_that_compaction_has_passed_catches_up() {
     let mut east = world.site("east", 1);
     let mut west = world.site("west", 1);
     east.start("").await;
-    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    west.start(&format!("--standby-of={}", east.endpoints()))
+        .await;
     has_the_same(&west, &east, east.write("gone", 5).await).await;
     west.kill();
     east.run("del gone --prefix");
@@ -309,7 +344,8 @@ async fn a_standby_of_the_archive_takes_over_through_it_and_is_replaced_by_force
     let mut west = world.site("west", 1);
     east.start(&format!("--archive={url}")).await;
     east.write("before", 3).await;
-    west.start(&format!("--archive={url} --standby-of={url}")).await;
+    west.start(&format!("--archive={url} --standby-of={url}"))
+        .await;
     has_the_same(&west, &east, east.write("a", 3).await).await;
     hand_over(&east, &west, "first").await;
 
@@ -340,8 +376,13 @@ async fn a_standby_of_the_archive_takes_over_through_it_and_is_replaced_by_force
         "{listed}"
     );
     let dir = world.path("restored");
-    let said = world.run(&format!("snapshot restore {url} --to {outage} --data-dir {dir}"));
-    assert!(said.contains(&format!("the data of revision {last}.")), "{said}");
+    let said = world.run(&format!(
+        "snapshot restore {url} --to {outage} --data-dir {dir}"
+    ));
+    assert!(
+        said.contains(&format!("the data of revision {last}.")),
+        "{said}"
+    );
 
     west.start("").await;
     west.is_standby("diverged", 0).await;
@@ -357,7 +398,8 @@ async fn without_force_a_standby_waits_for_a_primary_that_does_not_answer() {
     let mut east = world.site("east", 1);
     let mut west = world.site("west", 1);
     east.start("").await;
-    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    west.start(&format!("--standby-of={}", east.endpoints()))
+        .await;
     has_the_same(&west, &east, east.write("a", 3).await).await;
     east.kill();
     world.fails(
@@ -368,7 +410,8 @@ async fn without_force_a_standby_waits_for_a_primary_that_does_not_answer() {
     east.start("").await;
     east.is_standby("diverged", 0).await;
     east.destroy();
-    east.start(&format!("--standby-of={}", west.endpoints())).await;
+    east.start(&format!("--standby-of={}", west.endpoints()))
+        .await;
     has_the_same(&east, &west, west.write("b", 1).await).await;
 }
 
@@ -377,10 +420,13 @@ async fn a_standby_that_has_never_reached_its_source_does_not_seem_to_follow() {
     let world = World::without_s3();
     let mut east = world.site("east", 1);
     let mut west = world.site("west", 1);
-    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    west.start(&format!("--standby-of={}", east.endpoints()))
+        .await;
     west.reports("a failure to begin", |copies| {
         copies.standby.as_ref().is_some_and(|standby| {
-            standby.error.is_some() && standby.state == "seeding" && !standby.in_words().contains("behind")
+            standby.error.is_some()
+                && standby.state == "seeding"
+                && !standby.in_words().contains("behind")
         })
     })
     .await;
@@ -395,7 +441,8 @@ async fn only_the_primary_renews_leases_and_keeps_watches_that_require_a_leader(
     let mut west = world.site("west", 1);
     east.start("").await;
     east.write("before", 1).await;
-    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    west.start(&format!("--standby-of={}", east.endpoints()))
+        .await;
     let lease = east.client.lease_grant(600, 0).await.unwrap().id;
     has_the_same(&west, &east, east.write("a", 1).await).await;
     let renew = format!("lease keep-alive --once {lease:x}");
@@ -430,7 +477,8 @@ async fn a_watch_on_a_standby_learns_that_compaction_has_passed_it() {
     let mut east = world.site("east", 1);
     let mut west = world.site("west", 1);
     east.start("").await;
-    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    west.start(&format!("--standby-of={}", east.endpoints()))
+        .await;
     has_the_same(&west, &east, east.write("a", 1).await).await;
     west.kill();
     east.write("a", 1).await;
@@ -445,5 +493,8 @@ async fn a_watch_on_a_standby_learns_that_compaction_has_passed_it() {
     let mut watch = west.client.watch(watch).await.unwrap();
     east.start("").await;
     let first = tokio::time::timeout(DEADLINE, watch.next()).await.unwrap();
-    assert!(matches!(first, Some(Err(Error::Compacted { .. }))), "{first:?}");
+    assert!(
+        matches!(first, Some(Err(Error::Compacted { .. }))),
+        "{first:?}"
+    );
 }

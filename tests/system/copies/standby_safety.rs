@@ -1,4 +1,5 @@
-//! A standby keeps the last copy of data, only a successor fences a primary, and a fence ends all watches.
+//! A standby keeps the last copy of data, only a successor fences a primary, and a fence ends all
+//! watches.
 
 use futures::{StreamExt, stream};
 use kv_proto::etcdserverpb::{WatchRequest, watch_client::WatchClient};
@@ -12,8 +13,10 @@ async fn pair(world: &World) -> (Site<'_>, Site<'_>) {
     let mut east = world.site("east", 1);
     let mut west = world.site("west", 1);
     east.start("").await;
-    west.start(&format!("--standby-of={}", east.endpoints())).await;
-    west.is_standby("following", east.write("shared/", 1).await).await;
+    west.start(&format!("--standby-of={}", east.endpoints()))
+        .await;
+    west.is_standby("following", east.write("shared/", 1).await)
+        .await;
     (east, west)
 }
 
@@ -44,7 +47,8 @@ async fn a_restarted_standby_remembers_a_rollback_until_the_right_disk_is_back()
     assert_eq!(west.keys_at(last).await, kept);
 
     east.start("").await;
-    west.is_standby("following", east.write("later/", 1).await).await;
+    west.is_standby("following", east.write("later/", 1).await)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -75,7 +79,11 @@ async fn a_standby_notices_a_rollback_that_loses_only_a_role() {
     east.run("role add lost");
     let expected = east.client.standby().await.unwrap().auth_revision;
     eventually("the copy of the role", || async {
-        let copy = west.client.standby().await.map_err(|error| error.to_string())?;
+        let copy = west
+            .client
+            .standby()
+            .await
+            .map_err(|error| error.to_string())?;
         (copy.auth_revision == expected)
             .then_some(())
             .ok_or(format!("{copy:?}"))
@@ -92,8 +100,9 @@ async fn a_standby_notices_a_rollback_that_loses_only_a_role() {
 fn restore(site: &mut Site<'_>, arguments: &str) {
     site.destroy();
     let data_dir = site.cluster.members[0].data_dir.display();
-    site.world
-        .run(&format!("snapshot restore {arguments} --data-dir {data_dir}"));
+    site.world.run(&format!(
+        "snapshot restore {arguments} --data-dir {data_dir}"
+    ));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -125,7 +134,8 @@ async fn a_standby_is_not_seeded_from_a_primary_that_was_restored_from_the_same_
     restore(&mut east, &backup);
     east.start("").await;
 
-    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    west.start(&format!("--standby-of={}", east.endpoints()))
+        .await;
     let last = east.write("lost/", 3).await;
     west.is_standby("following", last).await;
     let kept = west.keys_at(last).await;
@@ -146,7 +156,9 @@ async fn a_source_that_is_a_lagging_standby_is_followed_again() {
     let (mut east, mut west) = pair(&world).await;
     let mut north = world.site("north", 1);
     west.copy_disk(&world.path("older")).await;
-    north.start(&format!("--standby-of={}", west.endpoints())).await;
+    north
+        .start(&format!("--standby-of={}", west.endpoints()))
+        .await;
     let last = east.write("a", 3).await;
     north.is_standby("following", last).await;
 
@@ -159,7 +171,9 @@ async fn a_source_that_is_a_lagging_standby_is_followed_again() {
     east.start("").await;
     overtake_and_compact(&east, last).await;
     west.start("").await;
-    north.is_standby("following", east.write("b", 1).await).await;
+    north
+        .is_standby("following", east.write("b", 1).await)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -185,7 +199,8 @@ async fn a_rolled_back_primary_learns_of_its_handover_from_the_archive() {
     east.has_archived(east.write("shared/", 1).await).await;
     east.copy_disk(&world.path("older")).await;
     west.start(&format!("--standby-of={url}")).await;
-    west.is_standby("following", east.write("later/", 3).await).await;
+    west.is_standby("following", east.write("later/", 3).await)
+        .await;
     west.run("standby promote");
 
     east.put_disk_back(&world.path("older")).await;
@@ -236,7 +251,10 @@ async fn a_former_primary_serves_no_watches_until_it_follows_its_successor() {
         let mut client = WatchClient::connect(endpoint).await.unwrap();
         client.watch(stream::pending::<WatchRequest>()).await
     };
-    let rest_url = format!("{}/v1/kv/a?watch&consistency=serializable", east.endpoints());
+    let rest_url = format!(
+        "{}/v1/kv/a?watch&consistency=serializable",
+        east.endpoints()
+    );
     let rest_watch = async || reqwest::get(&rest_url).await.unwrap();
     let mut grpc = grpc_watch(east.endpoints()).await.unwrap().into_inner();
     let rest = rest_watch().await;
@@ -254,7 +272,8 @@ async fn a_former_primary_serves_no_watches_until_it_follows_its_successor() {
     assert_eq!(rest_watch().await.status(), 503);
 
     east.kill();
-    east.start(&format!("--standby-of={}", west.endpoints())).await;
+    east.start(&format!("--standby-of={}", west.endpoints()))
+        .await;
     east.is_standby("following", west.write("a", 1).await).await;
     grpc_watch(east.endpoints()).await.unwrap();
     assert_eq!(rest_watch().await.status(), 200);

@@ -16,7 +16,8 @@ use super::World;
 
 /// The number of attempts that a request gets with the brief retries of a leader.
 const BRIEF_ATTEMPTS: usize = 4;
-const SLOW_DOWN: &str = "<Error><Code>SlowDown</Code><Message>Reduce your request rate.</Message></Error>";
+const SLOW_DOWN: &str =
+    "<Error><Code>SlowDown</Code><Message>Reduce your request rate.</Message></Error>";
 const REQUEST_TIMEOUT: &str = "<Error><Code>RequestTimeout</Code><Message>Idle.</Message></Error>";
 
 /// Rejects the next requests with a method and with a text in their URL.
@@ -70,7 +71,12 @@ impl Proxy {
     }
 
     fn throttle(&self, method: Method, text: &'static str) {
-        self.reject(method, text, StatusCode::SERVICE_UNAVAILABLE, BRIEF_ATTEMPTS);
+        self.reject(
+            method,
+            text,
+            StatusCode::SERVICE_UNAVAILABLE,
+            BRIEF_ATTEMPTS,
+        );
     }
 
     /// Runs a command that must outlast the fault, and returns its standard error.
@@ -96,7 +102,9 @@ async fn forward(State(proxy): State<Proxy>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let body = to_bytes(body, usize::MAX).await.unwrap();
     match rejection {
-        Some(status @ StatusCode::SERVICE_UNAVAILABLE) => return (status, SLOW_DOWN).into_response(),
+        Some(status @ StatusCode::SERVICE_UNAVAILABLE) => {
+            return (status, SLOW_DOWN).into_response();
+        }
         Some(status @ StatusCode::BAD_REQUEST) if head.method == Method::PUT => {
             return (status, REQUEST_TIMEOUT).into_response();
         }
@@ -154,14 +162,19 @@ async fn commands_outlast_throttling_but_not_wrong_settings() {
         (StatusCode::BAD_GATEWAY, 3),
     ] {
         proxy.reject(Method::GET, "", status, usize::MAX);
-        let said = world.output_with(&list, proxy.variables.clone()).stderr_text();
+        let said = world
+            .output_with(&list, proxy.variables.clone())
+            .stderr_text();
         assert!(
             said.contains(&status.to_string()) && said.contains("check the URL"),
             "{said}"
         );
         assert_eq!(usize::MAX - proxy.fault.lock().left, attempts, "{status}");
     }
-    let closed = format!("http://127.0.0.1:{}", kv_process::ports::reserve(1).unwrap());
+    let closed = format!(
+        "http://127.0.0.1:{}",
+        kv_process::ports::reserve(1).unwrap()
+    );
     let mut variables = world.variables();
     variables.push(("AWS_ENDPOINT_URL_S3".to_owned(), closed.clone()));
     variables.push(("AWS_ENDPOINT_URL".to_owned(), closed));
@@ -189,7 +202,10 @@ async fn the_leader_reports_throttling() {
     );
     site.start(&format!("--archive={url}")).await;
     site.reports("the throttling", |copies| {
-        let error = copies.archive.as_ref().and_then(|archive| archive.error.as_ref());
+        let error = copies
+            .archive
+            .as_ref()
+            .and_then(|archive| archive.error.as_ref());
         error.is_some_and(|error| error.contains("overloaded or unavailable: it answers SlowDown"))
     })
     .await;

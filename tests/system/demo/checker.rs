@@ -25,7 +25,11 @@ struct Visit {
 impl Visit {
     async fn start() -> Visit {
         let dir = tempfile::tempdir().unwrap();
-        let mut demo = Demo::start(dir.path(), free_ports(PORTS), &["--no-web-apps", "--nodes=1"]);
+        let mut demo = Demo::start(
+            dir.path(),
+            free_ports(PORTS),
+            &["--no-web-apps", "--nodes=1"],
+        );
         let address = demo.line(&["#demo="]).await;
         let (_, control) = address.split_once("#demo=").unwrap();
         let (port, token) = control.split_once('.').unwrap();
@@ -82,8 +86,14 @@ impl Visit {
         let wait = async {
             loop {
                 let report = self.next_report().await;
-                assert!(field == "violation" || report["violation"].is_null(), "{report}");
-                if report[field].as_str().is_some_and(|text| text.contains(words)) {
+                assert!(
+                    field == "violation" || report["violation"].is_null(),
+                    "{report}"
+                );
+                if report[field]
+                    .as_str()
+                    .is_some_and(|text| text.contains(words))
+                {
                     return;
                 }
             }
@@ -152,14 +162,17 @@ async fn a_compaction_excuses_its_own_round_but_no_later_loss() {
     };
     visit.client.compact(compaction).await.unwrap();
 
-    // With the checker's own address as its author, a deletion is a loss that no other client accounts for.
+    // With the checker's own address as its author, a deletion is a loss that no other client
+    // accounts for.
     let as_checker = client_at(visit.demo.base_port + 10);
     kv_client::internals::forward_for(&as_checker, "127.0.0.99");
     let element = visit.key_of_new_round("/set/").await;
     delete(&as_checker, &element.key).await;
     let own_change = delete(&visit.client, b"greeting").await;
 
-    visit.reports("disturbed", "the history was compacted").await;
+    visit
+        .reports("disturbed", "the history was compacted")
+        .await;
     visit.reports("violation", "").await;
 
     // The console finds the visitor's change behind hundreds of the checker's.

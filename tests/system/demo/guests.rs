@@ -1,4 +1,5 @@
-//! `quorate chaos --demo` removes only what it has added, and leaves the demo whole however the run ends.
+//! `quorate chaos --demo` removes only what it has added, and leaves the demo whole however the run
+//! ends.
 
 use std::process::Stdio;
 
@@ -71,7 +72,8 @@ impl Host {
         eventually("the web app", || async {
             let mut processes = self.processes().into_iter();
             let found = processes.find(|pid| {
-                let arguments = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+                let arguments =
+                    std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
                 arguments.split('\0').any(|argument| argument == name)
             });
             found.ok_or(format!("{name} is not running"))
@@ -104,7 +106,12 @@ async fn chaos_keeps_the_members_and_keys_of_a_demo() {
     let before = host.members().await;
     put(&host.client, "chaos/theory", "").await.unwrap();
     ends(host.chaos("add-node", "1"), 0, "3 voters, then 5, then 3").await;
-    ends(host.chaos("kill-webapp", "1"), 2, "the cluster has no web apps").await;
+    ends(
+        host.chaos("kill-webapp", "1"),
+        2,
+        "the cluster has no web apps",
+    )
+    .await;
     ends(host.chaos("remove-node", "2"), 0, "made the leader").await;
     assert_eq!(host.members().await, before);
     let all = RangeRequest {
@@ -113,7 +120,10 @@ async fn chaos_keeps_the_members_and_keys_of_a_demo() {
         ..RangeRequest::default()
     };
     let left = host.client.range(all).await.unwrap().kvs;
-    assert_eq!(Vec::from_iter(left.iter().map(|kv| &kv.key)), ["chaos/theory"]);
+    assert_eq!(
+        Vec::from_iter(left.iter().map(|kv| &kv.key)),
+        ["chaos/theory"]
+    );
 
     let absent = MemberAddRequest {
         peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_ports(1))],
@@ -164,7 +174,9 @@ async fn no_guest_stays_after_an_interruption() {
 async fn chaos_includes_the_balancer_and_the_web_apps_of_a_demo() {
     let mut host = Host::start(&[]).await;
     ends(host.chaos("restart-balancer", "1"), 0, "site closed for ").await;
-    host.demo.line(&["balancer", "was stopped; restarting it."]).await;
+    host.demo
+        .line(&["balancer", "was stopped; restarting it."])
+        .await;
 
     let run = host.chaos("add-webapp", "100");
     let added = host.web_app("web-added").await;

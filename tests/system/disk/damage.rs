@@ -1,5 +1,5 @@
-//! Corrupts files. A cluster of three repairs itself. A single node serves the intact records, or refuses to run and needs
-//! `salvage`. No node may return wrong data.
+//! Corrupts files. A cluster of three repairs itself. A single node serves the intact records, or
+//! refuses to run and needs `salvage`. No node may return wrong data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -49,7 +49,8 @@ impl fmt::Display for Damage {
     }
 }
 
-/// Whether the loss of a file or directory is one of values. Everything else in the store has a second copy.
+/// Whether the loss of a file or directory is one of values. Everything else in the store has a
+/// second copy.
 fn has_values(kind: &str) -> bool {
     VALUES.starts_with(kind)
 }
@@ -66,7 +67,8 @@ pub(super) async fn cases(bench: &mut Bench, when: When) -> Verdict<Vec<Damage>>
         .collect();
     let mut singles = Vec::new();
     for (kind, is_directory) in &kinds {
-        // After a kill, a single node's log has the only copy of the last writes, and `damaged_keys` cannot name those.
+        // After a kill, a single node's log has the only copy of the last writes, and
+        // `damaged_keys` cannot name those.
         let is_swept = match when {
             When::Stopped => true,
             When::Killed => !is_single || kind.starts_with("store"),
@@ -81,9 +83,15 @@ pub(super) async fn cases(bench: &mut Bench, when: When) -> Verdict<Vec<Damage>>
             );
         }
     }
-    let mut cases: Vec<_> = singles.iter().map(|one| Damage::new(when, &[*one])).collect();
+    let mut cases: Vec<_> = singles
+        .iter()
+        .map(|one| Damage::new(when, &[*one]))
+        .collect();
     if !is_single {
-        for (kind, harm) in singles.into_iter().filter(|(kind, _)| kind.starts_with("store")) {
+        for (kind, harm) in singles
+            .into_iter()
+            .filter(|(kind, _)| kind.starts_with("store"))
+        {
             // Whatever the first member loses, the other two have a good copy between them.
             let number = draw((kind, format!("{harm:?}"))) % 6;
             cases.push(Damage::new(
@@ -164,7 +172,8 @@ async fn heals(rig: &mut Rig, kind: &str) -> Verdict<Outcome> {
     for _ in 0..2 {
         rig.start(&rig.all());
         let verdict = rig.verify().await;
-        // A member without its log or identity may refuse to run: it could contradict votes and acknowledgements that it lost.
+        // A member without its log or identity may refuse to run: it could contradict votes and
+        // acknowledgements that it lost.
         if !kind.starts_with("store") && rig.cluster.running() == [1, 2] {
             return rig.verify().await.map(|()| Outcome::MemberRefuses);
         }

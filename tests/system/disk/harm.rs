@@ -25,17 +25,22 @@ pub(super) enum Harm {
 }
 
 impl Harm {
-    /// Applies the corruption to the largest file of a kind, or the one with the value. Returns false if
-    /// there is none, or if it has no such place.
+    /// Applies the corruption to the largest file of a kind, or the one with the value. Returns
+    /// false if there is none, or if it has no such place.
     pub(super) fn apply(self, dir: &Path, kind: &str, older: &Image, ledger: &Ledger) -> bool {
-        let paths = paths_in(dir).into_iter().filter(|path| kind_of(path) == kind);
+        let paths = paths_in(dir)
+            .into_iter()
+            .filter(|path| kind_of(path) == kind);
         let files = paths.map(|path| (used_bytes(&dir.join(&path)), path));
         let find_value = |file: &[u8]| {
-            let Harm::Value(number) = self else { return None };
+            let Harm::Value(number) = self else {
+                return None;
+            };
             let value = ledger.large_values().nth(number)?;
             heads(file).find_map(|(head, at)| value.starts_with(head).then_some(at))
         };
-        let Some((bytes, name)) = files.max_by_key(|(bytes, _)| (find_value(bytes).is_some(), bytes.len()))
+        let Some((bytes, name)) =
+            files.max_by_key(|(bytes, _)| (find_value(bytes).is_some(), bytes.len()))
         else {
             return false;
         };
@@ -50,7 +55,10 @@ impl Harm {
             Harm::Missing => remove(&path),
             Harm::Empty if path.is_dir() => Image::default().restore(&path),
             Harm::Older => {
-                let copies = older.paths().into_iter().filter(|path| kind_of(path) == kind);
+                let copies = older
+                    .paths()
+                    .into_iter()
+                    .filter(|path| kind_of(path) == kind);
                 let Some(copy) = copies.max_by_key(|copy| *copy == name) else {
                     return false;
                 };
@@ -74,8 +82,8 @@ impl Harm {
 
 type Files = BTreeMap<PathBuf, Vec<u8>>;
 
-/// The keys whose last record may be in a block that differs between two states of the value files. Deletions and small values
-/// cannot be located, so they count whenever anything differs.
+/// The keys whose last record may be in a block that differs between two states of the value files.
+/// Deletions and small values cannot be located, so they count whenever anything differs.
 pub(super) fn damaged_keys(ledger: &Ledger, before: &Files, after: &Files) -> BTreeSet<Item> {
     let mut damaged = BTreeSet::new();
     for (path, file) in before
@@ -87,12 +95,14 @@ pub(super) fn damaged_keys(ledger: &Ledger, before: &Files, after: &Files) -> BT
             places
                 .get(&value[..HEAD_BYTES])
                 .map_or(value.len() < LARGE_BYTES, |at| {
-                    let around =
-                        at.saturating_sub(BLOCK_BYTES)..file.len().min(at + value.len() + BLOCK_BYTES);
+                    let around = at.saturating_sub(BLOCK_BYTES)
+                        ..file.len().min(at + value.len() + BLOCK_BYTES);
                     after.get(path).and_then(|now| now.get(around.clone())) != file.get(around)
                 })
         };
-        let keys = ledger.keys().filter(|(_, value)| value.is_none_or(is_damaged));
+        let keys = ledger
+            .keys()
+            .filter(|(_, value)| value.is_none_or(is_damaged));
         damaged.extend(keys.map(|(key, _)| Item::Key(key.to_owned())));
     }
     damaged

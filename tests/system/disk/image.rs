@@ -78,7 +78,9 @@ fn read(path: &Path) -> Entry {
     let pages = pages.filter(|(_, page)| *page != [0; PAGE]);
     Entry::File {
         length: bytes.len() as u64,
-        pages: pages.map(|(offset, page)| (offset, page.to_vec())).collect(),
+        pages: pages
+            .map(|(offset, page)| (offset, page.to_vec()))
+            .collect(),
     }
 }
 

@@ -57,16 +57,22 @@ impl Ledger {
             let step = self.steps;
             let key = |back: i64| format!("key-{:04}", step - back);
             // A write without an answer may still happen, so nothing builds on it.
-            let is_there = |item| matches!(self.allowed.get(&item).map(Vec::as_slice), Some([Some(_)]));
+            let is_there =
+                |item| matches!(self.allowed.get(&item).map(Vec::as_slice), Some([Some(_)]));
             match step % 10 {
                 1 => self.grant(client, step).await?,
                 2 if is_there(Item::Lease(step - 1)) => {
                     self.put(client, key(0), noise(step, 40), step - 1).await?
                 }
                 4 => self.add_user(client, format!("user-{step}")).await?,
-                6 if is_there(Item::Key(key(13))) => self.put(client, key(13), noise(step, 700), 0).await?,
+                6 if is_there(Item::Key(key(13))) => {
+                    self.put(client, key(13), noise(step, 700), 0).await?
+                }
                 8 if is_there(Item::Key(key(13))) => self.delete(client, key(13)).await?,
-                _ => self.put(client, key(0), noise(step, LARGE_BYTES), 0).await?,
+                _ => {
+                    self.put(client, key(0), noise(step, LARGE_BYTES), 0)
+                        .await?
+                }
             }
         }
         Ok(())
@@ -166,10 +172,15 @@ impl Ledger {
 
     /// Each key with its last value, unless it was deleted.
     pub(super) fn keys(&self) -> impl Iterator<Item = (&str, Option<&[u8]>)> {
-        self.allowed.iter().filter_map(|(item, allowed)| match item {
-            Item::Key(key) => Some((key.as_str(), allowed.last()?.as_ref().map(|state| &*state.value))),
-            _ => None,
-        })
+        self.allowed
+            .iter()
+            .filter_map(|(item, allowed)| match item {
+                Item::Key(key) => Some((
+                    key.as_str(),
+                    allowed.last()?.as_ref().map(|state| &*state.value),
+                )),
+                _ => None,
+            })
     }
 }
 
@@ -193,7 +204,10 @@ pub(super) async fn read_keys(client: &Client, key: &str, end: &str) -> Result<C
             lease: kv.lease,
             revision: Some(kv.mod_revision),
         };
-        contents.insert(Item::Key(String::from_utf8_lossy(&kv.key).into_owned()), state);
+        contents.insert(
+            Item::Key(String::from_utf8_lossy(&kv.key).into_owned()),
+            state,
+        );
     }
     Ok(contents)
 }

@@ -33,7 +33,8 @@ impl Case {
         }
     }
 
-    /// Repetitions come last, above all those of reads, so that a sweep that is cut short has seen as many kinds as it could.
+    /// Repetitions come last, above all those of reads, so that a sweep that is cut short has seen
+    /// as many kinds as it could.
     fn rank(&self) -> (usize, usize) {
         let nth = match &self.work {
             Work::Operation(_, point) if Fault::Kill.applies_to(&point.operation) => point.nth,
@@ -67,7 +68,9 @@ async fn cases(bench: &mut Bench) -> Vec<Case> {
     for phase in Phase::all(size) {
         let group = format!("{size}/{phase:?}");
         if groups.is_match(&group) {
-            let points = Box::pin(operations::points(bench, phase)).await.expect(&group);
+            let points = Box::pin(operations::points(bench, phase))
+                .await
+                .expect(&group);
             assert!(!points.is_empty(), "{group} has no file operation");
             println!("{group} has {} points", points.len());
             cases.extend(points.into_iter().map(|point| Case {
@@ -117,9 +120,13 @@ impl Sweep {
                 case.name()
             );
             if let Err(finding) = &verdict {
-                let logs =
-                    Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("sweep-{:x}.log", draw(case.name())));
-                std::fs::write(&logs, format!("{}: {finding}\n{}", case.name(), bench.rig.logs())).unwrap();
+                let logs = Path::new(env!("CARGO_TARGET_TMPDIR"))
+                    .join(format!("sweep-{:x}.log", draw(case.name())));
+                std::fs::write(
+                    &logs,
+                    format!("{}: {finding}\n{}", case.name(), bench.rig.logs()),
+                )
+                .unwrap();
                 println!("    {finding}\n    {}", logs.display());
             }
             self.summary

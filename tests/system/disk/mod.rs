@@ -1,8 +1,10 @@
-//! Sweeps over faults of the disk, with real processes, the real sled and real files. tests/README.md has the method.
+//! Sweeps over faults of the disk, with real processes, the real sled and real files.
+//! tests/README.md has the method.
 //!
-//! `operations` makes each file operation of a `phase` fail, and `damage` does each `harm` to each kind of file. Both run on a `rig`,
-//! which starts from an `image` of prepared directories, and compare the answers with a `ledger`. `short` has a few fixed cases,
-//! and `long` all, whose `summary` decides whether they have proved enough.
+//! `operations` makes each file operation of a `phase` fail, and `damage` does each `harm` to each
+//! kind of file. Both run on a `rig`, which starts from an `image` of prepared directories, and
+//! compare the answers with a `ledger`. `short` has a few fixed cases, and `long` all, whose
+//! `summary` decides whether they have proved enough.
 
 mod damage;
 mod harm;
@@ -53,5 +55,6 @@ fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
 /// A random number that depends only on the subject and the seed.
 fn draw(subject: impl std::hash::Hash) -> usize {
     use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-    BuildHasherDefault::<DefaultHasher>::default().hash_one((setting::<u64>("SEED"), subject)) as usize
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((setting::<u64>("SEED"), subject))
+        as usize
 }

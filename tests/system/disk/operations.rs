@@ -1,4 +1,5 @@
-//! Fails one file operation, and another during the recovery. No data may be lost, and restarts must be enough to recover.
+//! Fails one file operation, and another during the recovery. No data may be lost, and restarts
+//! must be enough to recover.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use crate::harness::{Fault, FaultyDisk, Point};
 
 /// A phase includes the next commit of the store, which comes within a second.
 const TAIL: Duration = Duration::from_millis(1200);
-/// How long a fault lasts, during which the other members can reach it too. No verdict depends on it.
+/// How long a fault lasts, during which the other members can reach it too. No verdict depends on
+/// it.
 const LASTS: Duration = Duration::from_millis(400);
 /// How often a running case checks whether its fault has occurred.
 const POLL: Duration = Duration::from_millis(20);
@@ -29,7 +31,11 @@ pub(super) async fn points(bench: &mut Bench, phase: Phase) -> Verdict<Vec<Point
     let mut points = Vec::new();
     for ((operation, file), count) in disk.operations() {
         // The log clears a segment page by page.
-        let count = if operation == "zero" { count.min(2) } else { count };
+        let count = if operation == "zero" {
+            count.min(2)
+        } else {
+            count
+        };
         for fault in Fault::ALL
             .into_iter()
             .filter(|fault| fault.applies_to(&operation))
@@ -40,7 +46,8 @@ pub(super) async fn points(bench: &mut Bench, phase: Phase) -> Verdict<Vec<Point
     Ok(points)
 }
 
-/// `again` is a point of the next start. Each point may come up to `tail` after the end of its phase.
+/// `again` is a point of the next start. Each point may come up to `tail` after the end of its
+/// phase.
 pub(super) async fn run(
     bench: &mut Bench,
     phase: Phase,
@@ -59,9 +66,18 @@ pub(super) async fn run(
             .map_err(|error| format!("without a restart, {error}"))?;
     }
     let is_absorbed = first.is_some() && point.fault == Fault::Io && phase != Phase::Stop;
-    let is_unreported = is_absorbed && timeout(tail.unwrap_or(TAIL), until_reported(rig)).await.is_err();
+    let is_unreported = is_absorbed
+        && timeout(tail.unwrap_or(TAIL), until_reported(rig))
+            .await
+            .is_err();
     rig.kill(&victims);
-    let second = run_with_fault(&disks, again, tail.unwrap_or_default(), Phase::Start.run(rig)).await?;
+    let second = run_with_fault(
+        &disks,
+        again,
+        tail.unwrap_or_default(),
+        Phase::Start.run(rig),
+    )
+    .await?;
     rig.kill(&victims);
     rig.start(&victims);
     rig.verify()
@@ -75,7 +91,8 @@ pub(super) async fn run(
     })
 }
 
-/// Runs `work` on disks that fail at `point`, and then clears the fault. Returns the operation that failed.
+/// Runs `work` on disks that fail at `point`, and then clears the fault. Returns the operation that
+/// failed.
 async fn run_with_fault(
     disks: &[FaultyDisk],
     point: &Point,
@@ -105,8 +122,8 @@ async fn run_with_fault(
     Ok(hit())
 }
 
-/// After an error, a node may exit. If none does, they must work again, and what they acknowledge must last although the log
-/// is purged.
+/// After an error, a node may exit. If none does, they must work again, and what they acknowledge
+/// must last although the log is purged.
 async fn check_after_error(rig: &mut Rig) -> Verdict {
     if rig.cluster.running() != rig.all() {
         return Ok(());

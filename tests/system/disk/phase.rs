@@ -1,4 +1,5 @@
-//! The activities of a node, such as startup and compaction, whose file operations a sweep makes fail.
+//! The activities of a node, such as startup and compaction, whose file operations a sweep makes
+//! fail.
 
 use kv_proto::etcdserverpb::CompactionRequest;
 
@@ -64,7 +65,10 @@ impl Phase {
             Phase::Start | Phase::Format => {}
             Phase::NoManifest => {
                 let dir = rig.cluster.dir();
-                for path in paths_in(dir).iter().filter(|path| path.ends_with("MANIFEST")) {
+                for path in paths_in(dir)
+                    .iter()
+                    .filter(|path| path.ends_with("MANIFEST"))
+                {
                     remove(&dir.join(path));
                 }
             }
@@ -123,7 +127,10 @@ async fn compact(rig: &mut Rig) -> Verdict {
         })
         .await
         .map_err(text)?;
-    let calls = rig.all().into_iter().map(|at| client.defragment(rig.url(at)));
+    let calls = rig
+        .all()
+        .into_iter()
+        .map(|at| client.defragment(rig.url(at)));
     let answers = futures::future::join_all(calls).await;
     answers
         .into_iter()

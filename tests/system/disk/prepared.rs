@@ -1,4 +1,5 @@
-//! The data directories from which cases start. They contain the ports of their rig, so each rig makes its own.
+//! The data directories from which cases start. They contain the ports of their rig, so each rig
+//! makes its own.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -139,7 +140,8 @@ async fn fill(rig: &mut Rig, base: Base) -> Verdict {
     Ok(())
 }
 
-/// A leader puts off a purge while it tries to send those entries, so the first writes do not always make the last member need a snapshot.
+/// A leader puts off a purge while it tries to send those entries, so the first writes do not
+/// always make the last member need a snapshot.
 async fn purge_logs(rig: &mut Rig) -> Verdict {
     let opened = Regex::new(r"log opened .*entries=(\d+)").unwrap();
     let are_short = async |rig: &mut Rig| {
@@ -173,12 +175,16 @@ async fn write_text(rig: &mut Rig) -> Verdict {
             .map_err(text)?;
     }
     for number in (0..400).step_by(8) {
-        rig.ledger.delete(&client, key(number)).await.map_err(text)?;
+        rig.ledger
+            .delete(&client, key(number))
+            .await
+            .map_err(text)?;
     }
     Ok(())
 }
 
-/// A key of [`Base::Large`]. Another copy of it in the value files shows that the index of keys was saved.
+/// A key of [`Base::Large`]. Another copy of it in the value files shows that the index of keys was
+/// saved.
 pub(super) fn beacon() -> Bytes {
     noise(-1, 30_000)
 }

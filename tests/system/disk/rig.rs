@@ -1,4 +1,5 @@
-//! A cluster that runs one case after the other. Unlike the rest of the harness, it returns failures, so that a sweep can continue.
+//! A cluster that runs one case after the other. Unlike the rest of the harness, it returns
+//! failures, so that a sweep can continue.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -36,7 +37,10 @@ impl Rig {
             .tempdir_in(fast_directory())
             .unwrap();
         let flags = ["--snapshot-count=10"];
-        let mut cluster = Launcher::new(size).in_dir(dir.path()).flags(flags).prepare();
+        let mut cluster = Launcher::new(size)
+            .in_dir(dir.path())
+            .flags(flags)
+            .prepare();
         for node in &mut cluster.nodes {
             node.program().binary = binary();
         }
@@ -104,7 +108,11 @@ impl Rig {
     }
 
     pub(super) async fn stop(&mut self) {
-        let running = self.cluster.nodes.iter_mut().filter(|node| node.is_started());
+        let running = self
+            .cluster
+            .nodes
+            .iter_mut()
+            .filter(|node| node.is_started());
         futures::future::join_all(running.map(|node| node.terminate(step_timeout()))).await;
     }
 
@@ -201,13 +209,15 @@ impl Rig {
         Ok(None)
     }
 
-    /// The nodes that were started have everything, accept a write, report no error, and can read the same history.
+    /// The nodes that were started have everything, accept a write, report no error, and can read
+    /// the same history.
     pub(super) async fn verify(&mut self) -> Verdict {
         if let Some(wrong) = self.wrong_answer().await? {
             return Err(wrong);
         }
         self.write(1).await?;
-        self.until("healthy nodes", async |rig| rig.health().await).await
+        self.until("healthy nodes", async |rig| rig.health().await)
+            .await
     }
 
     async fn health(&self) -> Verdict {
@@ -238,7 +248,8 @@ impl Rig {
     }
 }
 
-/// Syncs cost nothing in memory, and no fault here depends on them. In containers, there is often little room.
+/// Syncs cost nothing in memory, and no fault here depends on them. In containers, there is often
+/// little room.
 fn fast_directory() -> PathBuf {
     let memory = Path::new("/dev/shm");
     if rustix::fs::statvfs(memory).is_ok_and(|room| room.f_bavail * room.f_frsize > 4 << 30) {

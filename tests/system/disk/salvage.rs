@@ -14,7 +14,8 @@ use super::{Outcome, Verdict};
 const WHOLE: i32 = 0;
 const PARTIAL: i32 = 3;
 
-/// Salvages and restores the directory. Only damaged keys may differ then, and only if `salvage` has said so.
+/// Salvages and restores the directory. Only damaged keys may differ then, and only if `salvage`
+/// has said so.
 pub(super) async fn check(rig: &mut Rig, damaged: &BTreeSet<Item>) -> Verdict<Outcome> {
     let data = rig.data_dir(0);
     let dir = rig.cluster.dir();
@@ -40,7 +41,8 @@ pub(super) async fn check(rig: &mut Rig, damaged: &BTreeSet<Item>) -> Verdict<Ou
     rig.ready().await?;
     let seen = read_all(&rig.long_timeout_client()).await.map_err(text)?;
     if code == PARTIAL {
-        // Replayed from the log, the deletion of a lost key takes no revision, so later writes get lower ones.
+        // Replayed from the log, the deletion of a lost key takes no revision, so later writes get
+        // lower ones.
         rig.ledger.forget_revisions();
     }
     let wrong = rig.ledger.differences(&seen);
@@ -68,7 +70,8 @@ pub(super) async fn check(rig: &mut Rig, damaged: &BTreeSet<Item>) -> Verdict<Ou
     Ok(Outcome::SalvagedRest)
 }
 
-/// The name of a key may be lost with it, but one that comes back with an earlier value can be named.
+/// The name of a key may be lost with it, but one that comes back with an earlier value can be
+/// named.
 fn admits(report: &Value, item: &Item, is_restored: bool) -> bool {
     let Item::Key(key) = item else { return false };
     let is_in = |list: &str| {
@@ -87,7 +90,11 @@ fn admits(report: &Value, item: &Item, is_restored: bool) -> bool {
 /// Runs a command that must end with one of the codes. Returns the code and the output.
 async fn quorate(dir: &Path, args: &[&str], codes: &[i32]) -> Verdict<(i32, String)> {
     let mut command = tokio::process::Command::new(binary());
-    command.args(args).current_dir(dir).env_clear().kill_on_drop(true);
+    command
+        .args(args)
+        .current_dir(dir)
+        .env_clear()
+        .kill_on_drop(true);
     let output = tokio::time::timeout(step_timeout(), command.output()).await;
     let output = output.map_err(|_| format!("{args:?} hangs"))?.unwrap();
     let report = String::from_utf8_lossy(&output.stdout).into_owned();

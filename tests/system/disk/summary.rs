@@ -1,14 +1,16 @@
 //! Counts the outcomes of a long sweep, and decides whether it has passed.
 //!
-//! A case whose fault never occurred proves nothing, and one whose I/O error no node reported proves little. Thread timing
-//! causes some of both in every sweep. If they are the majority, the fault injection or the reporting of errors is broken.
+//! A case whose fault never occurred proves nothing, and one whose I/O error no node reported
+//! proves little. Thread timing causes some of both in every sweep. If they are the majority, the
+//! fault injection or the reporting of errors is broken.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use super::Outcome;
 
-/// A sweep with a time limit may run only a few cases of a group, and all of those can miss their operation by chance.
+/// A sweep with a time limit may run only a few cases of a group, and all of those can miss their
+/// operation by chance.
 const GROUP_CASES_MIN: usize = 10;
 
 #[derive(Default)]
@@ -36,8 +38,9 @@ impl Counts {
             .filter_map(|outcome| self.passed.get(outcome))
             .sum();
         let cases = self.cases();
-        (2 * inconclusive > cases)
-            .then(|| format!("{subject}: {inconclusive} of {cases} cases were not reached or not reported"))
+        (2 * inconclusive > cases).then(|| {
+            format!("{subject}: {inconclusive} of {cases} cases were not reached or not reported")
+        })
     }
 }
 
@@ -53,7 +56,10 @@ impl Summary {
     /// `outcome` is `None` if the case has failed.
     pub(super) fn add(&mut self, group: &str, case: String, outcome: Option<Outcome>) {
         self.total.add(outcome);
-        self.groups.entry(group.to_owned()).or_default().add(outcome);
+        self.groups
+            .entry(group.to_owned())
+            .or_default()
+            .add(outcome);
         if outcome == Some(Outcome::WholeUnreported) {
             self.unreported.push(case);
         }
@@ -64,7 +70,8 @@ impl Summary {
         if self.total.cases() == 0 {
             return vec!["no case has run".to_owned()];
         }
-        let failed = (self.total.failed > 0).then(|| format!("failed cases: {}", self.total.failed));
+        let failed =
+            (self.total.failed > 0).then(|| format!("failed cases: {}", self.total.failed));
         let groups = self
             .groups
             .iter()
@@ -92,7 +99,12 @@ impl fmt::Display for Summary {
                 counts.cases()
             )?;
         }
-        write!(f, "{} cases, {} failed", self.total.cases(), self.total.failed)
+        write!(
+            f,
+            "{} cases, {} failed",
+            self.total.cases(),
+            self.total.failed
+        )
     }
 }
 

@@ -1,4 +1,5 @@
-//! A real etcd works with the backups of a node: it restores, compacts, writes and defragments them.
+//! A real etcd works with the backups of a node: it restores, compacts, writes and defragments
+//! them.
 
 #[path = "../../../crates/backup/src/bolt/invariants.rs"]
 mod invariants;
@@ -15,14 +16,16 @@ use quorate_oracle as oracle;
 use super::target::Target;
 use crate::harness::{DEADLINE, Execute, put};
 
-/// What `quorate snapshot save` of release 0.1.1 wrote for 124 leaves: the second branch has only one child.
+/// What `quorate snapshot save` of release 0.1.1 wrote for 124 leaves: the second branch has only
+/// one child.
 const LONE_CHILD: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/tests/system/etcdctl/lone-child.db.gz"
 );
 /// A value that leaves no space for another entry in its leaf.
 const LEAF_BYTES: usize = 4010;
-/// With the longest names, each role has a leaf, and three fill a branch. So ten have a remainder at two levels.
+/// With the longest names, each role has a leaf, and three fill a branch. So ten have a remainder
+/// at two levels.
 const ROLES: usize = 10;
 
 fn client(target: &Target) -> Client {
@@ -44,7 +47,8 @@ async fn everything(client: &Client) -> RangeResponse {
     client.range(request).await.unwrap()
 }
 
-/// Compacts all history, and waits until it has been deleted from the database. Returns what is left.
+/// Compacts all history, and waits until it has been deleted from the database. Returns what is
+/// left.
 async fn compact(client: &Client) -> Vec<KeyValue> {
     let request = CompactionRequest {
         revision: everything(client).await.header.unwrap().revision,
@@ -61,7 +65,9 @@ async fn call(target: &Target, path: &str, body: String) {
         .timeout(DEADLINE)
         .build()
         .unwrap();
-    let request = http.post(format!("{}/v3/{path}", target.endpoint())).body(body);
+    let request = http
+        .post(format!("{}/v3/{path}", target.endpoint()))
+        .body(body);
     request.send().await.unwrap().error_for_status().unwrap();
 }
 
@@ -82,7 +88,8 @@ fn save(target: &Target, backup: &Path) -> usize {
     command.arg(backup).run().assert_success();
     let file = fs::read(backup).unwrap();
     assert_eq!(invariants::check(&file).err(), None, "{}", backup.display());
-    // Only in that bucket does the first key of a leaf have 17 bytes with an underscore in the middle.
+    // Only in that bucket does the first key of a leaf have 17 bytes with an underscore in the
+    // middle.
     let starts_with_revision = |leaf: &&[u8]| {
         let field = |at: usize| u32::from_le_bytes(leaf[at..at + 4].try_into().unwrap()) as usize;
         field(24) == 17 && leaf.get(16 + field(20) + 8) == Some(&b'_')
@@ -142,8 +149,8 @@ async fn etcd_works_with_backups_around_the_size_of_a_branch() {
         for number in written + 1..leaves {
             put_of_size(&client, &format!("big{number:03}"), LEAF_BYTES).await;
         }
-        // A compaction leaves little of the last leaf, so bbolt merges it with a sibling. It is full, so that the next
-        // round begins with a new one.
+        // A compaction leaves little of the last leaf, so bbolt merges it with a sibling. It is
+        // full, so that the next round begins with a new one.
         put_of_size(&client, "k", LEAF_BYTES - 60).await;
         put_of_size(&client, "k", 1).await;
         written = leaves;
@@ -197,7 +204,10 @@ async fn an_old_backup_with_a_lone_child_is_restored_and_can_be_made_safe_for_et
     let node = Target::node_from(&old).await;
     let restored = everything(&client(&node)).await.kvs;
     let (last, big) = restored.split_last().unwrap();
-    assert_eq!(big.iter().filter(|kv| kv.value.len() == LEAF_BYTES).count(), 123);
+    assert_eq!(
+        big.iter().filter(|kv| kv.value.len() == LEAF_BYTES).count(),
+        123
+    );
     assert_eq!((&last.value[..], last.mod_revision), (&b"new"[..], 126));
     save(&node, &new);
     works_with(&Target::etcd_from(&new).await, &restored, work.path()).await;

@@ -22,14 +22,18 @@ const MASKS: [(&str, &str); 31] = [
         "etcdserver: authentication failed, invalid user ID or password",
     ),
     // Members are sorted by ID.
-    (r"(?m)^ETCD_INITIAL_CLUSTER=.*$", "ETCD_INITIAL_CLUSTER=<members>"),
+    (
+        r"(?m)^ETCD_INITIAL_CLUSTER=.*$",
+        "ETCD_INITIAL_CLUSTER=<members>",
+    ),
     // IDs in JSON and with `-w fields`, and hexadecimal IDs.
     (
         r#"("(?:cluster_id|member_id|lease|ID|header_id|leader|ClusterID|MemberID|Lease)" ?: ?)[0-9]{6,}"#,
         "$1<id>",
     ),
     (r#""(?:\\x[0-9a-f]{2}|\\u[0-9a-f]{4})+""#, "<bytes>"),
-    // IDs are random and have no leading zeros, so one in 4,096 has fewer than 14 digits. Hashes have up to 10.
+    // IDs are random and have no leading zeros, so one in 4,096 has fewer than 14 digits. Hashes
+    // have up to 10.
     (r"\b[0-9a-f]{11,16}\b", "<id>"),
     (r"\b[0-9]{16,20}\b", "<id>"),
     (
@@ -79,7 +83,8 @@ static COMPILED: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
         .collect()
 });
 
-/// Masks output that can differ. `endpoint` is the address of the system, `work` the script's working directory.
+/// Masks output that can differ. `endpoint` is the address of the system, `work` the script's
+/// working directory.
 pub(crate) fn mask(printed: &str, endpoint: &str, work: &str) -> String {
     let address = endpoint.trim_start_matches("http://");
     let mut text = printed

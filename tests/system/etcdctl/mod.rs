@@ -1,7 +1,8 @@
 //! Checks that all subcommands of etcdctl have the same output with Quorate as with etcd.
 //!
-//! Each script in this directory runs against a new etcd, a new node (or three), and the same behind a balancer. The
-//! transcripts must be equal, except for IDs, times, sizes and hashes, which [`mask`] replaces.
+//! Each script in this directory runs against a new etcd, a new node (or three), and the same
+//! behind a balancer. The transcripts must be equal, except for IDs, times, sizes and hashes, which
+//! [`mask`] replaces.
 
 mod backups;
 mod mask;
@@ -28,7 +29,11 @@ fn transcript(script: &str, target: &Target) -> String {
 
 fn transcript_with(script: &str, target: &Target, variables: &[(&str, &OsStr)]) -> String {
     let work = tempfile::tempdir().unwrap();
-    let path = format!("{}:{}", oracle::dir().display(), std::env::var("PATH").unwrap());
+    let path = format!(
+        "{}:{}",
+        oracle::dir().display(),
+        std::env::var("PATH").unwrap()
+    );
     let output = Command::new("bash")
         .arg(format!("{script}.sh"))
         .current_dir(SCRIPTS)
@@ -39,9 +44,13 @@ fn transcript_with(script: &str, target: &Target, variables: &[(&str, &OsStr)]) 
         .env("ETCDCTL_ENDPOINTS", target.endpoint())
         .envs(variables.iter().copied())
         .run();
-    let printed =
-        String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    mask::mask(&printed, &target.endpoint(), &work.path().display().to_string())
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned()
+        + &String::from_utf8_lossy(&output.stderr);
+    mask::mask(
+        &printed,
+        &target.endpoint(),
+        &work.path().display().to_string(),
+    )
 }
 
 /// The diff of two transcripts; `None` if they are equal.
@@ -91,7 +100,8 @@ async fn same_as_etcd(script: &'static str, members: usize) {
     let differences: Vec<String> = transcripts[1..]
         .iter()
         .filter_map(|(name, found)| {
-            difference(dir.path(), expected, found).map(|diff| format!("{script}.sh against {name}:\n{diff}"))
+            difference(dir.path(), expected, found)
+                .map(|diff| format!("{script}.sh against {name}:\n{diff}"))
         })
         .collect();
     assert!(differences.is_empty(), "{}", differences.join("\n"));
@@ -105,8 +115,8 @@ pub(crate) async fn fill(target: Target) -> Target {
     target
 }
 
-/// Moves the data of an etcd to a node, and from there to another etcd. Nothing may change on the way: no key, no
-/// revision, no lease, no permission and no password.
+/// Moves the data of an etcd to a node, and from there to another etcd. Nothing may change on the
+/// way: no key, no revision, no lease, no permission and no password.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_of_etcd_and_quorate_are_interchangeable() {
     if !oracle::is_here() {
@@ -139,7 +149,9 @@ async fn backups_of_etcd_and_quorate_are_interchangeable() {
 
     let status = |program: &Path, file: &Path| {
         let mut command = Command::new(program);
-        command.args(["snapshot", "status", "-w", "simple"]).arg(file);
+        command
+            .args(["snapshot", "status", "-w", "simple"])
+            .arg(file);
         String::from_utf8(command.run().stdout).unwrap()
     };
     for file in [&first, &second, &third] {
@@ -150,13 +162,18 @@ async fn backups_of_etcd_and_quorate_are_interchangeable() {
         );
         let found = status(Path::new(QUORATE), file);
         // Later releases count only current keys, and add their version.
-        let columns = if oracle::is_at_least(6) { 2 } else { usize::MAX };
+        let columns = if oracle::is_at_least(6) {
+            2
+        } else {
+            usize::MAX
+        };
         let compared = |line: &str| line.split(", ").take(columns).collect::<String>();
         assert_eq!(compared(&found), compared(&expected));
     }
 }
 
-/// etcd writes its database later than it acknowledges. What a killed one had not written yet must not be lost silently.
+/// etcd writes its database later than it acknowledges. What a killed one had not written yet must
+/// not be lost silently.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_complete_data_directory_of_etcd_is_restored() {
     if !oracle::is_here() {

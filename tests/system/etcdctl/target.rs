@@ -7,8 +7,8 @@ use quorate_oracle as oracle;
 
 use crate::harness::{Cluster, DEADLINE, Execute, Launcher, Process, free_ports, quorate};
 
-/// Users keep their passwords on the way from etcd to a node and back. The cost is low because etcdctl logs in for every
-/// command, and gives up after two seconds.
+/// Users keep their passwords on the way from etcd to a node and back. The cost is low because
+/// etcdctl logs in for every command, and gives up after two seconds.
 const HASHES: &str = "--bcrypt-cost=4";
 
 /// A running system. Dropping it ends its processes.
@@ -58,7 +58,10 @@ impl Target {
             .arg(backup)
             .args(["--name", &member.name])
             .args(["--initial-advertise-peer-urls", &member.peer_url])
-            .arg(format!("--initial-cluster={}={}", member.name, member.peer_url))
+            .arg(format!(
+                "--initial-cluster={}={}",
+                member.name, member.peer_url
+            ))
             .arg("--data-dir")
             .arg(&member.data_dir)
             .run()
@@ -94,7 +97,8 @@ impl Target {
             format!("--listen-http=127.0.0.1:{}", port + 1),
             format!("--listen-stats=127.0.0.1:{}", port + 2),
             format!("--seed={}", cluster.addresses()),
-            // Under the load of `check`, a node that is not optimized can miss a check on a busy machine.
+            // Under the load of `check`, a node that is not optimized can miss a check on a busy
+            // machine.
             "--check-timeout=60s".to_owned(),
         ];
         let mut balancer = Process::start("balancer", cluster.dir(), args);

@@ -1,7 +1,8 @@
 //! Checks that `quorate txn` sends the same request as etcdctl for generated scripts.
 //!
-//! Both talk to a server that only records the request, because a store would not show what a compare or a read asked for.
-//! `QUORATE_SEED` selects other scripts, and `QUORATE_SCRIPTS` more of them.
+//! Both talk to a server that only records the request, because a store would not show what a
+//! compare or a read asked for. `QUORATE_SEED` selects other scripts, and `QUORATE_SCRIPTS` more of
+//! them.
 
 use std::io::{Seek, Write};
 use std::path::PathBuf;
@@ -22,7 +23,8 @@ use tokio::sync::mpsc;
 use crate::harness::{Execute, Finished, QUORATE, framed};
 
 /// Characters that mean something to a shell, to Go, to JSON or to Unicode.
-const TEXT: &str = "abn07=-#$(){}[]:,<>!%`\"'\\é名🦀\u{a0}\u{85}\u{b}\u{2003}\u{3000}\u{200b}\u{201c}";
+const TEXT: &str =
+    "abn07=-#$(){}[]:,<>!%`\"'\\é名🦀\u{a0}\u{85}\u{b}\u{2003}\u{3000}\u{200b}\u{201c}";
 const ESCAPES: [&str; 14] = [
     r"\a",
     r"\b",
@@ -99,8 +101,12 @@ impl Programs {
     }
 }
 
-/// Serves one connection. A request is recorded before the response, and so before its program ends.
-async fn record(stream: TcpStream, requests: mpsc::UnboundedSender<TxnRequest>) -> Result<(), h2::Error> {
+/// Serves one connection. A request is recorded before the response, and so before its program
+/// ends.
+async fn record(
+    stream: TcpStream,
+    requests: mpsc::UnboundedSender<TxnRequest>,
+) -> Result<(), h2::Error> {
     let mut connection = h2::server::handshake(stream).await?;
     while let Some((request, mut respond)) = connection.accept().await.transpose()? {
         let requests = requests.clone();
@@ -112,9 +118,13 @@ async fn record(stream: TcpStream, requests: mpsc::UnboundedSender<TxnRequest>) 
                 bytes.extend(data.unwrap());
             }
             let request = TxnRequest::decode(Bytes::from(bytes).split_off(5));
-            requests.send(without_default_order(request.unwrap())).unwrap();
+            requests
+                .send(without_default_order(request.unwrap()))
+                .unwrap();
             let head = Response::builder().header("content-type", "application/grpc");
-            let mut response = respond.send_response(head.body(()).unwrap(), false).unwrap();
+            let mut response = respond
+                .send_response(head.body(()).unwrap(), false)
+                .unwrap();
             let answer = TxnResponse {
                 header: Some(ResponseHeader::default()),
                 succeeded: true,
@@ -154,7 +164,10 @@ impl Scripts {
 
     /// Up to six characters of [`TEXT`] that are not in `without`, or pieces of `with`.
     fn text(&mut self, without: &str, with: &[&str]) -> String {
-        let chars = TEXT.chars().filter(|c| !without.contains(*c)).map(String::from);
+        let chars = TEXT
+            .chars()
+            .filter(|c| !without.contains(*c))
+            .map(String::from);
         let pieces: Vec<String> = chars
             .chain(with.iter().map(|piece| (*piece).to_owned()))
             .collect();
@@ -178,7 +191,10 @@ impl Scripts {
             1 if self.has_single_quotes => format!("'k{}'", self.text("'", &SPACES)),
             _ => {
                 let first = self.one_of(&["k", "{", "`", "\\", "#", "é", "\u{3000}k"]);
-                format!("{first}{}", self.text(without, &["\"", "'"][..2 - without.len()]))
+                format!(
+                    "{first}{}",
+                    self.text(without, &["\"", "'"][..2 - without.len()])
+                )
             }
         }
     }
@@ -203,7 +219,11 @@ impl Scripts {
             r#""+010""#,
             r#""9223372036854775807""#,
         ]);
-        let value = if target.starts_with("val") { &text } else { number };
+        let value = if target.starts_with("val") {
+            &text
+        } else {
+            number
+        };
         let before = self.one_of(&SPACES);
         let after = self.one_of(&["\u{a0}", " ", " ", "\t "]);
         let operator = self.one_of(&["=", "!=", "<", ">"]);
@@ -312,7 +332,8 @@ async fn a_script_results_in_the_request_of_etcdctl() {
     }
 }
 
-/// A line is refused if and only if etcdctl refuses it too, or would not use all of it as a key and a value.
+/// A line is refused if and only if etcdctl refuses it too, or would not use all of it as a key and
+/// a value.
 #[tokio::test]
 async fn any_other_line_is_refused() {
     if !oracle::is_here() {

@@ -7,15 +7,21 @@ use crate::harness::{DEADLINE, Launcher, eventually, put};
 async fn one_member_is_restored_as_in_the_manual() {
     let mut rig = Rig::start(Launcher::new(3)).await;
     let [leader, _, restored] = rig.roles().await;
-    let id = rig.member(restored).await["id"].as_str().unwrap().to_owned();
+    let id = rig.member(restored).await["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     rig.take_snapshot(restored).await;
     rig.put(leader, "a=1").await;
     rig.cluster.nodes[restored].kill();
     rig.restore_snapshot(restored);
 
     rig.move_aside(restored).await;
-    rig.run(leader, &in_manual("quorate member remove").replace("ID", &id))
-        .await;
+    rig.run(
+        leader,
+        &in_manual("quorate member remove").replace("ID", &id),
+    )
+    .await;
     rig.add_and_start(restored, leader, &rig.member_add(restored))
         .await;
     rig.is_healthy_with("a=1").await;
@@ -56,7 +62,8 @@ async fn older_disks_do_not_outvote_an_intact_member() {
     rig.cluster.nodes[leader].start_again();
     rig.cluster.nodes[stopped].start_again();
 
-    // After an election on a busy machine, the restored member is recognized as an older copy, and exits.
+    // After an election on a busy machine, the restored member is recognized as an older copy, and
+    // exits.
     let probe = format!("{}/readyz", rig.url(stopped));
     rig.cluster.nodes[stopped].until_ok(&probe).await;
     rig.put(stopped, "c=3").await;
@@ -71,7 +78,10 @@ async fn older_disks_do_not_outvote_an_intact_member() {
         let has_exited = !is_alive;
         let status = client.status(&url);
         async move {
-            let revision = status.await.ok().and_then(|status| Some(status.header?.revision));
+            let revision = status
+                .await
+                .ok()
+                .and_then(|status| Some(status.header?.revision));
             (has_exited || revision == Some(4))
                 .then_some(())
                 .ok_or(format!("{revision:?}"))
@@ -105,7 +115,9 @@ async fn refounded(launcher: Launcher) -> Rig {
 async fn the_survivor_stays_apart(mut rig: Rig) {
     rig.cluster.nodes[0].start_again();
     for at in [1, 0] {
-        let status = rig.until_prints(at, "quorate status", MAJORITY_AGREES).await;
+        let status = rig
+            .until_prints(at, "quorate status", MAJORITY_AGREES)
+            .await;
         println!("{status}");
         assert_eq!(status.matches("error:").count(), 1, "{status}");
         assert!(status.contains("`quorate member add n1 "), "{status}");
@@ -125,7 +137,8 @@ async fn a_survivor_does_not_mix_with_a_refounded_cluster() {
 
 #[tokio::test]
 async fn a_refounded_cluster_sends_the_survivor_no_snapshot() {
-    // The first purge must go far enough: the snapshot for the absent survivor then delays the next one by a minute.
+    // The first purge must go far enough: the snapshot for the absent survivor then delays the next
+    // one by a minute.
     let rig = refounded(Launcher::new(3).flags(["--snapshot-count=100"])).await;
     // With a higher term than that of the survivor, nothing in Raft itself rejects the snapshot.
     for at in [1, 2, 1, 2] {
@@ -136,7 +149,9 @@ async fn a_refounded_cluster_sends_the_survivor_no_snapshot() {
     let client = rig.cluster.client_of([1, 2]);
     eventually("purged logs", || async {
         for _ in 0..20 {
-            put(&client, "new", "").await.map_err(|error| error.to_string())?;
+            put(&client, "new", "")
+                .await
+                .map_err(|error| error.to_string())?;
         }
         for at in [1, 2] {
             let log = &rig.member(at).await["node"]["log"];
@@ -157,7 +172,10 @@ async fn a_survivor_with_join_keeps_its_data_beside_a_refounded_cluster() {
     eventually("the survivor reports the other cluster", || async {
         let output = rig.attempt(rig.url(0), "quorate status").await.stdout;
         let status = String::from_utf8_lossy(&output).into_owned();
-        status.contains("[other-cluster]").then_some(()).ok_or(status)
+        status
+            .contains("[other-cluster]")
+            .then_some(())
+            .ok_or(status)
     })
     .await;
     rig.refuses_reads(0).await;
@@ -192,7 +210,8 @@ async fn a_stranger_does_not_keep_the_majority_from_starting() {
     rig.until_shows(1, "quorate endpoint status").await;
     rig.cluster.nodes[2].start_again();
     rig.all_have("a=1").await;
-    rig.until_prints(1, "quorate status", "[other-cluster]").await;
+    rig.until_prints(1, "quorate status", "[other-cluster]")
+        .await;
     for at in [1, 2] {
         let log = rig.cluster.nodes[at].log();
         assert!(

@@ -1,4 +1,5 @@
-//! Real forks: two members are restored and written to while the third is away, or an initial member starts again without its data.
+//! Real forks: two members are restored and written to while the third is away, or an initial
+//! member starts again without its data.
 
 use std::path::Path;
 
@@ -58,14 +59,18 @@ impl Fork {
     /// A fork whose intact member was down.
     async fn after_outage(rig: Rig) -> Fork {
         let mut fork = Fork::prepare(rig).await;
-        // After a crash, it might not know that its last writes were committed, and report an earlier revision.
-        fork.rig.cluster.nodes[fork.intact].terminate(DEADLINE).await;
+        // After a crash, it might not know that its last writes were committed, and report an
+        // earlier revision.
+        fork.rig.cluster.nodes[fork.intact]
+            .terminate(DEADLINE)
+            .await;
         fork.diverge().await;
         fork.rig.cluster.nodes[fork.intact].start_again();
         fork
     }
 
-    /// Waits until a member explains the fork with both complete sides, and returns the output of `status`.
+    /// Waits until a member explains the fork with both complete sides, and returns the output of
+    /// `status`.
     async fn status_at(&self, at: usize) -> String {
         let name = &self.rig.cluster.members[self.intact].name;
         let own_side = format!("- {name} at revision 7: 3 keys, 3 revisions since the fork");
@@ -110,10 +115,13 @@ impl Fork {
         );
     }
 
-    /// Copies keys from an abandoned directory with these `pairs`. Returns its history since the fork.
+    /// Copies keys from an abandoned directory with these `pairs`. Returns its history since the
+    /// fork.
     async fn copy_back(&self, status: &str, old: &Path, pairs: &str) -> String {
         let rig = &self.rig;
-        let (_spare, address) = rig.spare_node(&command_in(status, "quorate salvage"), old).await;
+        let (_spare, address) = rig
+            .spare_node(&command_in(status, "quorate salvage"), old)
+            .await;
         assert_eq!(rig.pairs_at(&address).await, pairs);
         let from_manual = |start| {
             let command = in_manual(start).replace("FIRST", &(COMMON_REVISION + 1).to_string());
@@ -149,7 +157,9 @@ async fn the_majority_is_kept_and_lost_keys_are_copied_back_with_users_enabled()
 
     let history = fork.copy_back(&status, &old, OF_INTACT).await;
     assert!(history.contains("deleted c"), "{history}");
-    fork.rig.all_have("a=intact b=restored c=0 lost=1 new=1").await;
+    fork.rig
+        .all_have("a=intact b=restored c=0 lost=1 new=1")
+        .await;
 }
 
 #[tokio::test]
@@ -172,7 +182,9 @@ async fn a_paused_member_stops_serving_and_its_side_is_kept() {
     let status = fork.status_at(intact).await;
     fork.status_at(fork.restored[0]).await;
     fork.stays_apart().await;
-    fork.rig.run(intact, "quorate snapshot save forked.db").await;
+    fork.rig
+        .run(intact, "quorate snapshot save forked.db")
+        .await;
 
     let rig = &mut fork.rig;
     let kept = rig.move_aside(intact).await;
@@ -181,9 +193,13 @@ async fn a_paused_member_stops_serving_and_its_side_is_kept() {
     let both = format!("quorate recover {} {}", kept.display(), old.display());
     let refused = rig.attempt("", &both).await;
     let why = String::from_utf8_lossy(&refused.stderr);
-    assert!(!refused.status.success() && why.contains("have forked"), "{why}");
+    assert!(
+        !refused.status.success() && why.contains("have forked"),
+        "{why}"
+    );
 
-    let recover = command_in(&status, "quorate recover").replace("DATA_DIR", kept.to_str().unwrap());
+    let recover =
+        command_in(&status, "quorate recover").replace("DATA_DIR", kept.to_str().unwrap());
     let recover = recover.replace("NEW_DIR", rig.data_dir(intact).to_str().unwrap());
     rig.run(intact, &(recover + " --yes")).await;
     rig.cluster.nodes[intact].start_again();
@@ -195,7 +211,9 @@ async fn a_paused_member_stops_serving_and_its_side_is_kept() {
     rig.is_healthy_with(OF_INTACT).await;
 
     fork.copy_back(&status, &old, OF_MAJORITY).await;
-    fork.rig.all_have("a=restored b=restored lost=1 new=1").await;
+    fork.rig
+        .all_have("a=restored b=restored lost=1 new=1")
+        .await;
 }
 
 #[tokio::test]
@@ -246,7 +264,8 @@ async fn an_outvoted_sole_voter_serves_only_after_the_printed_recovery() {
     rig.refuses_reads(0).await;
 
     let kept = rig.move_aside(0).await;
-    let recover = command_in(&status, "quorate recover").replace("DATA_DIR", kept.to_str().unwrap());
+    let recover =
+        command_in(&status, "quorate recover").replace("DATA_DIR", kept.to_str().unwrap());
     let recover = recover.replace("NEW_DIR", rig.data_dir(0).to_str().unwrap());
     rig.run(0, &(recover + " --yes")).await;
     rig.cluster.nodes[0].start_again();

@@ -11,7 +11,8 @@ use crate::harness::{
     Cluster, DEADLINE, Execute, Finished, Launcher, Process, eventually, free_ports, quorate_dir,
 };
 
-/// The beginning of the status of a fork, once all members have responded and the majority has a leader.
+/// The beginning of the status of a fork, once all members have responded and the majority has a
+/// leader.
 pub(super) const MAJORITY_AGREES: &str = "Forked history: 2 of 3 voters agree; ";
 const PAGE: &str = include_str!("../../../docs/operating/disks.md");
 
@@ -46,7 +47,8 @@ impl Rig {
         }
     }
 
-    /// Starts a cluster whose only initial member is the first node. The others are stopped and empty.
+    /// Starts a cluster whose only initial member is the first node. The others are stopped and
+    /// empty.
     pub(super) async fn start_with_one_of(nodes: usize) -> Rig {
         let mut rig = Rig::start(Launcher::new(nodes)).await;
         rig.cluster.kill_all();
@@ -91,7 +93,10 @@ impl Rig {
             .args(["-c", line])
             .current_dir(self.cluster.dir())
             .stdin(Stdio::null());
-        shell.env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap()));
+        shell.env(
+            "PATH",
+            format!("{programs}:{}", std::env::var("PATH").unwrap()),
+        );
         shell.envs([
             ("ETCDCTL_DIAL_TIMEOUT", "60s"),
             ("ETCDCTL_COMMAND_TIMEOUT", "60s"),
@@ -118,12 +123,15 @@ impl Rig {
             let output = self.attempt(self.url(at), line).await;
             let printed = String::from_utf8_lossy(&output.stdout).into_owned();
             let is_there = output.status.success() && printed.contains(text);
-            is_there.then_some(printed).ok_or_else(|| format!("{output:?}"))
+            is_there
+                .then_some(printed)
+                .ok_or_else(|| format!("{output:?}"))
         })
         .await
     }
 
-    /// Repeats a command such as `endpoint status` until it shows a member. Its exit code is not 0 while that member has no leader.
+    /// Repeats a command such as `endpoint status` until it shows a member. Its exit code is not 0
+    /// while that member has no leader.
     pub(super) async fn until_shows(&self, at: usize, line: &str) {
         eventually(&format!("the member in {line}"), || async {
             let output = self.attempt(self.url(at), line).await;
@@ -149,7 +157,9 @@ impl Rig {
 
     /// All keys and values in the same form, from a linearizable read.
     pub(super) async fn pairs_at(&self, endpoint: &str) -> String {
-        let printed = self.run_at(endpoint, "quorate get '' --prefix -w simple").await;
+        let printed = self
+            .run_at(endpoint, "quorate get '' --prefix -w simple")
+            .await;
         let lines: Vec<&str> = printed.lines().collect();
         let pairs: Vec<String> = lines.chunks(2).map(|pair| pair.join("=")).collect();
         pairs.join(" ")
@@ -179,7 +189,9 @@ impl Rig {
 
     /// What a member reports about itself in `status`, with its ID.
     pub(super) async fn member(&self, at: usize) -> Value {
-        let status = self.until_prints(at, "quorate status -w json", "members").await;
+        let status = self
+            .until_prints(at, "quorate status -w json", "members")
+            .await;
         let status: Value = serde_json::from_str(&status).unwrap();
         let mut members = status["members"].as_array().unwrap().iter();
         members
@@ -213,8 +225,11 @@ impl Rig {
         node.signal(Signal::STOP);
         eventually("a stopped process", || async {
             let threads = fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap();
-            let mut states = threads.filter_map(|it| fs::read_to_string(it.ok()?.path().join("stat")).ok());
-            states.find(|state| !state.contains(") T ")).map_or(Ok(()), Err)
+            let mut states =
+                threads.filter_map(|it| fs::read_to_string(it.ok()?.path().join("stat")).ok());
+            states
+                .find(|state| !state.contains(") T "))
+                .map_or(Ok(()), Err)
         })
         .await;
     }
@@ -235,7 +250,8 @@ impl Rig {
         aside
     }
 
-    /// Runs `member add` at another member, and starts a node with the printed settings in place of its flags.
+    /// Runs `member add` at another member, and starts a node with the printed settings in place of
+    /// its flags.
     pub(super) async fn add_and_start(&mut self, at: usize, through: usize, add: &str) {
         let printed = self.run(through, add).await;
         let settings = printed
@@ -244,7 +260,10 @@ impl Rig {
         for (name, value) in settings {
             let flag = format!("--{}", name.to_lowercase().replace('_', "-"));
             let arguments = &mut self.cluster.nodes[at].program().arguments;
-            let place = arguments.iter().position(|argument| *argument == flag).unwrap();
+            let place = arguments
+                .iter()
+                .position(|argument| *argument == flag)
+                .unwrap();
             arguments[place + 1] = value.trim_matches('"').to_owned();
         }
         self.cluster.nodes[at].start_again();
@@ -257,7 +276,8 @@ impl Rig {
         add.replace("URL", &member.peer_url)
     }
 
-    /// Runs a `salvage` command on a directory, and serves the backup on a spare node as in the manual. Returns it with its address.
+    /// Runs a `salvage` command on a directory, and serves the backup on a spare node as in the
+    /// manual. Returns it with its address.
     pub(super) async fn spare_node(&self, salvage: &str, old: &Path) -> (Process, String) {
         self.run(0, &salvage.replace("OLD_DIR", old.to_str().unwrap()))
             .await;
@@ -272,7 +292,9 @@ impl Rig {
         };
         let line = in_manual("quorate node");
         let mut spare = Process::start("spare", dir, line.split(' ').skip(1).map(argument));
-        spare.until_ok(&format!("http://127.0.0.1:{port}/readyz")).await;
+        spare
+            .until_ok(&format!("http://127.0.0.1:{port}/readyz"))
+            .await;
         (spare, format!("127.0.0.1:{port}"))
     }
 
@@ -300,7 +322,12 @@ impl Rig {
     }
 
     /// Calls the JSON gateway, which retries nothing.
-    pub(super) async fn post(&self, at: usize, path: &str, body: &'static str) -> reqwest::Response {
+    pub(super) async fn post(
+        &self,
+        at: usize,
+        path: &str,
+        body: &'static str,
+    ) -> reqwest::Response {
         let http = reqwest::Client::builder()
             .no_proxy()
             .timeout(DEADLINE)

@@ -44,7 +44,9 @@ fn zip(files: &[&[u8]]) -> Vec<u8> {
     let mut packer = ZipWriter::new_stream(Vec::new());
     for (number, bytes) in files.iter().enumerate() {
         let name = format!("etcd-snapshot-server-{number}");
-        packer.start_file(name, SimpleFileOptions::default()).unwrap();
+        packer
+            .start_file(name, SimpleFileOptions::default())
+            .unwrap();
         packer.write_all(bytes).unwrap();
     }
     packer.finish().unwrap().into_inner()
@@ -86,7 +88,12 @@ fn a_packed_or_piped_backup_gives_the_same_as_the_plain_file() {
                     run(dir, &["snapshot", "status", file], &*bytes).assert_success(),
                     expected
                 );
-                run(dir, &["snapshot", "restore", file, "--data-dir=new"], &*bytes).assert_success();
+                run(
+                    dir,
+                    &["snapshot", "restore", file, "--data-dir=new"],
+                    &*bytes,
+                )
+                .assert_success();
                 assert_eq!(names(&dir.join("new")), ["restore.quorate"]);
                 assert!(fs::read(dir.join("new/restore.quorate")).unwrap() == plain);
                 fs::remove_dir_all(dir.join("new")).unwrap();
@@ -106,11 +113,20 @@ fn any_other_file_is_named_and_leaves_only_a_mark() {
     *changed.last_mut().unwrap() ^= 1;
     for (bytes, cause) in [
         (Vec::new(), "it is empty"),
-        (b"a,b\n1,2\n".to_vec(), "neither a backup nor an etcd database"),
-        (b"\x28\xb5\x2f\xfd\x24\0\x01\0\0".to_vec(), "packed with zstd"),
+        (
+            b"a,b\n1,2\n".to_vec(),
+            "neither a backup nor an etcd database",
+        ),
+        (
+            b"\x28\xb5\x2f\xfd\x24\0\x01\0\0".to_vec(),
+            "packed with zstd",
+        ),
         (b"\xfd7zXZ\0\0\x04".to_vec(), "packed with xz"),
         (b"BZh91AY&SY".to_vec(), "packed with bzip2"),
-        (output_of("gzip", &["-dc", &legacy_archive()]), "packed with tar"),
+        (
+            output_of("gzip", &["-dc", &legacy_archive()]),
+            "packed with tar",
+        ),
         (
             fs::read(legacy_archive()).unwrap(),
             "packed with tar, and then with gzip",
@@ -118,12 +134,21 @@ fn any_other_file_is_named_and_leaves_only_a_mark() {
         (zip(&[&gzip(&plain)]), "packed with gzip, and then with zip"),
         (gzip(b"text"), "packed with gzip, but contains no backup"),
         (zip(&[&plain, &plain]), "zip archive with 2 backups"),
-        (half(gzip(&plain)), "packed with gzip, and cannot be unpacked"),
-        (half(zip(&[&plain])), "packed with zip, and cannot be unpacked"),
+        (
+            half(gzip(&plain)),
+            "packed with gzip, and cannot be unpacked",
+        ),
+        (
+            half(zip(&[&plain])),
+            "packed with zip, and cannot be unpacked",
+        ),
         (gzip(&changed), "its hash does not match"),
     ] {
         fs::write(dir.join("file"), bytes).unwrap();
-        for command in [&["status", "file"][..], &["restore", "file", "--data-dir=new"]] {
+        for command in [
+            &["status", "file"][..],
+            &["restore", "file", "--data-dir=new"],
+        ] {
             run(dir, &[&["snapshot"], command].concat(), io::empty()).assert_failure(1, cause);
         }
         remove_marked(&dir.join("new"));
@@ -177,9 +202,11 @@ fn a_backup_that_does_not_fit_leaves_only_the_mark_of_an_unfinished_restore() {
 fn announcing_petabytes(backup: &[u8]) -> Vec<u8> {
     let mut page = backup[..72].to_vec();
     page[56..64].copy_from_slice(&(1_u64 << 40).to_le_bytes());
-    let hash = page[16..].iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
-    });
+    let hash = page[16..]
+        .iter()
+        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+            (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
+        });
     page.extend(hash.to_le_bytes());
     page
 }

@@ -1,4 +1,5 @@
-//! Runs commands of the client under caps on memory and on the size of files, which stand for a small machine.
+//! Runs commands of the client under caps on memory and on the size of files, which stand for a
+//! small machine.
 
 use std::io::Read;
 use std::path::Path;
@@ -6,7 +7,8 @@ use std::process::{Command, Stdio};
 
 use crate::harness::{Execute, Finished, QUORATE};
 
-/// `quorate ARGS` in a directory that is also the one for temporary files, with 600 MB of memory and 64 MB for each file.
+/// `quorate ARGS` in a directory that is also the one for temporary files, with 600 MB of memory
+/// and 64 MB for each file.
 pub(super) fn command(dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new("bash");
     command.args(["-c", r#"ulimit -c 0 -d 614400 -f 65536 && exec "$0" "$@""#]);

@@ -39,7 +39,11 @@ impl Machine {
         eventually(&url, || async {
             let response = http.request(method.clone(), &url).body(value).send().await;
             let response = response.and_then(reqwest::Response::error_for_status);
-            Ok(response.map_err(|error| error.to_string())?.text().await.unwrap())
+            Ok(response
+                .map_err(|error| error.to_string())?
+                .text()
+                .await
+                .unwrap())
         })
         .await
     }
@@ -113,7 +117,10 @@ async fn recover_says_to_replace_the_link_in_a_copied_directory() {
     assert!(missing.contains("replace the link"), "{missing}");
 
     fs::remove_file(machine.path("copy/wal")).unwrap();
-    copy(&machine.path("elsewhere/quorate"), &machine.path("copy/wal"));
+    copy(
+        &machine.path("elsewhere/quorate"),
+        &machine.path("copy/wal"),
+    );
     let repaired = recover(&["copy"]);
     assert!(repaired.contains("log up to entry"), "{repaired}");
 }
@@ -142,7 +149,9 @@ async fn a_log_is_moved_by_the_operator_and_never_left_behind() {
         .await;
     fs::create_dir(machine.path("disk")).unwrap();
     copy(&machine.path("data/wal"), &machine.path("disk/quorate"));
-    machine.refuses("data", Some("disk"), "there are two logs").await;
+    machine
+        .refuses("data", Some("disk"), "there are two logs")
+        .await;
     fs::remove_dir_all(machine.path("data/wal")).unwrap();
     machine.has_the_key(Some("disk")).await;
 
@@ -162,7 +171,9 @@ async fn no_other_data_directory_gets_the_log() {
     for name in ["identity.json", "wal"] {
         copy(&machine.path("data").join(name), &machine.path("copy"));
     }
-    machine.refuses("copy", None, "in use by another process").await;
+    machine
+        .refuses("copy", None, "in use by another process")
+        .await;
     machine
         .refuses("new", Some("disk"), "in use by another process")
         .await;

@@ -1,4 +1,5 @@
-//! Files, variables and text as people write them: the same result as the clean form, or an error that names the cause.
+//! Files, variables and text as people write them: the same result as the clean form, or an error
+//! that names the cause.
 
 mod backups;
 mod capped;

@@ -1,4 +1,5 @@
-//! What `txn`, `repl`, `watch -i` and `put` read from standard input, and what `watch` and `lock` pass to a command.
+//! What `txn`, `repl`, `watch -i` and `put` read from standard input, and what `watch` and `lock`
+//! pass to a command.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 
@@ -48,7 +49,12 @@ impl Store {
     /// All keys and values, each on a line. Deletes them.
     fn take(&self) -> String {
         let deleted = self.run(&["del", "", "--prefix", "--prev-kv"], io::empty());
-        deleted.assert_success().split_once('\n').unwrap().1.to_owned()
+        deleted
+            .assert_success()
+            .split_once('\n')
+            .unwrap()
+            .1
+            .to_owned()
     }
 }
 
@@ -79,11 +85,12 @@ impl Read for Endless {
 #[tokio::test]
 async fn scripts_mean_the_same_however_they_are_saved() {
     let store = Store::start().await;
-    let transaction =
-        "create(`é`) = `0`\n\nput é {\"x\":\"y\"}\nput k O'Brien\ndel a\u{3000}z\n\nput wrong branch\n\n";
+    let transaction = "create(`é`) = `0`\n\nput é {\"x\":\"y\"}\nput k O'Brien\ndel a\u{3000}z\n\nput wrong branch\n\n";
     let commands = format!("put a [\"b c\", 1]\n# a comment\ntxn\n{transaction}put z 'the end'\n");
     for (transaction, commands) in as_saved(transaction).iter().zip(as_saved(&commands)) {
-        store.run(&["put", "b", "stays"], io::empty()).assert_success();
+        store
+            .run(&["put", "b", "stays"], io::empty())
+            .assert_success();
         store.run(&["txn"], &transaction[..]).assert_success();
         assert_eq!(store.take(), "b\nstays\nk\nO'Brien\né\n{\"x\":\"y\"}\n");
         store.run(&["repl"], &*commands).assert_success();
@@ -110,7 +117,10 @@ async fn a_value_on_standard_input_stays_bytes() {
     for value in as_saved("é\n") {
         store.run(&["put", "k"], &*value).assert_success();
         let read = store.spawn(&["get", "k", "--print-value-only"], b"");
-        assert_eq!(read.wait_with_output().unwrap().stdout, [&*value, b"\n"].concat());
+        assert_eq!(
+            read.wait_with_output().unwrap().stdout,
+            [&*value, b"\n"].concat()
+        );
     }
 }
 
@@ -118,15 +128,27 @@ async fn a_value_on_standard_input_stays_bytes() {
 async fn a_script_that_could_be_misread_stores_nothing() {
     let store = Store::start().await;
     for (command, script, cause) in [
-        (&["txn"][..], &b"\nput k caf\xe9\n"[..], "line 2: it is not UTF-8"),
+        (
+            &["txn"][..],
+            &b"\nput k caf\xe9\n"[..],
+            "line 2: it is not UTF-8",
+        ),
         (&["txn"], b"\n\nput a 1\n\nput b 2\n", "three parts"),
         (&["txn", "-i"], b"\n\nput a 1\n\nput b 2\n", "three parts"),
         (&["del", "a", "—prefix"], b"", "typographic dash"),
-        (&["txn"], "\ndel a –from-key\n\n\n".as_bytes(), "typographic dash"),
+        (
+            &["txn"],
+            "\ndel a –from-key\n\n\n".as_bytes(),
+            "typographic dash",
+        ),
         (&["repl"], "del a ––prefix\n".as_bytes(), "typographic dash"),
         (&["repl"], b"put k caf\xe9\n", "not UTF-8"),
         (&["repl"], b"put k name=\"x\"\n", "would lose quotes"),
-        (&["repl"], b"put k C:\\new\n", "would lose quotes or backslashes"),
+        (
+            &["repl"],
+            b"put k C:\\new\n",
+            "would lose quotes or backslashes",
+        ),
         (&["repl"], b"put k {\"x\":y}\n", "looks like JSON"),
         (&["repl"], b"put color #fff\nget a\n", "put needs a value"),
         (
@@ -200,7 +222,8 @@ fn endless_watches_are_refused_at_a_limit() {
         &endpoint,
     ];
     let dir = tempfile::tempdir().unwrap();
-    capped::run(dir.path(), &args, endless("watch a\n")).assert_failure(2, "limit of 10000 watches");
+    capped::run(dir.path(), &args, endless("watch a\n"))
+        .assert_failure(2, "limit of 10000 watches");
 }
 
 #[tokio::test]
@@ -212,7 +235,14 @@ async fn what_a_command_cannot_receive_is_named() {
             .run(&["put", "k"], io::repeat(0).take(length))
             .assert_success();
     }
-    let watch = ["watch", "k", "--rev=1", "--", "printenv", "ETCD_WATCH_VALUE"];
+    let watch = [
+        "watch",
+        "k",
+        "--rev=1",
+        "--",
+        "printenv",
+        "ETCD_WATCH_VALUE",
+    ];
     let ended = store.run(&watch, io::empty());
     ended.assert_failure(
         1,

@@ -110,7 +110,9 @@ const GET: [&str; 3] = ["get", "a", "--print-value-only"];
 #[tokio::test]
 async fn stray_characters_never_start_an_empty_store() {
     let machine = Machine::new();
-    machine.once(&["ETCD_DATA_DIR=data"], &["put", "a", "b"]).await;
+    machine
+        .once(&["ETCD_DATA_DIR=data"], &["put", "a", "b"])
+        .await;
     for variable in [
         "ETCD_DATA_DIR=data\r",
         "ETCD_DATA_DIR=\"data\" # disk 2",
@@ -136,7 +138,9 @@ async fn stray_characters_never_start_an_empty_store() {
 #[tokio::test]
 async fn a_store_with_stray_characters_in_its_name_is_not_left_behind() {
     let machine = Machine::new();
-    machine.once(&["ETCD_DATA_DIR=data"], &["put", "a", "b"]).await;
+    machine
+        .once(&["ETCD_DATA_DIR=data"], &["put", "a", "b"])
+        .await;
     let mut place = machine.path("data");
     for (dir, written, corrected) in [
         ("n1\r.quorate", "ETCD_NAME=n1\r", "ETCD_NAME=n1"),
@@ -197,7 +201,12 @@ async fn an_env_file_from_windows_with_slips() {
         .await
         .unwrap();
     assert_eq!(v2.status(), 404);
-    assert!(v2.text().await.unwrap().contains("does not have etcd's v2 API"));
+    assert!(
+        v2.text()
+            .await
+            .unwrap()
+            .contains("does not have etcd's v2 API")
+    );
 
     let variables = [
         ("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "0"),
@@ -209,11 +218,15 @@ async fn an_env_file_from_windows_with_slips() {
         said,
         "warning: ETCDCTL_WRITEOUT has no effect (did you mean ETCDCTL_WRITE_OUT?)\n"
     );
-    let value = machine.command(&[], &["get", "a", "--print-value-only=true", "--prefix=false"]);
+    let value = machine.command(
+        &[],
+        &["get", "a", "--print-value-only=true", "--prefix=false"],
+    );
     assert_eq!(value.0, "'b' \n");
 }
 
-/// What the files of API gateways, PostgreSQL clusters and installers of Kubernetes have, saved by Windows PowerShell.
+/// What the files of API gateways, PostgreSQL clusters and installers of Kubernetes have, saved by
+/// Windows PowerShell.
 #[tokio::test]
 async fn a_file_with_what_guides_recommend() {
     let machine = Machine::new();
@@ -305,7 +318,10 @@ async fn endless_and_deep_files_are_refused_with_little_memory() {
     let deep = dir.path().join("deep.yml");
     fs::write(
         &deep,
-        format!("initial-cluster-state: never\nx:\n{}a\n", "- ".repeat(100_000)),
+        format!(
+            "initial-cluster-state: never\nx:\n{}a\n",
+            "- ".repeat(100_000)
+        ),
     )
     .unwrap();
     for (file, expected) in [

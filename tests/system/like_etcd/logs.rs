@@ -106,7 +106,11 @@ async fn an_unusable_output_and_the_reason_for_an_exit_are_logged() {
         "{first}"
     );
     assert!(
-        last["level"] == "error" && last["msg"].as_str().unwrap().contains("--force-new-cluster"),
+        last["level"] == "error"
+            && last["msg"]
+                .as_str()
+                .unwrap()
+                .contains("--force-new-cluster"),
         "{last}"
     );
 }
@@ -126,7 +130,8 @@ async fn strangers_cannot_flood_the_log() {
         log.contains("it is suppressed for the rest of this minute"),
         "{log}"
     );
-    // With several threads, a line within the limit can be written after that notice, so only the total is certain.
+    // With several threads, a line within the limit can be written after that notice, so only the
+    // total is certain.
     let lines = log.matches("TLS handshake failed").count() as u64;
     let minutes = 1 + started.elapsed().as_secs() / 60;
     assert!((20..=20 * minutes).contains(&lines), "{log}");

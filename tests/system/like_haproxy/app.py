@@ -24,11 +24,22 @@ def respond(method, target, headers, body):
     if page == "status":
         return int(argument), [("location", "/app/elsewhere"), ("etag", '"1"')], []
     if page == "cookies":
-        return 200, [("set-cookie", "a=1; Path=/"), ("set-cookie", "b=2; Expires=Fri, 01 Jan 2100 00:00:00 GMT")], [b"ok"]
+        return (
+            200,
+            [
+                ("set-cookie", "a=1; Path=/"),
+                ("set-cookie", "b=2; Expires=Fri, 01 Jan 2100 00:00:00 GMT"),
+            ],
+            [b"ok"],
+        )
     if page == "stream":
         return 200, [TEXT], [f"line {number}\n".encode() for number in range(100)]
     if page == "large":
-        return 200, [TEXT, ("content-length", str(3 << 20))], [bytes([number]) * (1 << 16) for number in range(48)]
+        return (
+            200,
+            [TEXT, ("content-length", str(3 << 20))],
+            [bytes([number]) * (1 << 16) for number in range(48)],
+        )
     if page == "gzip":
         return 200, [TEXT, ("content-encoding", "gzip")], [gzip.compress(b"text " * 100, mtime=0)]
     if page == "range":
@@ -39,13 +50,24 @@ def respond(method, target, headers, body):
     for name, value in headers:
         if name not in OWN_HEADERS | FRAMING:
             seen.setdefault(name, []).append(value)
-    request = {"method": method, "target": target, "headers": seen, "body": [len(body), hashlib.sha256(body).hexdigest()[:16]]}
+    request = {
+        "method": method,
+        "target": target,
+        "headers": seen,
+        "body": [len(body), hashlib.sha256(body).hexdigest()[:16]],
+    }
     return 200, [("content-type", "application/json")], [json.dumps(request).encode()]
 
 
 def wsgi(environ, start_response):
-    headers = [(name[5:].lower().replace("_", "-"), value) for name, value in environ.items() if name.startswith("HTTP_")]
-    status, headers, parts = respond(environ["REQUEST_METHOD"], environ["RAW_URI"], headers, environ["wsgi.input"].read())
+    headers = [
+        (name[5:].lower().replace("_", "-"), value)
+        for name, value in environ.items()
+        if name.startswith("HTTP_")
+    ]
+    status, headers, parts = respond(
+        environ["REQUEST_METHOD"], environ["RAW_URI"], headers, environ["wsgi.input"].read()
+    )
     start_response(f"{status} {HTTPStatus(status).phrase}", headers)
     return parts
 
@@ -65,7 +87,13 @@ async def page(scope, receive, send):
     target = b"?".join(filter(None, [scope["raw_path"], scope["query_string"]])).decode("latin-1")
     headers = [(name.decode(), value.decode("latin-1")) for name, value in scope["headers"]]
     status, headers, parts = respond(scope["method"], target, headers, body)
-    await send({"type": "http.response.start", "status": status, "headers": [(name.encode(), value.encode()) for name, value in headers]})
+    await send(
+        {
+            "type": "http.response.start",
+            "status": status,
+            "headers": [(name.encode(), value.encode()) for name, value in headers],
+        }
+    )
     for part in parts:
         await send({"type": "http.response.body", "body": part, "more_body": True})
     await send({"type": "http.response.body"})
@@ -77,7 +105,12 @@ async def echo(scope, receive, send):
         await send({"type": "websocket.close"})
         return
     await send({"type": "websocket.accept", "subprotocol": (scope["subprotocols"] or [None])[-1]})
-    await send({"type": "websocket.send", "text": "welcome, " + dict(scope["headers"])[b"x-forwarded-for"].decode()})
+    await send(
+        {
+            "type": "websocket.send",
+            "text": "welcome, " + dict(scope["headers"])[b"x-forwarded-for"].decode(),
+        }
+    )
     while (message := await receive())["type"] == "websocket.receive":
         if message.get("text") == "bye":
             await send({"type": "websocket.close", "code": 4001, "reason": "as you wish"})

@@ -17,7 +17,15 @@ CHUNKED = "Transfer-Encoding: chunked"
 CHUNKS = b"3\r\none\r\n3;note=1\r\ntwo\r\n0\r\n"
 LARGE = bytes(range(256)) * 12_000
 # Headers that differ each time or between connections, and the one that only the balancer adds.
-UNCOMPARED = {"date", "connection", "keep-alive", "content-length", "transfer-encoding", "x-request-id", "via"}
+UNCOMPARED = {
+    "date",
+    "connection",
+    "keep-alive",
+    "content-length",
+    "transfer-encoding",
+    "x-request-id",
+    "via",
+}
 
 
 def connect():
@@ -41,7 +49,11 @@ def describe(status, headers, body):
         if name not in UNCOMPARED:
             shown.setdefault(name, []).append(value)
     is_json = body and ("content-type", "application/json") in headers
-    return {"status": status, "headers": shown, "body": json.loads(body) if is_json else [len(body), hashlib.sha256(body).hexdigest()[:16]]}
+    return {
+        "status": status,
+        "headers": shown,
+        "body": json.loads(body) if is_json else [len(body), hashlib.sha256(body).hexdigest()[:16]],
+    }
 
 
 class Responses:
@@ -78,7 +90,9 @@ def ask(*requests):
 
 def expect_continue():
     with connect() as connection:
-        connection.sendall(message("POST /app/echo", HOST, "Content-Length: 4", "Expect: 100-continue"))
+        connection.sendall(
+            message("POST /app/echo", HOST, "Content-Length: 4", "Expect: 100-continue")
+        )
         responses = Responses(connection)
         interim = responses.readline().split()[1].decode()
         while responses.readline().strip():
@@ -105,7 +119,12 @@ def events_of(client, data):
 def ask_http2(method, path, *headers, body=b""):
     client = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding="latin-1"))
     client.initiate_connection()
-    pseudo = [(":method", method), (":scheme", "http"), (":authority", "shop.example:8080"), (":path", path)]
+    pseudo = [
+        (":method", method),
+        (":scheme", "http"),
+        (":authority", "shop.example:8080"),
+        (":path", path),
+    ]
     client.send_headers(1, [*pseudo, *headers], end_stream=not body)
     if body:
         client.send_data(1, body, end_stream=True)
@@ -137,7 +156,10 @@ def requests():
     yield "an empty body", ask(with_length("POST /app/echo", b""))
     yield "a large body", ask(with_length("PUT /app/echo", LARGE))
     yield "a chunked body", ask(message("POST /app/echo", HOST, CHUNKED, body=CHUNKS + b"\r\n"))
-    yield "GET with a chunked body", ask(message("GET /app/echo", HOST, CHUNKED, body=CHUNKS + b"\r\n"))
+    yield (
+        "GET with a chunked body",
+        ask(message("GET /app/echo", HOST, CHUNKED, body=CHUNKS + b"\r\n")),
+    )
     yield "Expect", expect_continue()
     yield "a query", get("/app/echo?a=1&a=2&b=%2F+%20&c=../..&d[]=|")
     yield "encoded characters in the path", get("/app/echo/a%2Fb/%C3%A4%20;v=1/")
@@ -146,10 +168,29 @@ def requests():
     yield "a header that is not ASCII", get("/app/echo", "X-Name: gr\xf6\xdfer")
     yield "a long header", get("/app/echo", "Cookie: a=" + "x" * 7000)
     yield "credentials", get("/app/echo", "Authorization: Basic YTpi")
-    yield "a forged origin", get("/app/echo", "X-Forwarded-For: 10.1.1.1", "X-Forwarded-Proto: https", "Forwarded: for=10.1.1.1")
+    yield (
+        "a forged origin",
+        get(
+            "/app/echo",
+            "X-Forwarded-For: 10.1.1.1",
+            "X-Forwarded-Proto: https",
+            "Forwarded: for=10.1.1.1",
+        ),
+    )
     yield "a header named in Connection", get("/app/echo", "Connection: x-hop", "X-Hop: 1")
-    yield "an offer of h2c", get("/app/echo", "Connection: Upgrade, HTTP2-Settings", "Upgrade: h2c", "HTTP2-Settings: AAMAAABk")
-    yield "pipelining", ask(*(with_length(f"POST /app/echo/{number}", b"x" * number) for number in range(3)))
+    yield (
+        "an offer of h2c",
+        get(
+            "/app/echo",
+            "Connection: Upgrade, HTTP2-Settings",
+            "Upgrade: h2c",
+            "HTTP2-Settings: AAMAAABk",
+        ),
+    )
+    yield (
+        "pipelining",
+        ask(*(with_length(f"POST /app/echo/{number}", b"x" * number) for number in range(3))),
+    )
     yield "HTTP/1.0", ask(message("GET /app/echo", HOST, version="1.0"))
     yield "HTTP/1.0 and a stream", ask(message("GET /app/stream", HOST, version="1.0"))
 
@@ -157,7 +198,10 @@ def requests():
 def responses():
     for status in 201, 204, 301, 304, 401, 404, 429, 503:
         # The second request shows that nothing of the first response was left on either connection.
-        yield f"status {status}", ask(message(f"GET /app/status/{status}", HOST), message("GET /app/cookies", HOST))
+        yield (
+            f"status {status}",
+            ask(message(f"GET /app/status/{status}", HOST), message("GET /app/cookies", HOST)),
+        )
     for page in "stream", "large", "gzip", "range":
         yield f"the page {page}", get(f"/app/{page}")
     yield "HEAD tells the length", length_of_head()
@@ -169,10 +213,26 @@ def invalid_requests():
     yield "no Host", ask(message("GET /app/echo"))
     yield "two hosts", get("/app/echo", "Host: other.example")
     yield "two lengths", ask(with_length("POST /app/echo", b"body", "Content-Length: 3"))
-    yield "a length with a sign", ask(message("POST /app/echo", HOST, "Content-Length: +4", body=b"body"))
-    yield "a length and chunks", ask(message("POST /app/echo", HOST, "Content-Length: 3", CHUNKED, body=CHUNKS + b"\r\n"))
-    yield "an unknown transfer coding", ask(message("POST /app/echo", HOST, "Transfer-Encoding: rot13, chunked", body=CHUNKS + b"\r\n"))
-    yield "an invalid chunk", ask(message("POST /app/echo", HOST, CHUNKED, body=b"zz\r\none\r\n0\r\n\r\n"))
+    yield (
+        "a length with a sign",
+        ask(message("POST /app/echo", HOST, "Content-Length: +4", body=b"body")),
+    )
+    yield (
+        "a length and chunks",
+        ask(message("POST /app/echo", HOST, "Content-Length: 3", CHUNKED, body=CHUNKS + b"\r\n")),
+    )
+    yield (
+        "an unknown transfer coding",
+        ask(
+            message(
+                "POST /app/echo", HOST, "Transfer-Encoding: rot13, chunked", body=CHUNKS + b"\r\n"
+            )
+        ),
+    )
+    yield (
+        "an invalid chunk",
+        ask(message("POST /app/echo", HOST, CHUNKED, body=b"zz\r\none\r\n0\r\n\r\n")),
+    )
     yield "a space before a colon", get("/app/echo", "X-Name : 1")
     yield "a zero byte in a header", get("/app/echo", "X-Name: a\0b")
     yield "a space in the target", get("/app/echo a")
@@ -186,4 +246,12 @@ def over_http2():
         yield f"HTTP/2: the page {page}", ask_http2("GET", f"/app/{page}")
 
 
-print(json.dumps({name: answer for group in (requests, responses, invalid_requests, over_http2) for name, answer in group()}))
+print(
+    json.dumps(
+        {
+            name: answer
+            for group in (requests, responses, invalid_requests, over_http2)
+            for name, answer in group()
+        }
+    )
+)

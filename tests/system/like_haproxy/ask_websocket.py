@@ -11,7 +11,13 @@ TIMEOUT_SECONDS = 60
 
 def outcome(use, path="chat", **options):
     try:
-        with connect(f"ws://127.0.0.1:{sys.argv[1]}/app/{path}", proxy=None, open_timeout=TIMEOUT_SECONDS, max_size=None, **options) as socket:
+        with connect(
+            f"ws://127.0.0.1:{sys.argv[1]}/app/{path}",
+            proxy=None,
+            open_timeout=TIMEOUT_SECONDS,
+            max_size=None,
+            **options,
+        ) as socket:
             return [socket.recv(TIMEOUT_SECONDS), use(socket)]
     except InvalidStatus as error:
         return error.response.status_code

@@ -1,5 +1,6 @@
-//! Sends the same requests through HAProxy and through the balancer to real servers, and compares what the clients get. The
-//! servers describe the requests that reach them, so this also compares what the proxies send.
+//! Sends the same requests through HAProxy and through the balancer to real servers, and compares
+//! what the clients get. The servers describe the requests that reach them, so this also compares
+//! what the proxies send.
 
 mod proxies;
 
@@ -75,7 +76,11 @@ async fn uvicorn() {
 async fn grpc() {
     let Some(stage) = Stage::new() else { return };
     let servers = [(); 2].map(|()| server(&stage, "rpc_server PORT"));
-    let proxies = Proxies::start(&stage, Service::Grpc(servers.each_ref().map(|(_, port)| *port))).await;
+    let proxies = Proxies::start(
+        &stage,
+        Service::Grpc(servers.each_ref().map(|(_, port)| *port)),
+    )
+    .await;
     // HAProxy now and then loses a cancellation, so its outcome is no measure.
     let cancellation = Difference {
         case: "a cancellation reaches the server",

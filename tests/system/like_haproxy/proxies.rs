@@ -61,7 +61,9 @@ impl Stage {
     pub(super) fn python(&self, name: &str, command: &str) -> Process {
         let python = self.python.display().to_string();
         let before = [format!("PYTHONPATH={SCRIPTS}"), python, "-Bm".into()];
-        let args = before.into_iter().chain(command.split(' ').map(String::from));
+        let args = before
+            .into_iter()
+            .chain(command.split(' ').map(String::from));
         Process::start_program(Path::new("env"), name, self.dir.path(), args.collect())
     }
 }
@@ -102,8 +104,7 @@ impl<'a> Proxies<'a> {
         for port in &ports {
             listens(*port).await;
             writeln!(config, "  server s{port} 127.0.0.1:{port} {options}").unwrap();
-            let value =
-                json!({"address": format!("http://127.0.0.1:{port}"), "path": path, "protocol": protocol});
+            let value = json!({"address": format!("http://127.0.0.1:{port}"), "path": path, "protocol": protocol});
             put(&client, format!("services/app/{port}"), value.to_string())
                 .await
                 .unwrap();
@@ -131,7 +132,9 @@ impl<'a> Proxies<'a> {
         assert!(!ours.is_empty() && ours.keys().eq(theirs.keys()));
         let mut report = String::new();
         for ((case, ours), theirs) in ours.iter().zip(theirs.values()) {
-            let difference = differences.iter().find(|difference| difference.case == case);
+            let difference = differences
+                .iter()
+                .find(|difference| difference.case == case);
             if !difference.map_or(ours == theirs, |difference| (difference.is_right)(ours)) {
                 writeln!(report, "{case}\n  HAProxy:  {theirs}\n  balancer: {ours}").unwrap();
             }
@@ -140,7 +143,11 @@ impl<'a> Proxies<'a> {
         let unknown = differences
             .iter()
             .find(|difference| !ours.contains_key(difference.case));
-        assert_eq!(unknown.map(|difference| difference.case), None, "no such case");
+        assert_eq!(
+            unknown.map(|difference| difference.case),
+            None,
+            "no such case"
+        );
     }
 
     async fn outcomes(&self, client: &str, port: u16) -> BTreeMap<String, Value> {
@@ -182,10 +189,18 @@ async fn listens(port: u16) {
 async fn uses(stats: u16, servers: &[u16]) {
     eventually("healthy servers", || async {
         let response = reqwest::get(format!("http://127.0.0.1:{stats}/metrics")).await;
-        let metrics = response.map_err(|error| error.to_string())?.text().await.unwrap();
+        let metrics = response
+            .map_err(|error| error.to_string())?
+            .text()
+            .await
+            .unwrap();
         let is_up = |port: &u16| {
-            let is_its = |line: &&str| line.contains("backend_up{") && line.contains(&format!(":{port}\""));
-            metrics.lines().filter(is_its).any(|line| line.ends_with(" 1"))
+            let is_its =
+                |line: &&str| line.contains("backend_up{") && line.contains(&format!(":{port}\""));
+            metrics
+                .lines()
+                .filter(is_its)
+                .any(|line| line.ends_with(" 1"))
         };
         servers.iter().all(is_up).then_some(()).ok_or(metrics)
     })

@@ -11,7 +11,11 @@ PORT = sys.argv[1]
 
 
 def echo(request, context):
-    seen = [(name, value) for name, value in context.invocation_metadata() if name.startswith(("note", "x-forwarded-for"))]
+    seen = [
+        (name, value)
+        for name, value in context.invocation_metadata()
+        if name.startswith(("note", "x-forwarded-for"))
+    ]
     context.send_initial_metadata([("first", "1")])
     context.set_trailing_metadata(sorted(seen))
     return request
@@ -40,13 +44,19 @@ methods = {
     "Echo": grpc.unary_unary_rpc_method_handler(echo),
     "Fail": grpc.unary_unary_rpc_method_handler(fail),
     "Port": grpc.unary_unary_rpc_method_handler(lambda request, context: PORT.encode()),
-    "HasDeadline": grpc.unary_unary_rpc_method_handler(lambda request, context: str(context.time_remaining() < 1000).encode()),
+    "HasDeadline": grpc.unary_unary_rpc_method_handler(
+        lambda request, context: str(context.time_remaining() < 1000).encode()
+    ),
     "Count": grpc.unary_stream_rpc_method_handler(count),
     "Hang": grpc.unary_stream_rpc_method_handler(hang),
     "Join": grpc.stream_unary_rpc_method_handler(lambda requests, context: b"".join(requests)),
-    "Upper": grpc.stream_stream_rpc_method_handler(lambda requests, context: (request.upper() for request in requests)),
+    "Upper": grpc.stream_stream_rpc_method_handler(
+        lambda requests, context: (request.upper() for request in requests)
+    ),
 }
-server = grpc.server(ThreadPoolExecutor(8), [grpc.method_handlers_generic_handler("test.Peer", methods)])
+server = grpc.server(
+    ThreadPoolExecutor(8), [grpc.method_handlers_generic_handler("test.Peer", methods)]
+)
 server.add_insecure_port(f"127.0.0.1:{PORT}")
 server.start()
 server.wait_for_termination()

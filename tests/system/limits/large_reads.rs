@@ -17,8 +17,8 @@ use crate::harness::{Attacker, Cluster, Launcher, eventually_within, framed};
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const WAITING: &str = "quorate_requests_waiting_for_memory";
-/// Memory for reads, in bytes. Two single-value responses fill their lane, and two responses with all values
-/// fill the lane for lists.
+/// Memory for reads, in bytes. Two single-value responses fill their lane, and two responses with
+/// all values fill the lane for lists.
 const MEMORY: usize = 2_000_000;
 const VALUE_BYTES: usize = 800_000;
 const VALUES: usize = 3;
@@ -88,7 +88,9 @@ impl Node {
     async fn until_waiting(&self, what: &str, holds: impl Fn(f64) -> bool) {
         eventually_within(what, REQUEST_TIMEOUT, || async {
             let waiting = self.metric(WAITING).await;
-            holds(waiting).then_some(()).ok_or(format!("{waiting} wait"))
+            holds(waiting)
+                .then_some(())
+                .ok_or(format!("{waiting} wait"))
         })
         .await;
     }
@@ -135,7 +137,9 @@ impl Read {
             request = request.header(*name, *value);
         }
         let mut connection = connection.clone().ready().await.unwrap();
-        let (response, mut upload) = connection.send_request(request.body(()).unwrap(), false).unwrap();
+        let (response, mut upload) = connection
+            .send_request(request.body(()).unwrap(), false)
+            .unwrap();
         upload.send_data(self.body.clone(), true).unwrap();
         let response = timeout(REQUEST_TIMEOUT, response)
             .await
@@ -187,7 +191,8 @@ async fn lists_that_exceed_the_memory_together_all_succeed_at_the_first_attempt(
     assert_eq!((handled, node.metric(WAITING).await), (30.0, 0.0));
 }
 
-/// Two responses that are not read take all memory. So the third request only gets its response once one of them is aborted.
+/// Two responses that are not read take all memory. So the third request only gets its response
+/// once one of them is aborted.
 async fn takes_the_place_of_an_unread_one(read: Read, window_bytes: u32) {
     let node = Node::start(MEMORY).await;
     let careless = node.connect(window_bytes).await;
@@ -200,7 +205,9 @@ async fn takes_the_place_of_an_unread_one(read: Read, window_bytes: u32) {
     }
     read.succeeds(&node).await;
     let ends = unread.into_iter().map(|body| Box::pin(reset_of(body)));
-    let (reason, ..) = timeout(REQUEST_TIMEOUT, select_all(ends)).await.expect(read.path);
+    let (reason, ..) = timeout(REQUEST_TIMEOUT, select_all(ends))
+        .await
+        .expect(read.path);
     assert_eq!(reason, Some(Reason::CANCEL), "{}", read.path);
 }
 
@@ -240,7 +247,10 @@ async fn every_kind_of_large_read_waits_for_memory_and_gives_way_when_unread() {
         ),
         (Read::grpc("/etcdserverpb.KV/DeleteRange", &delete), 1000),
         (
-            Read::http("/v3/kv/range", r#"{"key":"YmlnLw==","range_end":"YmlnMA=="}"#),
+            Read::http(
+                "/v3/kv/range",
+                r#"{"key":"YmlnLw==","range_end":"YmlnMA=="}"#,
+            ),
             1000,
         ),
         (Read::http("/v1/kv/?prefix=big/", ""), 1000),
@@ -252,7 +262,10 @@ async fn every_kind_of_large_read_waits_for_memory_and_gives_way_when_unread() {
             1000,
         ),
     ];
-    join_all(reads.map(|(read, window_bytes)| takes_the_place_of_an_unread_one(read, window_bytes))).await;
+    join_all(
+        reads.map(|(read, window_bytes)| takes_the_place_of_an_unread_one(read, window_bytes)),
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -266,7 +279,8 @@ async fn a_client_that_never_reads_its_lists_stops_no_other() {
         call.end();
         unread.push(call);
     }
-    node.until_waiting("lists wait", |waiting| waiting > 400.0).await;
+    node.until_waiting("lists wait", |waiting| waiting > 400.0)
+        .await;
     is_served(&node.client, "while lists wait").await;
     let one = RangeRequest {
         key: "big/1".into(),
@@ -282,7 +296,10 @@ async fn a_client_that_never_reads_its_lists_stops_no_other() {
         .call(RANGE, framed(&list()), &[("grpc-timeout", "50m")])
         .await;
     hurried.end();
-    assert_eq!(hurried.answer().await.0, "8 etcdserver:%20too%20many%20requests");
+    assert_eq!(
+        hurried.answer().await.0,
+        "8 etcdserver:%20too%20many%20requests"
+    );
     assert!(
         node.metric(WAITING).await > 0.0,
         "the others did not have to wait for all of them"

@@ -35,7 +35,11 @@ impl Balancer {
     async fn until(&self, cluster: &Cluster, state: &str) -> Value {
         let url = format!("http://127.0.0.1:{}/stats.json", self.port + 1);
         eventually(state, || async {
-            let response = http().get(&url).send().await.map_err(|error| error.to_string())?;
+            let response = http()
+                .get(&url)
+                .send()
+                .await
+                .map_err(|error| error.to_string())?;
             let stats: Value = serde_json::from_str(&response.text().await.unwrap()).unwrap();
 
             let mut backends = stats["pools"][0]["backends"].as_array().unwrap().clone();
@@ -55,7 +59,8 @@ impl Balancer {
     }
 }
 
-/// A node that advertises the same peer URL as the only member of a cluster, and so derives the same IDs.
+/// A node that advertises the same peer URL as the only member of a cluster, and so derives the
+/// same IDs.
 fn twin_of(cluster: &Cluster) -> Cluster {
     let mut twin = Launcher::new(1)
         .peer_urls([&cluster.members[0].peer_url])
@@ -74,7 +79,10 @@ async fn a_copy_with_the_same_ids_gets_no_requests_even_while_the_served_cluster
     let mut cluster = Launcher::new(1).flags(["--bcrypt-cost=4"]).start().await;
     enable_users(&cluster).await;
     let mut twin = twin_of(&cluster);
-    let balancer = Balancer::start(&cluster, &format!("{},{}", twin.addresses(), cluster.addresses()));
+    let balancer = Balancer::start(
+        &cluster,
+        &format!("{},{}", twin.addresses(), cluster.addresses()),
+    );
     balancer.until(&cluster, "up").await;
     balancer.run("put a 1 --user root:secret").await;
 

@@ -1,4 +1,5 @@
-//! What the manual tells operators: the first cluster, its recovery, the file for browsers, and the runbooks.
+//! What the manual tells operators: the first cluster, its recovery, the file for browsers, and the
+//! runbooks.
 
 mod balancer;
 mod status;
@@ -32,7 +33,11 @@ async fn run_script(name: &str, arguments: &[&str]) -> String {
     let programs = quorate_dir();
     let mut args = vec![
         format!("--chdir={}", dir.path().display()),
-        format!("PATH={}:{}", programs.display(), std::env::var("PATH").unwrap()),
+        format!(
+            "PATH={}:{}",
+            programs.display(),
+            std::env::var("PATH").unwrap()
+        ),
         "bash".to_owned(),
         format!("{REPOSITORY}/tests/system/operating/{name}"),
         free_ports(4).to_string(),
@@ -59,7 +64,11 @@ async fn three_servers_are_set_up_as_the_manual_says() {
 
 #[tokio::test]
 async fn three_servers_are_recovered_with_a_certificate_only_root() {
-    run_script("recovery.sh", &["certificates", "restore_drill", "lost_quorum"]).await;
+    run_script(
+        "recovery.sh",
+        &["certificates", "restore_drill", "lost_quorum"],
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -117,7 +126,8 @@ fn openssl_finds_the_certificate_and_key_of_each_user_in_the_file_for_browsers()
     let dir = temporary.path();
     let read = |name: String| fs::read_to_string(dir.join(name)).unwrap();
     let users = ["root", "j.doe", "Zoë 🦀"];
-    let run = |program: &str, args: &[&str]| Command::new(program).args(args).current_dir(dir).run();
+    let run =
+        |program: &str, args: &[&str]| Command::new(program).args(args).current_dir(dir).run();
     run(QUORATE, &["certs", ".", "--user", &users.join(",")]).assert_success();
     // As in a directory of an earlier release.
     for extension in ["p12", "password"] {
@@ -132,14 +142,23 @@ fn openssl_finds_the_certificate_and_key_of_each_user_in_the_file_for_browsers()
             let mode = fs::metadata(dir.join(secret)).unwrap().permissions().mode();
             assert_eq!(mode & 0o077, 0, "{secret}");
         }
-        let open = |with: &str| run("openssl", &["pkcs12", "-nodes", "-in", &file, "-passin", with]);
+        let open = |with: &str| {
+            run(
+                "openssl",
+                &["pkcs12", "-nodes", "-in", &file, "-passin", with],
+            )
+        };
         assert!(!open("pass:").status.success());
         let opened = open(&format!("file:{password}"));
         assert!(opened.status.success(), "{opened:?}");
         let contents = String::from_utf8_lossy(&opened.stdout);
-        assert!(contents.contains(&read(format!("user-{user}.pem"))), "{contents}");
+        assert!(
+            contents.contains(&read(format!("user-{user}.pem"))),
+            "{contents}"
+        );
         // OpenSSL encodes a key in its own way.
-        let key = run("openssl", &["pkey", "-in", &format!("user-{user}-key.pem")]).assert_success();
+        let key =
+            run("openssl", &["pkey", "-in", &format!("user-{user}-key.pem")]).assert_success();
         assert!(contents.contains(&key));
         assert!(!renewed.contains(read(password).trim()));
     }
@@ -161,7 +180,10 @@ fn each_alert_links_to_its_runbook() {
     for runbook in read(RUNBOOKS).split("\n### ").skip(1) {
         let name = first_line(runbook);
         for part in ["Meaning", "Impact", "Diagnosis", "Remedy"] {
-            assert!(runbook.contains(&format!("**{part}.**")), "{name} lacks {part}");
+            assert!(
+                runbook.contains(&format!("**{part}.**")),
+                "{name} lacks {part}"
+            );
         }
         runbooks.insert(name);
     }

@@ -5,8 +5,8 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use crate::harness::{
-    Cluster, DEADLINE, Execute, Finished, Launcher, Process, System, client_command, eventually, free_ports,
-    quorate,
+    Cluster, DEADLINE, Execute, Finished, Launcher, Process, System, client_command, eventually,
+    free_ports, quorate,
 };
 
 pub(super) async fn run(endpoints: &str, line: &str) -> Finished {
@@ -25,7 +25,11 @@ async fn until_shows(endpoints: &str, line: &str, text: &str) {
 }
 
 pub(super) async fn enable_users(cluster: &Cluster) {
-    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+    for line in [
+        "user add root:secret",
+        "user grant-role root root",
+        "auth enable",
+    ] {
         run(&cluster.urls()[0], line).await.assert_success();
     }
 }
@@ -58,7 +62,13 @@ async fn assert_only_shows_status(url: &str, token: &str) {
         .send()
         .await
         .unwrap();
-    assert!(report.text().await.unwrap().contains(r#""hides_busiest":true"#));
+    assert!(
+        report
+            .text()
+            .await
+            .unwrap()
+            .contains(r#""hides_busiest":true"#)
+    );
 
     for request in [
         get("/v1/kv/a"),
@@ -95,7 +105,9 @@ async fn a_login_without_a_leader_shows_the_status_and_nothing_else() {
     run(url, "status --user root:wrong")
         .await
         .assert_failure(1, "authentication failed");
-    run(url, "status").await.assert_failure(1, "user name is empty");
+    run(url, "status")
+        .await
+        .assert_failure(1, "user name is empty");
 
     let token = diagnosis_token(url).await;
     cluster.nodes[1].start_again();

@@ -1,12 +1,13 @@
 //! Checks that what operators do has the same outcome with Quorate as with etcd.
 //!
-//! Each script in this directory follows a guide of etcd, or does what a tool does that installs it. It runs twice: with
-//! the real `etcd` and `etcdutl`, and with `quorate` under these names. The script states the outcome that both must
-//! reach: which machines serve, with which members, URLs and keys. So two equal failures do not pass. Intended
-//! differences are marked with `either` or `is_etcd`; `lib.sh` has these and the other functions.
+//! Each script in this directory follows a guide of etcd, or does what a tool does that installs
+//! it. It runs twice: with the real `etcd` and `etcdutl`, and with `quorate` under these names. The
+//! script states the outcome that both must reach: which machines serve, with which members, URLs
+//! and keys. So two equal failures do not pass. Intended differences are marked with `either` or
+//! `is_etcd`; `lib.sh` has these and the other functions.
 //!
-//! The runs on etcd check the scripts and not the product, so they are in `scripts/test nightly`. After changing a script, run
-//! `cargo nextest run --workspace procedures::on_etcd::NAME`.
+//! The runs on etcd check the scripts and not the product, so they are in `scripts/test nightly`.
+//! After changing a script, run `cargo nextest run --workspace procedures::on_etcd::NAME`.
 
 use std::{os::unix::fs::symlink, time::Duration};
 
@@ -50,7 +51,11 @@ impl Run {
         let path = std::env::var("PATH").unwrap();
         let args = vec![
             format!("--chdir={}", dir.path().display()),
-            format!("PATH={}:{}:{path}", links.display(), oracle::dir().display()),
+            format!(
+                "PATH={}:{}:{path}",
+                links.display(),
+                oracle::dir().display()
+            ),
             format!("SYSTEM={name}"),
             format!("QUORATE={QUORATE}"),
             format!("FIRST_PORT={}", free_ports(PORTS)),

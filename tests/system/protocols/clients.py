@@ -17,7 +17,9 @@ channel = grpc.insecure_channel(WEB, [("grpc.enable_http_proxy", 0), ("grpc.enab
 
 
 def ask(path, method="GET", body=None, headers=None, address=WEB):
-    with contextlib.closing(http.client.HTTPConnection(address, timeout=TIMEOUT_SECONDS)) as connection:
+    with contextlib.closing(
+        http.client.HTTPConnection(address, timeout=TIMEOUT_SECONDS)
+    ) as connection:
         connection.request(method, path, body, headers or {})
         response = connection.getresponse()
         return response.status, response.read()
@@ -49,11 +51,27 @@ def until(name, value):
 
 
 def http1_clients_reach_an_http2_service():
-    status, body = ask("/app/page", headers={"Host": "shop.test", "X-Forwarded-For": "10.0.0.1", "Connection": "x-hop", "X-Hop": "1"})
+    status, body = ask(
+        "/app/page",
+        headers={
+            "Host": "shop.test",
+            "X-Forwarded-For": "10.0.0.1",
+            "Connection": "x-hop",
+            "X-Hop": "1",
+        },
+    )
     seen = json.loads(body)
-    assert (status, seen["version"], seen["host"], seen["x-forwarded-for"]) == (200, "2", "shop.test", "127.0.0.1"), seen
+    assert (status, seen["version"], seen["host"], seen["x-forwarded-for"]) == (
+        200,
+        "2",
+        "shop.test",
+        "127.0.0.1",
+    ), seen
     assert "x-hop" not in seen, seen
-    assert [ask("/app/page", headers={"X-Long": "a" * size})[0] for size in (55_000, 65_000)] == [200, 431]
+    assert [ask("/app/page", headers={"X-Long": "a" * size})[0] for size in (55_000, 65_000)] == [
+        200,
+        431,
+    ]
     assert ask("/app/page", "HEAD") == (200, b"")
     for body in bytes(3_000_000), iter([bytes(1_000_000)] * 3):
         assert json.loads(ask("/app/page", "POST", body)[1])["size"] == 3_000_000
@@ -72,7 +90,9 @@ def a_response_that_breaks_off_does_not_look_complete():
 
 def the_response_timeout_applies_to_http2_but_not_to_grpc():
     assert ask("/slow/late", "POST")[0] == 504
-    assert list(channel.stream_stream("/test.Rpc/Echo")(iter([b"wait"]), timeout=TIMEOUT_SECONDS)) == [b"wait"]
+    assert list(
+        channel.stream_stream("/test.Rpc/Echo")(iter([b"wait"]), timeout=TIMEOUT_SECONDS)
+    ) == [b"wait"]
 
 
 def calls_of_one_connection_are_balanced_and_survive_goaway():
@@ -83,11 +103,16 @@ def calls_of_one_connection_are_balanced_and_survive_goaway():
 
 
 def paused_streams_delay_no_others():
-    paused = [channel.unary_stream("/test.Rpc/Flood")(b"", timeout=TIMEOUT_SECONDS) for _ in range(20)]
+    paused = [
+        channel.unary_stream("/test.Rpc/Flood")(b"", timeout=TIMEOUT_SECONDS) for _ in range(20)
+    ]
     for stream in paused:
         next(stream)
     messages = [bytes([number]) * 200_000 for number in range(10)]
-    assert list(channel.stream_stream("/test.Rpc/Echo")(iter(messages), timeout=TIMEOUT_SECONDS)) == messages
+    assert (
+        list(channel.stream_stream("/test.Rpc/Echo")(iter(messages), timeout=TIMEOUT_SECONDS))
+        == messages
+    )
     for stream in paused:
         stream.cancel()
 
@@ -100,7 +125,9 @@ def a_deadline_is_reported_as_such():
 
 def a_call_to_a_plain_service_is_told_the_cause():
     error = failure(lambda: channel.unary_unary("/plain/Who")(b"", timeout=TIMEOUT_SECONDS))
-    assert error.code() == grpc.StatusCode.UNIMPLEMENTED and "protocol grpc" in error.details(), error
+    assert error.code() == grpc.StatusCode.UNIMPLEMENTED and "protocol grpc" in error.details(), (
+        error
+    )
 
 
 def websockets_count_towards_the_share_of_their_client():
@@ -123,8 +150,14 @@ def the_gateway_of_the_nodes_accepts_websockets():
 
 
 def a_stream_whose_service_dies_ends_with_a_status():
-    error = failure(lambda: list(channel.stream_stream("/test.Rpc/Echo")(iter([b"die"]), timeout=TIMEOUT_SECONDS)))
-    assert error.code() == grpc.StatusCode.UNAVAILABLE and "may have been executed" in error.details(), error
+    error = failure(
+        lambda: list(
+            channel.stream_stream("/test.Rpc/Echo")(iter([b"die"]), timeout=TIMEOUT_SECONDS)
+        )
+    )
+    assert (
+        error.code() == grpc.StatusCode.UNAVAILABLE and "may have been executed" in error.details()
+    ), error
 
 
 # The node and five instances.

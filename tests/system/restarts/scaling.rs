@@ -3,7 +3,8 @@
 use super::Hosts;
 use crate::harness::{DEADLINE, Execute, Process, eventually, quorate};
 
-/// A recreated container has a new address, so each replica that a test starts gets a host of its own.
+/// A recreated container has a new address, so each replica that a test starts gets a host of its
+/// own.
 const HOSTS: u16 = 5;
 
 /// A service whose replicas share a volume. Commands go to the first replica.
@@ -53,8 +54,10 @@ impl Service {
                     &self.hosts.client(0),
                 ])
                 .run();
-            let printed = String::from_utf8([&output.stdout[..], &output.stderr[..]].concat()).unwrap();
-            let positions: Option<Vec<usize>> = texts.iter().map(|text| printed.find(text)).collect();
+            let printed =
+                String::from_utf8([&output.stdout[..], &output.stderr[..]].concat()).unwrap();
+            let positions: Option<Vec<usize>> =
+                texts.iter().map(|text| printed.find(text)).collect();
             positions.filter(|found| found.is_sorted()).ok_or(printed)
         })
         .await;
@@ -67,7 +70,8 @@ impl Service {
         format!("{:x}", response["header"]["member_id"].as_u64().unwrap())
     }
 
-    /// Removes a member. After a request with an unknown outcome, the next one may find no such member.
+    /// Removes a member. After a request with an unknown outcome, the next one may find no such
+    /// member.
     async fn remove_member(&self, id: &str) {
         let line = format!("member remove {id} --endpoints {}", self.hosts.client(0));
         eventually("the member is removed", || async {
@@ -109,7 +113,9 @@ async fn after_scaling_too_far_down_the_first_advice_restores_the_cluster() {
     let mut service = Service::new();
     service.scale(3).await;
     service.until_succeeds("put greeting hello").await;
-    service.until_status_says(&["3 voters: can lose 1 node;"]).await;
+    service
+        .until_status_says(&["3 voters: can lose 1 node;"])
+        .await;
 
     let advice = "scale it back up (`docker compose scale SERVICE=3`)";
     service.scale(2).await;
@@ -117,11 +123,18 @@ async fn after_scaling_too_far_down_the_first_advice_restores_the_cluster() {
         .until_status_says(&["2 of 3 voters respond", advice, "member remove"])
         .await;
     service.scale(1).await;
-    service.until_status_says(&["No leader", advice, "recover"]).await;
+    service
+        .until_status_says(&["No leader", advice, "recover"])
+        .await;
 
     service.scale(3).await;
-    service.until_status_says(&["3 voters: can lose 1 node;"]).await;
-    assert_eq!(service.hosts.ask(4, "get greeting").await, "greeting\nhello\n");
+    service
+        .until_status_says(&["3 voters: can lose 1 node;"])
+        .await;
+    assert_eq!(
+        service.hosts.ask(4, "get greeting").await,
+        "greeting\nhello\n"
+    );
     for replica in &service.replicas {
         let log = replica.log();
         assert!(!log.contains("membership change is blocked"), "{log}");

@@ -1,4 +1,5 @@
-//! Incomplete data is reported: interrupted restores, partial backups, unfinished migrations, and the backups of lost data.
+//! Incomplete data is reported: interrupted restores, partial backups, unfinished migrations, and
+//! the backups of lost data.
 
 use std::{fs, process::Command};
 
@@ -82,11 +83,15 @@ impl Rig {
     }
 
     async fn start_with_schedule(&self) -> Process {
-        self.start("data", &format!("{SCHEDULE} {}", self.path("backups").display()))
-            .await
+        self.start(
+            "data",
+            &format!("{SCHEDULE} {}", self.path("backups").display()),
+        )
+        .await
     }
 
-    /// Waits until these are the scheduled backups, given as what follows the cluster ID in their names.
+    /// Waits until these are the scheduled backups, given as what follows the cluster ID in their
+    /// names.
     async fn until_backups(&self, expected: &[&str]) {
         eventually("the scheduled backups", || async {
             let names = self.names("backups");
@@ -94,7 +99,9 @@ impl Rig {
                 .iter()
                 .filter_map(|name| name.strip_suffix(".db")?.rsplit('-').next());
             let found: Vec<&str> = stems.map(|stem| stem.trim_start_matches('0')).collect();
-            (found == expected).then_some(()).ok_or(format!("{names:?}"))
+            (found == expected)
+                .then_some(())
+                .ok_or(format!("{names:?}"))
         })
         .await;
     }
@@ -108,7 +115,8 @@ impl Rig {
     }
 }
 
-/// Stops a command that fills the directory `new` at each of its changes, by a kill and by a full disk.
+/// Stops a command that fills the directory `new` at each of its changes, by a kill and by a full
+/// disk.
 async fn survives_every_interruption(rig: &Rig, words: &str) {
     let mut refusals = 0;
     for fault in [Fault::Kill, Fault::Full] {
@@ -191,7 +199,10 @@ async fn no_node_starts_after_a_rejected_restore() {
     ] {
         let _ = fs::remove_dir_all(rig.path("new"));
         let rejected = rig.output(&format!("snapshot restore {arguments} --data-dir new"));
-        assert!(rejected.stderr_text().contains("no node starts"), "{rejected:?}");
+        assert!(
+            rejected.stderr_text().contains("no node starts"),
+            "{rejected:?}"
+        );
         rig.node_refuses("new", "").await;
     }
 
@@ -263,7 +274,9 @@ async fn the_target_of_an_unfinished_migration_does_not_pass_for_complete() {
     // Retrying is safe, because the changes are idempotent.
     let send = async |change: StandbyChange| {
         eventually("the change is applied", || async {
-            let sent = client.change_standby(change.to_bytes().unwrap().into()).await;
+            let sent = client
+                .change_standby(change.to_bytes().unwrap().into())
+                .await;
             sent.map(drop).map_err(|error| error.to_string())
         })
         .await
@@ -290,7 +303,10 @@ async fn the_target_of_an_unfinished_migration_does_not_pass_for_complete() {
         node.start_again();
     }
     send(copy(3)).await;
-    for words in ["snapshot save out.db", "snapshot restore out.db --data-dir new"] {
+    for words in [
+        "snapshot save out.db",
+        "snapshot restore out.db --data-dir new",
+    ] {
         rig.warns(words, "the target of an unfinished migration");
     }
 }
@@ -313,12 +329,16 @@ async fn a_cluster_that_starts_empty_keeps_the_backups_of_the_lost_one() {
     rig.run("put new 2");
     rig.until_backups(&["2", "3"]).await;
     assert_eq!(rig.status_of(&rig.scheduled("2.db")), lost);
-    assert_ne!(rig.status_of(&rig.scheduled("3.db"))["lineage"], lost["lineage"]);
+    assert_ne!(
+        rig.status_of(&rig.scheduled("3.db"))["lineage"],
+        lost["lineage"]
+    );
 }
 
 #[tokio::test]
 async fn a_cluster_whose_disk_was_put_back_keeps_the_backup_of_its_lost_writes() {
-    // With the first number, it is behind the backup when the schedule resumes. With the second, it has passed and compacted it.
+    // With the first number, it is behind the backup when the schedule resumes. With the second, it
+    // has passed and compacted it.
     for writes_unseen in [0, 2] {
         let rig = Rig::new();
         fs::create_dir(rig.path("backups")).unwrap();

@@ -71,7 +71,10 @@ async fn data_and_backups_can_be_on_a_mount_with_fixed_modes() {
     let mut node = rig.start("share/data", &schedule).await;
     rig.run("put a 1");
     let saved = rig.output("snapshot save share/out.db");
-    assert!(saved.stderr_text().contains("fixed permissions"), "{saved:?}");
+    assert!(
+        saved.stderr_text().contains("fixed permissions"),
+        "{saved:?}"
+    );
     node.until_logged("a scheduled backup is complete").await;
     node.terminate(DEADLINE).await;
 

@@ -54,7 +54,10 @@ async fn the_last_backup_before_a_rollback_or_a_wipe_stays() {
     let _node = rig.start("empty", "").await;
     rig.write_and_save("5");
     rig.write_and_save("6");
-    assert_eq!(rig.prune(), ["2.db", "2.db.keep", "4.db", "4.db.keep", "6.db"]);
+    assert_eq!(
+        rig.prune(),
+        ["2.db", "2.db.keep", "4.db", "4.db.keep", "6.db"]
+    );
 }
 
 #[tokio::test]
@@ -73,6 +76,9 @@ async fn only_another_intact_backup_supersedes_one() {
 
     rig.write_and_save("3");
     rig.run("snapshot prune --keep 2 backups/1.db backups/2.db backups/3.db");
-    assert!(rig.path("backups/1.db").exists(), "a damaged file does not count");
+    assert!(
+        rig.path("backups/1.db").exists(),
+        "a damaged file does not count"
+    );
     assert_eq!(rig.prune(), ["2.db", "3.db", "latest.db"]);
 }

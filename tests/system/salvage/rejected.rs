@@ -20,16 +20,44 @@ async fn an_invalid_value_marks_only_an_empty_directory_that_is_named_clearly() 
             "b",
             true,
         ),
-        ("snapshot restore out.db --bump-revision --data-dir c", "c", true),
-        ("snapshot restore out.db --mark-compacted --data-dir d", "d", true),
-        ("--data-dir e snapshot restore out.db --dial-timeout x", "e", true),
+        (
+            "snapshot restore out.db --bump-revision --data-dir c",
+            "c",
+            true,
+        ),
+        (
+            "snapshot restore out.db --mark-compacted --data-dir d",
+            "d",
+            true,
+        ),
+        (
+            "--data-dir e snapshot restore out.db --dial-timeout x",
+            "e",
+            true,
+        ),
         ("snapshot restore out.db --to x --name f", "f.quorate", true),
         ("snapshot restore --must-exist --data-dir g", "g", true),
         ("snapshot restore --data-dir h", "h", false),
-        ("snapshot restore out.db --to x --data-dir i --help", "i", false),
-        ("snapshot restore out.db --datadir j", "default.quorate", false),
-        ("snapshot restore out.db --data-dir=", "default.quorate", false),
-        ("snapshot restore out.db --to x --data-dir data", "data", false),
+        (
+            "snapshot restore out.db --to x --data-dir i --help",
+            "i",
+            false,
+        ),
+        (
+            "snapshot restore out.db --datadir j",
+            "default.quorate",
+            false,
+        ),
+        (
+            "snapshot restore out.db --data-dir=",
+            "default.quorate",
+            false,
+        ),
+        (
+            "snapshot restore out.db --to x --data-dir data",
+            "data",
+            false,
+        ),
     ] {
         let output = rig.output(line);
         assert_eq!(output.status.code(), Some(2), "{line}: {output:?}");
@@ -46,7 +74,9 @@ async fn an_invalid_value_marks_only_an_empty_directory_that_is_named_clearly() 
     );
     let refused = rig.output(&format!("node --data-dir a {urls}"));
     assert!(
-        refused.stderr_text().contains("contains an unfinished restore"),
+        refused
+            .stderr_text()
+            .contains("contains an unfinished restore"),
         "{refused:?}"
     );
     rig.restore("a").await;

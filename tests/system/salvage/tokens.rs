@@ -38,7 +38,9 @@ impl Rig {
     /// The HTTP status of a read with a token.
     async fn read_with(&self, token: &str) -> u16 {
         let read = reqwest::Client::new().post(format!("{}/v3/kv/range", self.client));
-        let read = read.header("authorization", token).json(&json!({"key": "YQ=="}));
+        let read = read
+            .header("authorization", token)
+            .json(&json!({"key": "YQ=="}));
         read.send().await.unwrap().status().as_u16()
     }
 }
@@ -50,9 +52,16 @@ async fn a_restored_majority_agrees_on_a_key_that_the_backup_does_not_reveal() {
     let _practice = practice.start_from(&backup, EARLIER_RELEASE).await;
     let derived = practice.token().await;
 
-    let members = format!("--initial-cluster a={},b={},c={}", a.peer, b.peer, absent.peer);
-    let flags = ["a", "b"].map(|name| format!("--name {name} {members} --initial-cluster-state new"));
-    let _nodes = tokio::join!(a.start_from(&backup, &flags[0]), b.start_from(&backup, &flags[1]));
+    let members = format!(
+        "--initial-cluster a={},b={},c={}",
+        a.peer, b.peer, absent.peer
+    );
+    let flags =
+        ["a", "b"].map(|name| format!("--name {name} {members} --initial-cluster-state new"));
+    let _nodes = tokio::join!(
+        a.start_from(&backup, &flags[0]),
+        b.start_from(&backup, &flags[1])
+    );
     assert_eq!(a.read_with(&derived).await, 401, "before the first login");
 
     let (of_a, of_b) = tokio::join!(a.token(), b.token());
@@ -79,10 +88,13 @@ async fn a_restored_cluster_replaces_its_key_once_all_members_are_upgraded() {
 
     let derived = b.token().await;
     let until_status = async |expected| {
-        eventually("the first member knows the release of the second", || async {
-            let status = a.read_with(&derived).await;
-            (status == expected).then_some(()).ok_or(status.to_string())
-        })
+        eventually(
+            "the first member knows the release of the second",
+            || async {
+                let status = a.read_with(&derived).await;
+                (status == expected).then_some(()).ok_or(status.to_string())
+            },
+        )
         .await
     };
     until_status(200).await;

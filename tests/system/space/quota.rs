@@ -36,11 +36,15 @@ async fn write(cluster: &Cluster, keys: usize, value_bytes: usize, limit: usize)
     limit
 }
 
-/// Waits until the status of each running node shows this part of the quota in use, or up to a tenth more.
+/// Waits until the status of each running node shows this part of the quota in use, or up to a
+/// tenth more.
 async fn until_all_use(cluster: &Cluster, percent: i64) {
     for node in cluster.running() {
         eventually("the use of the quota", || async {
-            let status = cluster.client().status(&cluster.members[node].client_url).await;
+            let status = cluster
+                .client()
+                .status(&cluster.members[node].client_url)
+                .await;
             let status = status.map_err(|error| error.to_string())?;
             let used = status.db_size_in_use * 100 / status.db_size_quota;
             (percent..=percent + 10)
@@ -116,7 +120,9 @@ async fn an_older_store_gets_its_allowance_once() {
     assert_eq!(write(&cluster, BATCH, 1, 2_000).await, 2_000);
 
     // Neither new members, nor a restart, nor another leader change what is counted.
-    cluster.nodes[1..].iter_mut().for_each(|node| node.start_again());
+    cluster.nodes[1..]
+        .iter_mut()
+        .for_each(|node| node.start_again());
     cluster.ready().await;
     until_allowance_is_saved(&cluster, |bytes| bytes > 0).await;
     until_all_use(&cluster, 70).await;
@@ -133,7 +139,10 @@ async fn an_older_store_gets_its_allowance_once() {
     })
     .await;
     let written = 2_000 + write(&cluster, BATCH, 1, 20_000).await;
-    assert!(written.abs_diff(QUOTA / 2 / REVISION_BYTES) <= BATCH, "{written}");
+    assert!(
+        written.abs_diff(QUOTA / 2 / REVISION_BYTES) <= BATCH,
+        "{written}"
+    );
     until_all_use(&cluster, 100).await;
 
     delete_and_compact(&cluster, "/k/").await;

@@ -14,14 +14,19 @@ enum Filler {
     OtherProgram,
 }
 
-/// Writes up to `limit` values. Every eighth will be kept, so that no file can be deleted without copying. Returns how many those are.
+/// Writes up to `limit` values. Every eighth will be kept, so that no file can be deleted without
+/// copying. Returns how many those are.
 async fn write(cluster: &Cluster, limit: usize) -> usize {
     let client = cluster.client();
     for number in 0..limit {
         let prefix = if number % 8 == 0 { "kept" } else { "old" };
         let mut value = vec![0_u8; VALUE_BYTES];
         rand::fill(&mut value[..]);
-        if !has_fit(client.put(put_request(format!("{prefix}/{number}"), value)).await) {
+        if !has_fit(
+            client
+                .put(put_request(format!("{prefix}/{number}"), value))
+                .await,
+        ) {
             return number.div_ceil(8);
         }
     }
@@ -29,7 +34,8 @@ async fn write(cluster: &Cluster, limit: usize) -> usize {
 }
 
 async fn diagnose(cluster: &Cluster) {
-    // The alarm ends for a moment when the leader changes, and a start frees the next segment of the log for a moment.
+    // The alarm ends for a moment when the leader changes, and a start frees the next segment of
+    // the log for a moment.
     for (line, expected) in [
         ("put more 1", "space exceeded"),
         ("status", "is nearly full"),
@@ -95,7 +101,9 @@ async fn follow_the_runbook(nodes: usize, filler: Filler) {
     diagnose(&cluster).await;
 
     // The other program has been stopped: it would take the reserve, which these steps release.
-    run_client(&cluster, "snapshot save backup.db").await.unwrap();
+    run_client(&cluster, "snapshot save backup.db")
+        .await
+        .unwrap();
     delete_and_compact(&cluster, "old/").await;
     run_client(&cluster, "defrag --cluster").await.unwrap();
     until_stores_are_below(&cluster, kept * VALUE_BYTES + (2 << 20)).await;

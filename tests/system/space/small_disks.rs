@@ -23,7 +23,8 @@ pub(super) struct SmallDisks {
 }
 
 impl SmallDisks {
-    /// Mounts them at the data directories of nodes that have not started yet; `None` if this machine cannot.
+    /// Mounts them at the data directories of nodes that have not started yet; `None` if this
+    /// machine cannot.
     pub(super) fn mount(cluster: &mut Cluster, mib: u64) -> Option<SmallDisks> {
         let is_root = rustix::process::geteuid().is_root();
         let script = format!(
@@ -32,14 +33,22 @@ impl SmallDisks {
         let dirs = || cluster.members.iter().map(|member| &member.data_dir);
         let mut unshare = Command::new("unshare");
         unshare.args((!is_root).then_some("--map-root-user"));
-        unshare.args(["--mount", "sh", "-ec", &script, "sh"]).args(dirs());
-        let mut holder = unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().ok();
+        unshare
+            .args(["--mount", "sh", "-ec", &script, "sh"])
+            .args(dirs());
+        let mut holder = unshare
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .ok();
         let output = holder.as_mut().and_then(|holder| holder.stdout.take());
         let need = Need {
             what: "a mount namespace",
             cure: "run as root, or allow user namespaces",
         };
-        if !need.is_met(output.is_some_and(|output| BufReader::new(output).lines().next().is_some())) {
+        if !need
+            .is_met(output.is_some_and(|output| BufReader::new(output).lines().next().is_some()))
+        {
             return None;
         }
         let holder = holder?;

@@ -1,6 +1,8 @@
-//! The fields in the output of `-w json`. Those of `status`, `cluster autopilot` and `history` are in `reports`.
+//! The fields in the output of `-w json`. Those of `status`, `cluster autopilot` and `history` are
+//! in `reports`.
 //!
-//! As in etcdctl, fields that are zero are omitted. So the commands are chosen to give every field a value.
+//! As in etcdctl, fields that are zero are omitted. So the commands are chosen to give every field
+//! a value.
 
 use quorate_surface::{Entries, Kind, check};
 use serde_json::{Value, json};
@@ -9,7 +11,8 @@ use super::fields;
 use super::servers::{Node, WITH_ARCHIVE, free_address};
 use crate::harness::DEADLINE;
 
-/// Commands, each with its arguments. They run in this order, and each finds what the previous ones have left.
+/// Commands, each with its arguments. They run in this order, and each finds what the previous ones
+/// have left.
 type Commands<'a> = &'a [(&'a str, &'a str)];
 
 const KEYS: Commands<'static> = &[
@@ -24,7 +27,8 @@ const KEYS: Commands<'static> = &[
     ("lease keep-alive", "{id} --once"),
     ("del", "b --prev-kv"),
 ];
-const TRANSACTION: &str = "\nput a 3 --prev-kv --ignore-lease\nget a z --limit 1\ndel c --prev-kv\n";
+const TRANSACTION: &str =
+    "\nput a 3 --prev-kv --ignore-lease\nget a z --limit 1\ndel c --prev-kv\n";
 const MAINTENANCE: Commands<'static> = &[
     ("lease revoke", "{id}"),
     ("compact", "2"),
@@ -36,12 +40,27 @@ const MAINTENANCE: Commands<'static> = &[
     ("check perf", "--duration 100ms"),
     ("bench put", "--total 2 --clients 1 --conns 1"),
     ("bench create", "--total 2 --clients 1 --conns 1"),
-    ("bench update", "--total 2 --clients 1 --conns 1 --key-count 2"),
+    (
+        "bench update",
+        "--total 2 --clients 1 --conns 1 --key-count 2",
+    ),
     ("bench lock", "--total 2 --clients 1 --conns 1"),
-    ("bench range", "--total 2 --clients 1 --conns 1 --key-count 2"),
-    ("bench mixed", "--total 2 --clients 1 --conns 1 --key-count 2"),
-    ("bench watch", "--total 2 --writers 1 --watchers 1 --conns 1"),
-    ("bench lease", "--total 2 --keepalives 2 --clients 1 --conns 1"),
+    (
+        "bench range",
+        "--total 2 --clients 1 --conns 1 --key-count 2",
+    ),
+    (
+        "bench mixed",
+        "--total 2 --clients 1 --conns 1 --key-count 2",
+    ),
+    (
+        "bench watch",
+        "--total 2 --writers 1 --watchers 1 --conns 1",
+    ),
+    (
+        "bench lease",
+        "--total 2 --keepalives 2 --clients 1 --conns 1",
+    ),
     ("bench kube", "create --pods 2 --clients 1 --conns 1"),
     ("bench kube", "list --pods 2 --conns 1"),
     ("bench kube", "compact --pods 2 --conns 1"),
@@ -92,7 +111,8 @@ impl Observer {
         }
     }
 
-    /// Commands that keep running. They all do until the last one has printed something, which needs a leader of the election.
+    /// Commands that keep running. They all do until the last one has printed something, which
+    /// needs a leader of the election.
     async fn run_lasting(&mut self, deleted_at: &Value) {
         let mut running = Vec::new();
         for (command, arguments) in [
@@ -115,7 +135,9 @@ impl Observer {
             json!({"keys": [{"key": {"base64": "AQ=="}, "value": {"base64": value}}]}).to_string()
         };
         self.run("import", "- --yes", &file("/w==")).await;
-        let imported = self.run("import", "- --yes", &file(&fields::long_value())).await;
+        let imported = self
+            .run("import", "- --yes", &file(&fields::long_value()))
+            .await;
         let revision = &imported["revision"];
         self.run("undo", &format!("{revision} --yes"), "").await;
         self.run("revert", &format!("\x01 --to {revision} --yes"), "")
@@ -133,7 +155,9 @@ impl Observer {
 
     async fn change_members(&mut self) {
         let urls = format!("--peer-urls http://{}", free_address());
-        let added = self.run("member add", &format!("new --learner {urls}"), "").await;
+        let added = self
+            .run("member add", &format!("new --learner {urls}"), "")
+            .await;
         let update = format!("{{id}} {urls}");
         let commands = [
             ("member list", ""),
@@ -149,10 +173,12 @@ impl Observer {
     async fn salvage(&mut self) {
         self.node.server.process.terminate(DEADLINE).await;
         let run = self.node.client("salvage data --to salvaged.db -w json");
-        self.entries.extend(fields::of("salvage", &run.json().await));
+        self.entries
+            .extend(fields::of("salvage", &run.json().await));
     }
 
-    /// Fields that only some endpoints have: those that are missing, are learners, or have an alarm.
+    /// Fields that only some endpoints have: those that are missing, are learners, or have an
+    /// alarm.
     async fn ask_unusual_endpoints(&mut self) {
         let nobody = format!("--endpoints {} --dial-timeout 10ms", free_address());
         for command in ["endpoint status", "endpoint health", "endpoint hashkv"] {

@@ -13,8 +13,9 @@ use super::program::{self, Run};
 use super::servers::{Node, WITH_ARCHIVE, free_address};
 use crate::harness::DEADLINE;
 
-/// Cases, each with a command line. `{node}` is the address of a node, `{nobody}` one that refuses connections, and `{late}`
-/// that of a server whose requests time out. `{archive}` and `{standby}` belong to the node.
+/// Cases, each with a command line. `{node}` is the address of a node, `{nobody}` one that refuses
+/// connections, and `{late}` that of a server whose requests time out. `{archive}` and `{standby}`
+/// belong to the node.
 const CASES: &[(&str, &str)] = &[
     ("put: done", "put a 1"),
     ("get: found", "get a"),
@@ -33,9 +34,15 @@ const CASES: &[(&str, &str)] = &[
     ("defrag: timeout", "defrag --endpoints {late}"),
     ("put: outcome unknown", "put a 1 --endpoints {late}"),
     ("lease timetolive: no such lease", "lease timetolive 7"),
-    ("lease keep-alive: no such lease", "lease keep-alive 7 --once"),
+    (
+        "lease keep-alive: no such lease",
+        "lease keep-alive 7 --once",
+    ),
     ("lease revoke: no such lease", "lease revoke 7"),
-    ("lock: its command exits with 42", "lock name -- sh -c 'exit 42'"),
+    (
+        "lock: its command exits with 42",
+        "lock name -- sh -c 'exit 42'",
+    ),
     (
         "announce: its command exits with 42",
         "announce name --address {nobody} -- sh -c 'exit 42'",
@@ -63,9 +70,15 @@ const CASES: &[(&str, &str)] = &[
     ("import: done", "import keys.json --yes"),
     ("import: no such file", "import missing.json --yes"),
     ("archive list: done", "archive list {archive}"),
-    ("archive list: no archive there", "archive list {archive}-missing"),
+    (
+        "archive list: no archive there",
+        "archive list {archive}-missing",
+    ),
     ("archive list: invalid URL", "archive list invalid"),
-    ("archive verify: can be restored", "archive verify {archive}"),
+    (
+        "archive verify: can be restored",
+        "archive verify {archive}",
+    ),
     (
         "archive verify: no archive there",
         "archive verify {archive}-missing",
@@ -91,7 +104,10 @@ const CASES: &[(&str, &str)] = &[
         "services: no endpoint reachable",
         "services --endpoints {nobody} --dial-timeout 10ms",
     ),
-    ("health: healthy", "health http://{node}/version --timeout 60"),
+    (
+        "health: healthy",
+        "health http://{node}/version --timeout 60",
+    ),
     ("health: not reachable", "health http://{nobody}/readyz"),
     ("node: unknown flag", "node --unknown"),
     (
@@ -145,8 +161,8 @@ fn write_run(dir: &Path, revisions: &[u64]) {
     fs::write(dir.join("settings.json"), settings).unwrap();
 }
 
-/// Starts a server that says of every request that it has timed out. A silent one would need a short timeout in the client,
-/// which an overloaded machine can reach before the request is sent.
+/// Starts a server that says of every request that it has timed out. A silent one would need a
+/// short timeout in the client, which an overloaded machine can reach before the request is sent.
 async fn late_server() -> String {
     let listener = TcpListener::bind(free_address()).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -159,7 +175,9 @@ async fn late_server() -> String {
 }
 
 async fn time_out(stream: TcpStream) -> Result<(), h2::Error> {
-    let mut connection = h2::server::Builder::new().handshake::<_, Bytes>(stream).await?;
+    let mut connection = h2::server::Builder::new()
+        .handshake::<_, Bytes>(stream)
+        .await?;
     // Dropping a request would reset its stream.
     let mut requests = Vec::new();
     while let Some((request, mut respond)) = connection.accept().await.transpose()? {
@@ -220,6 +238,12 @@ async fn exit_codes_remain() {
     entries.insert(format!("node: SIGTERM -> {}", status.code().unwrap_or(-1)));
     entries.insert(entry("salvage: whole", node.client("salvage data --to whole.db")).await);
     fs::remove_dir_all(node.dir().join("data/wal")).unwrap();
-    entries.insert(entry("salvage: partial", node.client("salvage data --to partial.db")).await);
+    entries.insert(
+        entry(
+            "salvage: partial",
+            node.client("salvage data --to partial.db"),
+        )
+        .await,
+    );
     check(Kind::ExitCodes, &entries).unwrap();
 }

@@ -5,7 +5,8 @@ use serde_json::Value;
 
 use crate::harness::eventually;
 
-/// Objects whose keys are data: the addresses of backends, the errors that a benchmark has met, and the IDs of members.
+/// Objects whose keys are data: the addresses of backends, the errors that a benchmark has met, and
+/// the IDs of members.
 const MAPS: [&str; 3] = [" .pools[].names", " .errors", " .evidence"];
 /// No test can provoke this field, but an overloaded machine can.
 const BY_CHANCE: &str = " .decisions[].error";
@@ -41,7 +42,8 @@ fn add(entries: &mut Entries, path: &str, json: &Value) {
     }
 }
 
-/// The entries for the first JSON from `ask` that has all `awaited` fields. These are fields that appear only after some event.
+/// The entries for the first JSON from `ask` that has all `awaited` fields. These are fields that
+/// appear only after some event.
 pub(super) async fn once_there(
     source: &str,
     awaited: &[&str],

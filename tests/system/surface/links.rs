@@ -1,4 +1,5 @@
-//! What the program does under other names, and the flags of etcd that it handles before clap sees them.
+//! What the program does under other names, and the flags of etcd that it handles before clap sees
+//! them.
 
 use std::os::unix::fs::symlink;
 

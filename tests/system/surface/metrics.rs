@@ -1,4 +1,5 @@
-//! The names, types and labels of metrics: those of releases remain, and the reference has them all.
+//! The names, types and labels of metrics: those of releases remain, and the reference has them
+//! all.
 
 use quorate_surface::{Entries, Kind, check};
 use regex::Regex;
@@ -6,7 +7,8 @@ use regex::Regex;
 use super::servers::{Node, Server};
 use crate::harness::eventually;
 
-/// Metrics that a node has only after some event, first while it has a learner, and then when that is dead.
+/// Metrics that a node has only after some event, first while it has a learner, and then when that
+/// is dead.
 const WITH_LEARNER: [&str; 6] = [
     "etcd_disk_backend_commit_duration_seconds histogram",
     "etcd_disk_backend_snapshot_duration_seconds histogram",
@@ -41,7 +43,8 @@ fn parse(server: &str, page: &str) -> Entries {
     entries
 }
 
-/// Checks that a server reports each metric as the reference describes it, which is generated from the sources.
+/// Checks that a server reports each metric as the reference describes it, which is generated from
+/// the sources.
 fn check_reference(page: &str) {
     let reference = include_str!("../../../docs/reference/metrics.md");
     let row = |name: &str| {
@@ -51,7 +54,9 @@ fn check_reference(page: &str) {
     for entry in parse("", page) {
         let (name, expected) = match entry.trim().split_once([' ', '{']).unwrap() {
             (_, "le}") => continue,
-            (name, label) if label.ends_with('}') => (name, format!("`{}`", label.trim_end_matches('}'))),
+            (name, label) if label.ends_with('}') => {
+                (name, format!("`{}`", label.trim_end_matches('}')))
+            }
             (name, kind) => {
                 assert!(
                     page.contains(&format!("# HELP {name} ")),
@@ -90,7 +95,10 @@ async fn metrics_remain() {
     let node = Node::start("--metrics extensive --reap-after 5s --backup-dir {dir}").await;
     let learner = node.learner().await;
     for command in ["put a 1", "lease grant 60", "snapshot save backup"] {
-        assert!(node.client(command).output().await.status.success(), "{command}");
+        assert!(
+            node.client(command).output().await.status.success(),
+            "{command}"
+        );
     }
     let mut entries = once_there(&node.server, &WITH_LEARNER).await;
     drop(learner);

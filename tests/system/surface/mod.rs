@@ -1,7 +1,9 @@
-//! Observes what the real program offers, and checks it against the listings: see tests/surface/README.md.
+//! Observes what the real program offers, and checks it against the listings: see
+//! tests/surface/README.md.
 //!
-//! The tables here only say what is tried. What is promised is in the listings, so removing a row fails the test as well.
-//! So does an entry that is not listed: what appears only after an event must be provoked and awaited.
+//! The tables here only say what is tried. What is promised is in the listings, so removing a row
+//! fails the test as well. So does an entry that is not listed: what appears only after an event
+//! must be provoked and awaited.
 
 mod command_fields;
 mod exit_codes;

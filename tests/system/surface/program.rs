@@ -81,7 +81,10 @@ impl Run {
     pub(super) async fn json(self) -> Value {
         let command = format!("{:?}", self.command.as_std());
         let text = self.text().await;
-        let of_a_line = || text.lines().find_map(|line| serde_json::from_str(line).ok());
+        let of_a_line = || {
+            text.lines()
+                .find_map(|line| serde_json::from_str(line).ok())
+        };
         let json = serde_json::from_str(&text).ok().or_else(of_a_line);
         json.unwrap_or_else(|| panic!("prints no JSON: {command}\n{text}"))
     }

@@ -1,4 +1,5 @@
-//! The fields in the reports about a cluster, over HTTP and from the commands. Many appear only when something is wrong.
+//! The fields in the reports about a cluster, over HTTP and from the commands. Many appear only
+//! when something is wrong.
 
 use quorate_surface::{Entries, Kind, check};
 use serde_json::json;
@@ -6,7 +7,8 @@ use serde_json::json;
 use super::fields;
 use super::servers::{Node, WITH_ARCHIVE};
 
-/// The route of a report, and the command that prints it. Entries omit the query, and arguments from the first quoted one on.
+/// The route of a report, and the command that prints it. Entries omit the query, and arguments
+/// from the first quoted one on.
 type Report = (&'static str, &'static str);
 
 const STATUS: Report = ("/v1/cluster", "status");
@@ -17,7 +19,12 @@ const HISTORY: Report = (
 );
 
 /// The fields of a report, once it has the awaited ones. Keeps writing meanwhile if `is_busy`.
-async fn observe(node: &Node, (route, command): Report, awaited: &[&str], is_busy: bool) -> Entries {
+async fn observe(
+    node: &Node,
+    (route, command): Report,
+    awaited: &[&str],
+    is_busy: bool,
+) -> Entries {
     let write = async || {
         if is_busy {
             node.put("busy/key", "value").await;
@@ -78,12 +85,24 @@ async fn with_everything_wrong() -> Entries {
 }
 
 async fn of_autopilot(flags: &str, awaited: &str) -> Entries {
-    observe(&with_dead_learner(flags).await, AUTOPILOT, &[awaited], false).await
+    observe(
+        &with_dead_learner(flags).await,
+        AUTOPILOT,
+        &[awaited],
+        false,
+    )
+    .await
 }
 
 async fn of_archive_and_standby() -> Entries {
     let primary = Node::start(WITH_ARCHIVE).await;
-    let mut entries = observe(&primary, STATUS, &[".archive.timelines[].ranges[].first"], false).await;
+    let mut entries = observe(
+        &primary,
+        STATUS,
+        &[".archive.timelines[].ranges[].first"],
+        false,
+    )
+    .await;
     entries.extend(observe(&primary.standby().await, STATUS, &[".standby.state"], false).await);
     entries
 }
@@ -93,7 +112,11 @@ async fn of_history() -> Entries {
     let node = Node::start("--bcrypt-cost 4").await;
     for _ in 0..3 {
         let put = json!({"key": "/w==", "value": fields::long_value()});
-        let post = node.server.http.post(node.server.url("/v3/kv/put")).json(&put);
+        let post = node
+            .server
+            .http
+            .post(node.server.url("/v3/kv/put"))
+            .json(&put);
         let response = post.header("x-forwarded-for", "192.0.2.1").send().await;
         response.unwrap().error_for_status().unwrap();
     }

@@ -8,8 +8,9 @@ use super::servers::{Node, Server};
 use super::{fields, rpc};
 use crate::harness::eventually;
 
-/// Requests, each as method, target and body. They are sent in this order. `{name}` stands for this field of an earlier
-/// response, `{long}` for a long value, and headers can follow in further lines.
+/// Requests, each as method, target and body. They are sent in this order. `{name}` stands for this
+/// field of an earlier response, `{long}` for a long value, and headers can follow in further
+/// lines.
 type Requests = &'static [&'static str];
 
 pub(super) const REST: Requests = &[
@@ -65,7 +66,8 @@ pub(super) const REST: Requests = &[
     "POST /v1/undo?revision={revision}&all_parts&part_of=1",
     r#"POST /v1/import?restore&part_of=1&before=z&dry_run {"keys": [{"key": "e", "value": "1"}], "leases": [{"key": "e", "lease": 7}]}"#,
 ];
-/// Whether a path of the gateway exists is seen in `rpc`. These are for the fields of some responses.
+/// Whether a path of the gateway exists is seen in `rpc`. These are for the fields of some
+/// responses.
 pub(super) const GATEWAY: Requests = &[
     r#"POST /v3/kv/put {"key": "YQ==", "value": "YQ==", "lease": 7}"#,
     r#"POST /v3/kv/put {"key": "YQ==", "value": "YQ==", "lease": 7, "prev_kv": true}"#,
@@ -186,7 +188,8 @@ impl Observer {
             }
             let source = format!("{name} {method} {path} -> {status}");
             let json = json_of(response).await;
-            // The fields of the cluster report depend on the cluster's state. `reports` waits for each of them.
+            // The fields of the cluster report depend on the cluster's state. `reports` waits for
+            // each of them.
             if path != "/v1/cluster" {
                 self.fields.extend(fields::of(&source, &json));
             }
@@ -210,7 +213,13 @@ impl Observer {
         let mut response = send(server, "GET", "/v1/kv/?prefix=&watch&prev&rev=1", "", "").await;
         let mut received = Vec::new();
         loop {
-            received.extend(response.chunk().await.unwrap().expect("a watch does not end"));
+            received.extend(
+                response
+                    .chunk()
+                    .await
+                    .unwrap()
+                    .expect("a watch does not end"),
+            );
             while let Some(end) = received.iter().position(|byte| *byte == b'\n') {
                 let line = Vec::from_iter(received.drain(..=end));
                 let Some(data) = line.strip_prefix(b"data:") else {
@@ -249,11 +258,15 @@ async fn send(server: &Server, method: &str, target: &str, headers: &str, body: 
         "application/x-www-form-urlencoded"
     };
     eventually(target, || async {
-        let mut request = server.http.request(method.parse().unwrap(), server.url(target));
+        let mut request = server
+            .http
+            .request(method.parse().unwrap(), server.url(target));
         for (name, value) in headers.lines().filter_map(|line| line.split_once(": ")) {
             request = request.header(name, value);
         }
-        let request = request.header(header::CONTENT_TYPE, kind).body(body.to_owned());
+        let request = request
+            .header(header::CONTENT_TYPE, kind)
+            .body(body.to_owned());
         let response = request.send().await.unwrap();
         // A server on an overloaded machine rightly says that it is not ready.
         if method == "GET" && response.status() == StatusCode::SERVICE_UNAVAILABLE {
@@ -265,7 +278,8 @@ async fn send(server: &Server, method: &str, target: &str, headers: &str, body: 
     .await
 }
 
-/// Null if the response is something else. Its body is not read then, because it may be a stream without end.
+/// Null if the response is something else. Its body is not read then, because it may be a stream
+/// without end.
 async fn json_of(response: Response) -> Value {
     let kind = response.headers().get(header::CONTENT_TYPE);
     if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/json")) {
@@ -286,7 +300,8 @@ async fn routes_and_their_fields_remain() {
         .get_once_there(&node.server, "/v1/cluster/revisions", &["[].revision"])
         .await;
     observer.watch(&node.server).await;
-    // A node counts requests only while its usage is being polled, so each poll needs a new request.
+    // A node counts requests only while its usage is being polled, so each poll needs a new
+    // request.
     let usage = async || {
         send(&node.server, "GET", "/v1/kv/b/c", "", "").await;
         node.server.json("/v1/cluster/usage").await
@@ -302,7 +317,9 @@ async fn routes_and_their_fields_remain() {
         .fields
         .extend(fields::once_there(&route, &awaited, usage).await);
     observer.routes.extend(rpc::methods(&node.server).await);
-    observer.routes.extend(rpc::gateway_paths(&node.server).await);
+    observer
+        .routes
+        .extend(rpc::gateway_paths(&node.server).await);
 
     let (web, balancer) = node.web_and_balancer().await;
     observer.send_all(&web, WEB).await;
@@ -311,7 +328,9 @@ async fn routes_and_their_fields_remain() {
         ".pools[].backends[].last_check.good",
         ".pools[].rejected_announcements.causes[].reason",
     ];
-    observer.get_once_there(&balancer, "/stats.json", &awaited).await;
+    observer
+        .get_once_there(&balancer, "/stats.json", &awaited)
+        .await;
     observer.send_all(&balancer, BALANCER).await;
 
     check(Kind::Routes, &observer.routes).unwrap();

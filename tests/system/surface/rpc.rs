@@ -1,6 +1,7 @@
 //! The gRPC methods that a node serves, directly and through the JSON gateway.
 //!
-//! The requests cannot be decoded. So they change nothing, and only a method that exists complains about them.
+//! The requests cannot be decoded. So they change nothing, and only a method that exists complains
+//! about them.
 
 use bytes::Bytes;
 use http::{Request, StatusCode};
@@ -10,7 +11,10 @@ use tokio::net::TcpStream;
 
 use super::servers::Server;
 
-const HEALTH: [&str; 2] = ["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
+const HEALTH: [&str; 2] = [
+    "/grpc.health.v1.Health/Check",
+    "/grpc.health.v1.Health/Watch",
+];
 /// A frame of gRPC with one byte, which is no message.
 const INVALID: &[u8] = &[0, 0, 0, 0, 1, 0xff];
 const UNIMPLEMENTED: &str = "12";
@@ -35,7 +39,9 @@ async fn serves_method(node: &Server, path: &str) -> bool {
     tokio::spawn(connection);
     let request = Request::post(node.url(path)).header("content-type", "application/grpc");
     let mut client = client.ready().await.unwrap();
-    let (response, mut body) = client.send_request(request.body(()).unwrap(), false).unwrap();
+    let (response, mut body) = client
+        .send_request(request.body(()).unwrap(), false)
+        .unwrap();
     body.send_data(Bytes::from_static(INVALID), true).unwrap();
     let response = response.await.unwrap();
     // A stream has its status at the end.

@@ -1,4 +1,5 @@
-//! The servers that are observed. Every cluster has a single voter, so that no election can change what is seen.
+//! The servers that are observed. Every cluster has a single voter, so that no election can change
+//! what is seen.
 
 use std::path::Path;
 
@@ -104,7 +105,10 @@ impl Node {
     }
 
     pub(super) async fn put(&self, key: &str, value: &str) {
-        let put = self.server.http.put(self.server.url(&format!("/v1/kv/{key}")));
+        let put = self
+            .server
+            .http
+            .put(self.server.url(&format!("/v1/kv/{key}")));
         success(put.body(value.to_owned()).send().await).unwrap();
     }
 
@@ -112,7 +116,10 @@ impl Node {
     pub(super) async fn raise_alarm(&self) {
         let id = self.client("member list -w json").json().await["members"][0]["ID"].to_string();
         let alarm = json!({"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": id});
-        let post = self.server.http.post(self.server.url("/v3/maintenance/alarm"));
+        let post = self
+            .server
+            .http
+            .post(self.server.url("/v3/maintenance/alarm"));
         success(post.json(&alarm).send().await).unwrap();
     }
 
@@ -142,20 +149,24 @@ impl Node {
     async fn reports(&self, field: &str, is_met: impl Fn(&Value) -> bool) {
         eventually(field, || async {
             let report = &self.server.json("/v1/cluster").await?[field];
-            is_met(report).then_some(()).ok_or_else(|| report.to_string())
+            is_met(report)
+                .then_some(())
+                .ok_or_else(|| report.to_string())
         })
         .await;
     }
 
-    /// Starts a web app, and a balancer that knows it twice: as the web app, and as a service with a path.
-    /// The address of the balancer is that of its statistics.
+    /// Starts a web app, and a balancer that knows it twice: as the web app, and as a service with
+    /// a path. The address of the balancer is that of its statistics.
     pub(super) async fn web_and_balancer(&self) -> (Server, Server) {
         let [web, kv, http, stats] = [(); 4].map(|()| free_address());
         let node = &self.server.address;
-        let service = json!({"address": format!("http://{web}"), "host": "any", "path": ["/extra"]});
+        let service =
+            json!({"address": format!("http://{web}"), "host": "any", "path": ["/extra"]});
         self.put("services/extra/1", &service.to_string()).await;
         self.put("services/extra/rejected", "invalid").await;
-        let of_web = format!("web --listen {web} --endpoints {node} --console http://{node}/console/");
+        let of_web =
+            format!("web --listen {web} --endpoints {node} --console http://{node}/console/");
         let of_balancer = format!(
             "balancer --seed {node} --web-seed {web} --web-routes --check-timeout 60s \
              --listen-client {kv} --listen-http {http} --listen-stats {stats}"

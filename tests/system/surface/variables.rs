@@ -45,18 +45,23 @@ async fn set_for_commands(node: &Node) -> Entries {
     fs::write(node.dir().join("script"), WRITE_ENVIRONMENT).unwrap();
     node.put("a", "1").await;
     let _lock = node.client("lock name -- sh script lock").start().await;
-    let _watch = node.client("watch a --rev 1 -- sh script watch").start().await;
+    let _watch = node
+        .client("watch a --rev 1 -- sh script watch")
+        .start()
+        .await;
     let mut entries = Entries::new();
     for command in ["lock", "watch", "backup"] {
-        let read =
-            || async { fs::read_to_string(node.dir().join(command)).map_err(|error| error.to_string()) };
+        let read = || async {
+            fs::read_to_string(node.dir().join(command)).map_err(|error| error.to_string())
+        };
         let environment = eventually(&format!("the command of {command}"), read).await;
         let names = environment
             .lines()
             .filter_map(|line| Some(line.split_once('=')?.0));
         // The others are inherited.
         let is_own = |name: &&str| {
-            name.contains(&format!("_{}", command.to_uppercase())) && std::env::var_os(name).is_none()
+            name.contains(&format!("_{}", command.to_uppercase()))
+                && std::env::var_os(name).is_none()
         };
         entries.extend(
             names
@@ -75,11 +80,15 @@ async fn for_traces(node: &Node) -> Entries {
     for (server, flags) in [
         (
             "node",
-            format!("--data-dir other --listen-client-urls http://{used} --listen-peer-urls http://{free}"),
+            format!(
+                "--data-dir other --listen-client-urls http://{used} --listen-peer-urls http://{free}"
+            ),
         ),
         (
             "balancer",
-            format!("--seed {used} --listen-client {used} --listen-http {used} --listen-stats {used}"),
+            format!(
+                "--seed {used} --listen-client {used} --listen-http {used} --listen-stats {used}"
+            ),
         ),
         ("web", format!("--endpoints {used} --listen {used}")),
     ] {
@@ -115,7 +124,12 @@ async fn for_settings_of_traces(node: &Node) -> Entries {
             .client(&format!("web --endpoints {used} --listen {used}"))
             .variable("OTEL_EXPORTER_OTLP_ENDPOINT", &format!("https://{used}"))
             .variable("OTEL_TRACES_SAMPLER", "traceidratio");
-        if run.variable(&name, "invalid").text().await.contains(setting) {
+        if run
+            .variable(&name, "invalid")
+            .text()
+            .await
+            .contains(setting)
+        {
             entries.insert(format!("{name} is read by web"));
         }
     }
@@ -138,7 +152,12 @@ async fn with_complaints(node: &Node) -> Entries {
     let with_tls = format!("a --endpoints https://{}", node.server.address);
     let mut entries = Entries::new();
     for (name, command, arguments, complaint) in [
-        ("QUORATE_IDENTITY", "snapshot status", "encrypted", "No such file"),
+        (
+            "QUORATE_IDENTITY",
+            "snapshot status",
+            "encrypted",
+            "No such file",
+        ),
         ("QUORATE_READ_MEMORY_BYTES", "node", &of_node, INVALID),
         ("SSL_CERT_FILE", "get", &with_tls, INVALID),
     ] {
@@ -220,7 +239,8 @@ async fn for_worker_threads(node: &Node) -> Entries {
 
 #[tokio::test]
 async fn other_variables_remain() {
-    let backups = "--backup-dir {dir} --backup-interval 2s --backup-command 'sh {dir}/script {dir}/backup'";
+    let backups =
+        "--backup-dir {dir} --backup-interval 2s --backup-command 'sh {dir}/script {dir}/backup'";
     let node = Node::start(backups).await;
     let mut entries = set_for_commands(&node).await;
     entries.extend(for_traces(&node).await);
@@ -228,7 +248,11 @@ async fn other_variables_remain() {
     entries.extend(with_complaints(&node).await);
     entries.extend(for_supervisors(&node).await);
     entries.extend(for_worker_threads(&node).await);
-    let log = node.client("get a").variable("RUST_LOG", "debug").text().await;
+    let log = node
+        .client("get a")
+        .variable("RUST_LOG", "debug")
+        .text()
+        .await;
     entries.extend(
         log.contains("DEBUG")
             .then(|| "RUST_LOG is read by get".to_owned()),

@@ -13,7 +13,12 @@ use crate::harness::{Launcher, eventually};
 const NETWORK: &str = "127.77.3";
 
 fn prepared(name: &str, dir: &Path, peer_url: &str) -> Nodes {
-    Nodes::prepared(Launcher::new(1).named(name).in_dir(dir).peer_urls([peer_url]))
+    Nodes::prepared(
+        Launcher::new(1)
+            .named(name)
+            .in_dir(dir)
+            .peer_urls([peer_url]),
+    )
 }
 
 fn follow(standby: &mut Nodes, primary: &Nodes) {
@@ -35,10 +40,15 @@ async fn start_read_only(nodes: &mut Nodes, state: &str) {
     nodes.start(0..1).await;
     reports(nodes, json!({"standby": {"state": state}})).await;
     nodes.refuses_clients(0);
-    nodes.answers_as_before(0, &recorded(&nodes.cluster.dir().join("answers.jsonl")), &["get"]);
+    nodes.answers_as_before(
+        0,
+        &recorded(&nodes.cluster.dir().join("answers.jsonl")),
+        &["get"],
+    );
 }
 
-/// Waits until the standby has caught up, and promotes it. It must then give the recorded answers of the primary.
+/// Waits until the standby has caught up, and promotes it. It must then give the recorded answers
+/// of the primary.
 async fn fail_over(primary: &Nodes, standby: &Nodes, answers: &[Value]) {
     primary.answers_as_before(0, answers, &DATA_AND_HISTORY);
     let revision = &answers[0]["answer"]["header"]["revision"];
@@ -53,7 +63,8 @@ async fn fail_over(primary: &Nodes, standby: &Nodes, answers: &[Value]) {
     primary.refuses_clients(0);
 }
 
-/// Unpacks each archive twice. The second time, a node has lost its store, and rebuilds it from its log.
+/// Unpacks each archive twice. The second time, a node has lost its store, and rebuilds it from its
+/// log.
 fn with_and_without_store(archive: &str, node: &str) -> impl Iterator<Item = tempfile::TempDir> {
     let without = unpacked(archive)
         .inspect(move |dir| fs::remove_dir_all(dir.path().join(node).join("store")).unwrap());
@@ -133,7 +144,14 @@ async fn an_encrypted_archive_of_an_earlier_build_is_restored_and_continued() {
         .await;
         west.ask(
             0,
-            &["archive", "verify", &url, &identity, "--all", "--against-cluster"],
+            &[
+                "archive",
+                "verify",
+                &url,
+                &identity,
+                "--all",
+                "--against-cluster",
+            ],
         )
         .unwrap();
         let refused = west.ask(0, &["archive", "verify", &url]).unwrap_err();

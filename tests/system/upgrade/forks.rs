@@ -1,4 +1,5 @@
-//! The records with which an earlier build has detected forked histories and rolled-back disks, and has marked its backups.
+//! The records with which an earlier build has detected forked histories and rolled-back disks, and
+//! has marked its backups.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +16,11 @@ const NETWORK: &str = "127.77.4";
 
 /// The first nodes of an archive, one for each URL. Their flags name no other nodes.
 fn prepared(dir: &Path, peer_urls: &[String]) -> Nodes {
-    Nodes::prepared(Launcher::new(peer_urls.len()).in_dir(dir).peer_urls(peer_urls))
+    Nodes::prepared(
+        Launcher::new(peer_urls.len())
+            .in_dir(dir)
+            .peer_urls(peer_urls),
+    )
 }
 
 fn identity(data_dir: &Path) -> Value {
@@ -26,7 +31,9 @@ fn identity(data_dir: &Path) -> Value {
 fn stored_terms(data_dir: &Path) -> Vec<Vec<Value>> {
     let identity = identity(data_dir);
     let terms = identity["terms"]["terms"].as_array().into_iter().flatten();
-    terms.map(|term| term.as_array().unwrap()[..3].to_vec()).collect()
+    terms
+        .map(|term| term.as_array().unwrap()[..3].to_vec())
+        .collect()
 }
 
 /// Removes the terms from the identity, which leaves their IDs only in the log.
@@ -49,13 +56,16 @@ async fn a_fork_from_an_earlier_build_is_reported_and_not_merged() {
         founder.cluster.start_all();
 
         // Only the stored terms contain the revision of the fork.
-        let finding = "The history of n1 has forked from the history of n2 and n3 after revision 2.";
+        let finding =
+            "The history of n1 has forked from the history of n2 and n3 after revision 2.";
         eventually("the fork is reported", || async {
             let status = majority.ask(1, &["status"])?;
             status.contains(finding).then_some(()).ok_or(status)
         })
         .await;
-        founder.cluster.nodes[0].until_logged("serves no clients").await;
+        founder.cluster.nodes[0]
+            .until_logged("serves no clients")
+            .await;
 
         let answers = recorded(&dir.path().join("answers.jsonl"));
         for index in 1..3 {
@@ -70,7 +80,10 @@ async fn terms_are_read_from_the_log_of_an_earlier_build() {
     for dir in unpacked("forked") {
         let data_dir = dir.path().join("n3");
         let expected = stored_terms(&data_dir);
-        assert!(expected.iter().any(|term| term[2] != 0), "no term has an ID");
+        assert!(
+            expected.iter().any(|term| term[2] != 0),
+            "no term has an ID"
+        );
         remove_stored_terms(&data_dir);
 
         // The node runs alone, so no leader can supply the terms.
@@ -78,7 +91,9 @@ async fn terms_are_read_from_the_log_of_an_earlier_build() {
         nodes.cluster.nodes[2].start_again();
         eventually("the terms are stored again", || async {
             let terms = stored_terms(&data_dir);
-            (terms == expected).then_some(()).ok_or(format!("{terms:?}"))
+            (terms == expected)
+                .then_some(())
+                .ok_or(format!("{terms:?}"))
         })
         .await;
     }
@@ -123,7 +138,10 @@ fn backups_of_an_earlier_build_keep_their_lineage_and_incomplete_mark() {
                 .args(["snapshot", "status", "-w", "json"])
                 .arg(file)
                 .run();
-            assert_eq!(status.status.success(), line["answer"]["incomplete"].is_null());
+            assert_eq!(
+                status.status.success(),
+                line["answer"]["incomplete"].is_null()
+            );
             let status = serde_json::from_slice(&status.stdout).unwrap();
             assert_eq!(difference(&line["answer"], &status), None);
         }

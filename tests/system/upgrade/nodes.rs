@@ -15,7 +15,8 @@ pub(super) const DATA_AND_HISTORY: [&str; 5] = ["get", "lease", "user", "role", 
 /// Part of the error with which a standby rejects a request.
 const IS_STANDBY: &str = "is a standby";
 
-/// Waits until the peer addresses in a network are free. Returns their URLs, and the turn to use them.
+/// Waits until the peer addresses in a network are free. Returns their URLs, and the turn to use
+/// them.
 pub(super) async fn peers(network: &str) -> ([String; 3], TcpListener) {
     let address = |n: u8| format!("{network}.{n}:14380");
     let turn = fixtures::turn(&address(9), [1, 2, 3].map(address)).await;
@@ -45,7 +46,9 @@ impl Nodes {
     /// Prepares the nodes without starting them.
     pub(super) fn prepared(launcher: Launcher) -> Nodes {
         Nodes {
-            cluster: launcher.flags(["--initial-cluster-token=fixture"]).prepare(),
+            cluster: launcher
+                .flags(["--initial-cluster-token=fixture"])
+                .prepare(),
             user: None,
             is_standby: false,
         }
@@ -94,8 +97,8 @@ impl Nodes {
         }
     }
 
-    /// Repeats the recorded commands that begin with one of the words in `about`, and compares the responses with those
-    /// of the old build.
+    /// Repeats the recorded commands that begin with one of the words in `about`, and compares the
+    /// responses with those of the old build.
     pub(super) fn answers_as_before(&self, index: usize, answers: &[Value], about: &[&str]) {
         let mut asked = 0;
         for line in answers {
@@ -125,11 +128,16 @@ impl Nodes {
 
     /// Checks that passwords are required, and that the permissions of the old build apply.
     pub(super) fn knows_its_users(&self, answers: &[Value]) {
-        let has_role = |line: &&Value| line["ask"][0] == "user" && line["answer"]["roles"][0] == "app";
-        let name = answers.iter().find(has_role).unwrap()["ask"][2].as_str().unwrap();
+        let has_role =
+            |line: &&Value| line["ask"][0] == "user" && line["answer"]["roles"][0] == "app";
+        let name = answers.iter().find(has_role).unwrap()["ask"][2]
+            .as_str()
+            .unwrap();
         let right = format!("{name}:{name}-secret");
         let wrong = format!("{name}:wrong");
-        let ask = |words: &[&str], user: &str| run(&self.cluster.members[1].client_url, Some(user), words);
+        let ask = |words: &[&str], user: &str| {
+            run(&self.cluster.members[1].client_url, Some(user), words)
+        };
         ask(&["put", "app/owner", "the same"], &right).unwrap();
         assert_eq!(
             ask(&["get", "app/owner"], &right).unwrap(),

@@ -23,7 +23,8 @@ use webapp::Server;
 /// The timeout for calls to the store, as in the program.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Awaits a request, and lets each call time out at once that hangs in the store or finds no leader there.
+/// Awaits a request, and lets each call time out at once that hangs in the store or finds no leader
+/// there.
 pub async fn skipping_timeouts<T>(store: &Store, request: impl Future<Output = T>) -> T {
     let mut stalls = store.stalls();
     let mut request = Box::pin(request);
@@ -111,7 +112,10 @@ impl Web {
     }
 
     pub async fn get(&self, path: &str) -> Response {
-        self.request(Method::GET, path).send().await.expect("an answer")
+        self.request(Method::GET, path)
+            .send()
+            .await
+            .expect("an answer")
     }
 
     /// Status and text of a page.
@@ -174,7 +178,8 @@ pub async fn read(response: Response) -> (u16, String) {
 pub async fn read_json(response: Response) -> (u16, Value) {
     let status = response.status();
     let text = response.text().await.expect("a body");
-    let value = serde_json::from_str(&text).unwrap_or_else(|error| panic!("{status}: {error}: {text}"));
+    let value =
+        serde_json::from_str(&text).unwrap_or_else(|error| panic!("{status}: {error}: {text}"));
     (status.as_u16(), value)
 }
 

@@ -1,15 +1,17 @@
-//! An in-memory store with the part of etcd's API that the web app uses. Tests can make its calls fail.
+//! An in-memory store with the part of etcd's API that the web app uses. Tests can make its calls
+//! fail.
 //!
-//! The fake store supports only equality of create revisions, puts, and ranges in ascending key order. It
-//! rejects everything else, so that a test cannot pass by accident.
+//! The fake store supports only equality of create revisions, puts, and ranges in ascending key
+//! order. It rejects everything else, so that a test cannot pass by accident.
 
 use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kv_proto::etcdserverpb::kv_server::{Kv, KvServer};
 use kv_proto::etcdserverpb::request_op::Request as Op;
 use kv_proto::etcdserverpb::response_op::Response as OpResponse;
 use kv_proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, ResponseOp,
+    TxnRequest, TxnResponse,
 };
 use kv_proto::mvccpb::KeyValue;
 use std::collections::{BTreeMap, VecDeque};
@@ -103,7 +105,10 @@ impl Store {
     pub fn commit_delayed(&self) -> bool {
         let mut state = self.state();
         let request = state.delayed.take().expect("a delayed transaction");
-        state.txn(request).expect("a supported transaction").succeeded
+        state
+            .txn(request)
+            .expect("a supported transaction")
+            .succeeded
     }
 
     pub fn set_no_leader(&self, has_no_leader: bool) {
@@ -118,7 +123,8 @@ impl Store {
             .keys
             .iter()
             .filter(|(key, _)| key.starts_with(prefix.as_bytes()));
-        keys.map(|(key, (value, _))| (text(key), text(value))).collect()
+        keys.map(|(key, (value, _))| (text(key), text(value)))
+            .collect()
     }
 
     pub fn put(&self, key: &str, value: &[u8]) {
@@ -143,7 +149,8 @@ impl Store {
         self.state().txns
     }
 
-    /// Changes whenever a call meets [`Fault::Hang`], or is rejected after [`Store::set_no_leader`].
+    /// Changes whenever a call meets [`Fault::Hang`], or is rejected after
+    /// [`Store::set_no_leader`].
     pub fn stalls(&self) -> watch::Receiver<()> {
         self.state().stalls.subscribe()
     }
@@ -241,10 +248,16 @@ impl State {
         } else {
             request.failure
         };
-        if ops.iter().any(|op| matches!(op.request, Some(Op::RequestPut(_)))) {
+        if ops
+            .iter()
+            .any(|op| matches!(op.request, Some(Op::RequestPut(_))))
+        {
             self.revision += 1;
         }
-        let responses = ops.into_iter().map(|op| self.op(op)).collect::<Result<_, _>>()?;
+        let responses = ops
+            .into_iter()
+            .map(|op| self.op(op))
+            .collect::<Result<_, _>>()?;
         Ok(TxnResponse {
             header: None,
             succeeded,
@@ -256,7 +269,9 @@ impl State {
         let response = match op.request {
             Some(Op::RequestPut(put)) => {
                 let revision = self.revision;
-                let known = self.keys.insert(put.key.to_vec(), (put.value.to_vec(), revision));
+                let known = self
+                    .keys
+                    .insert(put.key.to_vec(), (put.value.to_vec(), revision));
                 assert!(known.is_none(), "the app never overwrites: {:?}", put.key);
                 OpResponse::ResponsePut(PutResponse::default())
             }
@@ -283,7 +298,10 @@ fn lost() -> Status {
 
 #[tonic::async_trait]
 impl Kv for Service {
-    async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
+    async fn range(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<RangeResponse>, Status> {
         let fault = self.state().range_faults.pop_front();
         match fault {
             None => {}
@@ -325,7 +343,9 @@ impl Kv for Service {
                 state.revision += 1;
                 let revision = state.revision;
                 for compare in request.compare {
-                    state.keys.insert(compare.key.to_vec(), (value.clone(), revision));
+                    state
+                        .keys
+                        .insert(compare.key.to_vec(), (value.clone(), revision));
                 }
                 return Err(lost());
             }
@@ -360,7 +380,10 @@ impl Kv for Service {
         Err(Status::unimplemented("the app never deletes"))
     }
 
-    async fn compact(&self, _: Request<CompactionRequest>) -> Result<Response<CompactionResponse>, Status> {
+    async fn compact(
+        &self,
+        _: Request<CompactionRequest>,
+    ) -> Result<Response<CompactionResponse>, Status> {
         Err(Status::unimplemented("the app never compacts"))
     }
 }

@@ -1,7 +1,9 @@
-//! Handles a restore to a time between the end of one timeline and the first full backup of the next.
+//! Handles a restore to a time between the end of one timeline and the first full backup of the
+//! next.
 //!
-//! The end of the earlier timeline is the correct state only if the next cluster had written nothing by that time. This is not a
-//! given: its first backups may have expired, been taken late, or been stamped by a fast clock.
+//! The end of the earlier timeline is the correct state only if the next cluster had written
+//! nothing by that time. This is not a given: its first backups may have expired, been taken late,
+//! or been stamped by a fast clock.
 
 use std::path::Path;
 
@@ -18,7 +20,8 @@ pub(super) struct Interval<'a> {
 }
 
 impl<'a> Interval<'a> {
-    /// `None` unless `restored` has reached the end of its timeline before its time, and another cluster has taken over.
+    /// `None` unless `restored` has reached the end of its timeline before its time, and another
+    /// cluster has taken over.
     pub(super) fn after(
         timeline: &Timeline,
         restored: &Restored,
@@ -26,7 +29,8 @@ impl<'a> Interval<'a> {
         timelines: &'a [Timeline],
     ) -> Option<Interval<'a>> {
         let last = timeline.head.as_ref().map_or(0, |head| head.to.revision);
-        let end = Some(restored.reached).filter(|end| end.revision >= last && end.unix_ms < unix_ms)?;
+        let end =
+            Some(restored.reached).filter(|end| end.revision >= last && end.unix_ms < unix_ms)?;
         let later = timelines
             .iter()
             .skip_while(|other| other.number != timeline.number);
@@ -53,7 +57,8 @@ impl<'a> Interval<'a> {
         let first = first.ok_or_else(|| self.ambiguous("has no full backup"))?;
         let revision = first.position.revision;
         let too_early = || self.ambiguous(&format!("can be restored from revision {revision} on"));
-        let restoring = archive.restore_from(self.next, first, Point::Time(self.unix_ms), dir, progress);
+        let restoring =
+            archive.restore_from(self.next, first, Point::Time(self.unix_ms), dir, progress);
         let mut restored = match restoring.await {
             Err(ArchiveError::Damaged { .. }) => return Err(too_early()),
             restored => restored?,
@@ -73,7 +78,8 @@ impl<'a> Interval<'a> {
         }
     }
 
-    /// The time of the last revision up to the wanted time, among those that the full backup has not compacted.
+    /// The time of the last revision up to the wanted time, among those that the full backup has
+    /// not compacted.
     fn last_change(&self, restored: &Restored) -> Result<Option<u64>, ArchiveError> {
         let mut last = None;
         for group in restored.database.authors() {

@@ -9,7 +9,8 @@ const SUCCESSOR_MS: u64 = 2_000_000;
 const OLD_END: i64 = 11;
 
 impl World {
-    /// The first cluster has ended at [`OLD_END`], and another one has written revisions 2 to 4 before its first upload.
+    /// The first cluster has ended at [`OLD_END`], and another one has written revisions 2 to 4
+    /// before its first upload.
     async fn with_successor() -> World {
         let mut world = World::new(0);
         world.settle().await;
@@ -41,9 +42,9 @@ impl World {
     async fn at(&self, unix_ms: u64) -> Result<(u32, i64), ArchiveError> {
         let dir = tempfile::tempdir()?;
         let timelines = self.archive.timelines().await?;
-        let restoring = self
-            .archive
-            .restore(&timelines, Point::Time(unix_ms), dir.path(), &|_, _, _| {});
+        let restoring =
+            self.archive
+                .restore(&timelines, Point::Time(unix_ms), dir.path(), &|_, _, _| {});
         restoring
             .await
             .map(|restored| (restored.timeline, restored.reached.revision))

@@ -4,8 +4,9 @@ use std::fmt;
 
 use futures::stream::BoxStream;
 use object_store::{
-    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
-    PutMultipartOptions, PutOptions, PutPayload, PutResult, Result, memory::InMemory, path::Path,
+    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta,
+    ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result, memory::InMemory,
+    path::Path,
 };
 use parking_lot::Mutex;
 use rand::{RngExt, rngs::StdRng};
@@ -54,7 +55,12 @@ impl fmt::Display for Flaky {
 
 #[async_trait::async_trait]
 impl ObjectStore for Flaky {
-    async fn put_opts(&self, path: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
+    async fn put_opts(
+        &self,
+        path: &Path,
+        payload: PutPayload,
+        options: PutOptions,
+    ) -> Result<PutResult> {
         match self.roll() {
             0 => timed_out(),
             1 => self
@@ -95,7 +101,10 @@ impl ObjectStore for Flaky {
         }
     }
 
-    fn delete_stream(&self, paths: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
+    fn delete_stream(
+        &self,
+        paths: BoxStream<'static, Result<Path>>,
+    ) -> BoxStream<'static, Result<Path>> {
         match self.roll() {
             0 | 1 => Box::pin(futures::stream::iter([timed_out()])),
             _ => self.objects.delete_stream(paths),

@@ -1,5 +1,5 @@
-//! Tests that an archive keeps diverged histories apart, and reports a timeline whose newest segments are
-//! lost.
+//! Tests that an archive keeps diverged histories apart, and reports a timeline whose newest
+//! segments are lost.
 
 use std::time::Duration;
 
@@ -24,7 +24,8 @@ fn founder(incarnation: u64, id: u64, since: i64) -> Option<Writer> {
 }
 
 impl World {
-    /// A cluster has got its configuration at [`IMAGE`], and has archived everything up to [`LOST_END`].
+    /// A cluster has got its configuration at [`IMAGE`], and has archived everything up to
+    /// [`LOST_END`].
     async fn with_history() -> World {
         let mut world = World::new(0);
         world.put_keys(3);
@@ -35,7 +36,8 @@ impl World {
         world
     }
 
-    /// Replaces the cluster by its image. Later writes have other times and values than the lost ones.
+    /// Replaces the cluster by its image. Later writes have other times and values than the lost
+    /// ones.
     fn roll_back(&mut self, cluster_id: u64, writer: Option<Writer>) {
         self.source = Source::of_cluster(cluster_id, 1 << 20);
         self.put_keys(3);
@@ -77,7 +79,8 @@ impl World {
 
 #[tokio::test]
 async fn a_history_that_is_founded_again_is_a_fork() {
-    // The cluster ID, the incarnation, `since`, the writes before the first upload, and whether those are compacted.
+    // The cluster ID, the incarnation, `since`, the writes before the first upload, and whether
+    // those are compacted.
     for case @ (cluster_id, incarnation, since, writes, is_compacted) in [
         (7, 2, IMAGE, 0, false),
         (7, 2, IMAGE, 10, false),
@@ -94,7 +97,9 @@ async fn a_history_that_is_founded_again_is_a_fork() {
         if is_compacted {
             world.source.apply(Command::Compact(Compact { revision }));
         }
-        let shipped = Shipper::new(world.archive.clone()).step(&world.source).await;
+        let shipped = Shipper::new(world.archive.clone())
+            .step(&world.source)
+            .await;
         // A compaction erases the proof that they share more than the empty store.
         let shared = if is_compacted { 1 } else { IMAGE };
         assert_eq!(shipped.unwrap(), Shipped::RolledBack(shared), "{case:?}");
@@ -127,7 +132,9 @@ async fn a_promoted_standby_with_the_flags_of_the_founder_continues_its_history(
     let writer = world.source.writer.as_mut().unwrap();
     writer.incarnation = 2;
     writer.lineage.promotions = 2;
-    let shipped = Shipper::new(world.archive.clone()).step(&world.source).await;
+    let shipped = Shipper::new(world.archive.clone())
+        .step(&world.source)
+        .await;
     assert_eq!(shipped.unwrap(), Shipped::Some);
     let head = world.outlive().await;
     world.expire(&head).await;

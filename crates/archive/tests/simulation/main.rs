@@ -1,6 +1,8 @@
-//! Restoring any revision equals reading the source at that revision, whatever has happened to the uploads.
+//! Restoring any revision equals reading the source at that revision, whatever has happened to the
+//! uploads.
 //!
-//! Two leaders upload at the same time, without knowing of each other. `QUORATE_ARCHIVE_SEEDS` sets the number of runs.
+//! Two leaders upload at the same time, without knowing of each other. `QUORATE_ARCHIVE_SEEDS` sets
+//! the number of runs.
 
 // A panic fails the test, also in helper functions.
 #![allow(clippy::unwrap_used)]
@@ -19,7 +21,8 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use self::{flaky::Flaky, source::Source};
 
-/// Seeds that have found faults: a backup within a gap, one just after it, and one after a segment that readers ignore.
+/// Seeds that have found faults: a backup within a gap, one just after it, and one after a segment
+/// that readers ignore.
 const REGRESSIONS: [u64; 3] = [83, 203, 158];
 const STEPS: usize = 700;
 /// About the last third of a run.
@@ -59,7 +62,10 @@ impl World {
 
     async fn step(&mut self, rng: &mut StdRng) -> Result<(), ArchiveError> {
         let leader = usize::from(rng.random_range(0..8) == 0);
-        match (rng.random_range(0..100), self.leaders[leader].head().cloned()) {
+        match (
+            rng.random_range(0..100),
+            self.leaders[leader].head().cloned(),
+        ) {
             (0, _) => self.leaders[leader] = Shipper::new(self.archive.clone()),
             (1, _) if self.has_compactions => {
                 let revision = self.source.store.revision() - rng.random_range(0..3);
@@ -69,7 +75,9 @@ impl World {
             (4 | 5, Some(head)) => self.back_up(&head).await?,
             (6..10, Some(head)) => self.archive.merge(head.timeline).await?,
             (10 | 11, Some(head)) if self.has_retention => {
-                self.archive.expire(&head, self.source.now_ms, RETENTION).await?
+                self.archive
+                    .expire(&head, self.source.now_ms, RETENTION)
+                    .await?
             }
             (..55, _) => self.source.write(rng),
             _ => drop(self.leaders[leader].step(&self.source).await?),
@@ -83,21 +91,32 @@ impl World {
         let mut leader = Shipper::new(self.archive.clone());
         while leader.step(&self.source).await.unwrap() != Shipped::All {}
         let head = leader.head().unwrap();
-        if self.archive.last_backup(head, 0, Duration::MAX).await.unwrap().1 {
+        if self
+            .archive
+            .last_backup(head, 0, Duration::MAX)
+            .await
+            .unwrap()
+            .1
+        {
             self.back_up(head).await.unwrap();
         }
     }
 
-    /// What `archive verify --all` does: no gap is an error, and none is between two backups of a span.
+    /// What `archive verify --all` does: no gap is an error, and none is between two backups of a
+    /// span.
     async fn drill(&self, timeline: &Timeline) {
         let dir = tempfile::tempdir().unwrap();
         let spans = self.archive.spans(timeline).await.unwrap();
         for pair in timeline.backups.windows(2) {
             let from = pair[0].position.revision;
             let to = pair[1].position.revision;
-            let restored =
-                self.archive
-                    .restore_from(timeline, &pair[0], Point::UpTo(to), dir.path(), &|_, _, _| {});
+            let restored = self.archive.restore_from(
+                timeline,
+                &pair[0],
+                Point::UpTo(to),
+                dir.path(),
+                &|_, _, _| {},
+            );
             let restored = restored.await.unwrap();
             let reached = restored.reached.revision;
             let is_joined = spans
@@ -114,8 +133,8 @@ impl World {
         }
     }
 
-    /// Checks that every revision that the archive lists is restored exactly, and that the others are either
-    /// restored exactly or refused.
+    /// Checks that every revision that the archive lists is restored exactly, and that the others
+    /// are either restored exactly or refused.
     async fn check(&self, timelines: &[Timeline]) {
         let dir = tempfile::tempdir().unwrap();
         let spans = self.archive.spans(&timelines[0]).await.unwrap();
@@ -163,7 +182,8 @@ impl World {
                 "{point:?}"
             );
             // Changes of leases and roles just before a gap may be in it.
-            let is_before_gap = revision < newest && spans.iter().any(|span| span.last.revision == revision);
+            let is_before_gap =
+                revision < newest && spans.iter().any(|span| span.last.revision == revision);
             if point == Point::Revision(revision) && !is_before_gap {
                 assert_eq!(
                     essentials(restored.metadata()),
@@ -175,7 +195,8 @@ impl World {
     }
 }
 
-/// etcd's format has settings of authentication even if they were never changed, and no place for when tokens became valid.
+/// etcd's format has settings of authentication even if they were never changed, and no place for
+/// when tokens became valid.
 fn essentials(metadata: &SharedMetadata) -> Vec<MetadataEntry> {
     let mut entries = metadata.entries();
     entries.retain_mut(|entry| match entry {
@@ -217,7 +238,8 @@ async fn simulate(seed: u64) {
 
 #[tokio::test]
 async fn every_revision_is_restored_exactly_after_failed_repeated_and_late_uploads() {
-    let seeds: u64 = std::env::var("QUORATE_ARCHIVE_SEEDS").map_or(16, |seeds| seeds.parse().unwrap());
+    let seeds: u64 =
+        std::env::var("QUORATE_ARCHIVE_SEEDS").map_or(16, |seeds| seeds.parse().unwrap());
     for seed in REGRESSIONS.into_iter().chain(0..seeds) {
         simulate(seed).await;
     }
@@ -241,11 +263,22 @@ async fn the_retention_trusts_neither_a_fast_clock_nor_an_unread_backup() {
     let all = backups().await;
 
     let next_year = now_ms + 9000 * HOUR.as_millis() as u64;
-    world.archive.expire(head, next_year, 4 * HOUR).await.unwrap();
+    world
+        .archive
+        .expire(head, next_year, 4 * HOUR)
+        .await
+        .unwrap();
     assert_eq!(backups().await, all);
 
     let second = format!("archive/{}", all[1].name).into();
-    let intact = world.objects.get(&second).await.unwrap().bytes().await.unwrap();
+    let intact = world
+        .objects
+        .get(&second)
+        .await
+        .unwrap()
+        .bytes()
+        .await
+        .unwrap();
     world
         .objects
         .put(&second, vec![0; intact.len()].into())

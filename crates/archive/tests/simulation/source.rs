@@ -6,8 +6,8 @@ use bytes::Bytes;
 use kv_archive::{ArchiveError, Cluster, Digest, internals::Writer};
 use kv_backup::etcd;
 use kv_core::{
-    AuthCommand, Caller, Changes, Command, DeleteRange, LeaseGrant, LeaseRevoke, Position, Put, Range,
-    Record, SharedMetadata,
+    AuthCommand, Caller, Changes, Command, DeleteRange, LeaseGrant, LeaseRevoke, Position, Put,
+    Range, Record, SharedMetadata,
 };
 use kv_store::{HistoryError, Options, Store};
 use rand::{RngExt, rngs::StdRng};
@@ -87,7 +87,9 @@ impl Source {
         self.now_ms += 10;
         let index = self.store.applied().map_or(1, |point| point.index + 1);
         let command = command.sent(Caller::Anonymous, self.now_ms, "10.0.0.1".to_owned());
-        self.store.apply(&[(index, Some(command))], Bytes::new()).unwrap();
+        self.store
+            .apply(&[(index, Some(command))], Bytes::new())
+            .unwrap();
         let all = Range {
             key: "\0".into(),
             range_end: "\0".into(),
@@ -120,7 +122,8 @@ impl Source {
             pieces.push(Bytes::from(piece));
             true
         };
-        etcd::write_with_authors(&state, || view.records(), || view.authors(), &mut collect).unwrap();
+        etcd::write_with_authors(&state, || view.records(), || view.authors(), &mut collect)
+            .unwrap();
         let revision = header.revision;
         let index = header.index;
         (Position { revision, index }, pieces)

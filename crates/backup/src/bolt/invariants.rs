@@ -1,8 +1,9 @@
 //! Checks everything that bbolt relies on in a database.
 //!
-//! bbolt's own check covers the use of pages and the order of keys. It passes files on which a later write panics, so this
-//! adds what rebalancing, spilling and the freelist assume. It shares no code and no constant with the writer or the reader,
-//! and `tests/system/etcdctl/backups.rs` also runs it on files of etcd.
+//! bbolt's own check covers the use of pages and the order of keys. It passes files on which a
+//! later write panics, so this adds what rebalancing, spilling and the freelist assume. It shares
+//! no code and no constant with the writer or the reader, and `tests/system/etcdctl/backups.rs`
+//! also runs it on files of etcd.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,11 +44,17 @@ pub(crate) fn check(file: &[u8]) -> Checked<BTreeMap<String, Pairs>> {
     for bucket in pages.tree(meta.root, true)?.entries {
         require!(bucket.is_bucket, "the root contains a value");
         let entries = pages.bucket(bucket.value)?;
-        require!(entries.iter().all(|entry| !entry.is_bucket), "a nested bucket");
+        require!(
+            entries.iter().all(|entry| !entry.is_bucket),
+            "a nested bucket"
+        );
         let pairs = entries
             .iter()
             .map(|entry| (entry.key.to_vec(), entry.value.to_vec()));
-        buckets.insert(String::from_utf8_lossy(bucket.key).into_owned(), pairs.collect());
+        buckets.insert(
+            String::from_utf8_lossy(bucket.key).into_owned(),
+            pairs.collect(),
+        );
     }
     let is_complete = meta.freelist == NO_FREELIST || pages.used.len() == meta.pages;
     require!(is_complete, "a page is neither used nor free");
@@ -73,7 +80,8 @@ struct Meta {
 }
 
 impl Meta {
-    /// The later of the two. Both must be valid, because the next transaction overwrites one of them.
+    /// The later of the two. Both must be valid, because the next transaction overwrites one of
+    /// them.
     fn current(file: &[u8]) -> Checked<Meta> {
         let first = Meta::parse(file, 0)?;
         let second = Meta::parse(part(file, first.page_bytes, first.page_bytes)?, 1)?;
@@ -132,7 +140,10 @@ impl<'a> Pages<'a> {
     fn page(&mut self, id: usize) -> Checked<&'a [u8]> {
         self.claim(id)?;
         let at = id * self.page_bytes;
-        require!(number(self.file, at, 8)? == id, "page {id} has another number");
+        require!(
+            number(self.file, at, 8)? == id,
+            "page {id} has another number"
+        );
         let overflow = number(self.file, at + 12, 4)?;
         (1..=overflow).try_for_each(|more| self.claim(id + more))?;
         part(self.file, at, (1 + overflow) * self.page_bytes)
@@ -161,7 +172,8 @@ impl<'a> Pages<'a> {
     }
 
     fn tree(&mut self, id: usize, is_root: bool) -> Checked<Tree<'a>> {
-        let (is_leaf, own) = elements(self.page(id)?).map_err(|finding| format!("page {id}: {finding}"))?;
+        let (is_leaf, own) =
+            elements(self.page(id)?).map_err(|finding| format!("page {id}: {finding}"))?;
         if is_leaf {
             // A page finds itself in its branch by its first key.
             require!(is_root || !own.is_empty(), "page {id} is an empty leaf");
@@ -176,9 +188,13 @@ impl<'a> Pages<'a> {
         let mut depths = BTreeSet::new();
         for element in own {
             let child = self.tree(element.child, false)?;
-            // With a smaller key, lookups would work, but a rewritten child would be added to its branch a second time.
+            // With a smaller key, lookups would work, but a rewritten child would be added to its
+            // branch a second time.
             let is_first = child.entries[0].key == element.key;
-            require!(is_first, "a key of branch {id} is not the first key of its child");
+            require!(
+                is_first,
+                "a key of branch {id} is not the first key of its child"
+            );
             depths.insert(child.depth);
             entries.extend(child.entries);
         }
@@ -187,7 +203,10 @@ impl<'a> Pages<'a> {
             "the children of branch {id} are out of order"
         );
         // Siblings that are merged must both be leaves, or both branches.
-        require!(depths.len() == 1, "the children of branch {id} differ in depth");
+        require!(
+            depths.len() == 1,
+            "the children of branch {id} differ in depth"
+        );
         let depth = depths.first().map_or(0, |depth| depth + 1);
         Ok(Tree { entries, depth })
     }
@@ -222,7 +241,10 @@ fn elements(page: &[u8]) -> Checked<(bool, Vec<Element<'_>>)> {
             (0, field(0)?, field(1)?, 0, number(page, at + 8, 8)?)
         };
         require!(flags <= 1, "unknown flags");
-        require!((1..=32_768).contains(&key_bytes), "a key of {key_bytes} bytes");
+        require!(
+            (1..=32_768).contains(&key_bytes),
+            "a key of {key_bytes} bytes"
+        );
         require!(at + position >= taken, "elements overlap");
         taken = at + position + key_bytes + value_bytes;
         elements.push(Element {

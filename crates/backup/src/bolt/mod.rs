@@ -1,4 +1,5 @@
-//! The file format of bbolt, in which etcd stores its data: a B+ tree of buckets, each of them a B+ tree of entries.
+//! The file format of bbolt, in which etcd stores its data: a B+ tree of buckets, each of them a B+
+//! tree of entries.
 //!
 //! ```text
 //! file   = meta page, meta page, then free pages, leaves and branches     all numbers are little-endian
@@ -10,7 +11,8 @@
 //! bucket = root page u64, sequence u64; if the root is 0, the only page follows
 //! ```
 //!
-//! The meta page with the later transaction counts. [`Reader`] trusts nothing in the file: damage results in an error.
+//! The meta page with the later transaction counts. [`Reader`] trusts nothing in the file: damage
+//! results in an error.
 
 #[cfg(test)]
 mod invariants;

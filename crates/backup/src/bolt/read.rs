@@ -5,7 +5,8 @@ use std::{fs::File, io, os::unix::fs::FileExt};
 use bytes::{Buf, Bytes};
 
 use super::{
-    BRANCH, BUCKET_BYTES, ELEMENT_BYTES, HEAD_BYTES, IS_BUCKET, LEAF, MAGIC, META, META_BYTES, VERSION, fnv,
+    BRANCH, BUCKET_BYTES, ELEMENT_BYTES, HEAD_BYTES, IS_BUCKET, LEAF, MAGIC, META, META_BYTES,
+    VERSION, fnv,
 };
 use crate::error::BackupError;
 

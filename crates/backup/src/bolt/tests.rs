@@ -44,7 +44,10 @@ fn read(file: &[u8]) -> Result<BTreeMap<String, Pairs>, crate::error::BackupErro
         });
         // Damage can hit a name, too.
         let name = String::from_utf8_lossy(&bucket.key).into_owned();
-        buckets.insert(name, pairs.collect::<Result<Pairs, crate::error::BackupError>>()?);
+        buckets.insert(
+            name,
+            pairs.collect::<Result<Pairs, crate::error::BackupError>>()?,
+        );
     }
     Ok(buckets)
 }
@@ -52,7 +55,8 @@ fn read(file: &[u8]) -> Result<BTreeMap<String, Pairs>, crate::error::BackupErro
 fn buckets() -> impl Strategy<Value = BTreeMap<String, Pairs>> {
     let bytes = |max| prop::collection::vec(any::<u8>(), 0..max);
     let value = prop_oneof![19 => bytes(300), 1 => bytes(9000)];
-    let pairs = prop::collection::btree_map(prop::collection::vec(any::<u8>(), 1..200), value, 0..80);
+    let pairs =
+        prop::collection::btree_map(prop::collection::vec(any::<u8>(), 1..200), value, 0..80);
     prop::collection::btree_map("[a-z]{1,9}", pairs, 1..3)
 }
 
@@ -64,7 +68,8 @@ proptest! {
         prop_assert_eq!(read(&write(&buckets)).unwrap(), buckets);
     }
 
-    /// The trailing hash of a backup detects damage. A database without one must at least not harm its reader.
+    /// The trailing hash of a backup detects damage. A database without one must at least not harm
+    /// its reader.
     #[test]
     fn damage_never_panics(buckets in buckets(), at in any::<prop::sample::Index>(), byte: u8, cut in any::<prop::sample::Index>()) {
         let mut file = write(&buckets);
@@ -117,8 +122,8 @@ fn pairs_of(lengths: impl IntoIterator<Item = (usize, usize)>) -> Pairs {
 
 /// Buckets with runs of entries of equal lengths. Long keys make trees deep with few entries.
 fn shapes() -> impl Strategy<Value = Vec<Vec<(usize, usize)>>> {
-    // Key lengths near that of a revision, and lengths at which three, two and one fill a branch. The last
-    // one is bbolt's limit.
+    // Key lengths near that of a revision, and lengths at which three, two and one fill a branch.
+    // The last one is bbolt's limit.
     let key = prop_oneof![
         8 => 17..=18_usize, 8 => 2..1400_usize, 2 => 1343..=1345_usize, 2 => 2023..=2025_usize, 2 => 4063..=4065_usize,
         1 => Just(32_768_usize),
@@ -166,12 +171,17 @@ fn leaves(count: usize, key_bytes: usize) -> BTreeMap<String, Pairs> {
 
 #[test]
 fn every_number_of_leaves_keeps_the_invariants_of_bbolt() {
-    // A branch holds 123 revisions, or three of the longest names of users. 82 of those make four levels of branches.
+    // A branch holds 123 revisions, or three of the longest names of users. 82 of those make four
+    // levels of branches.
     let revisions = (122..=125).chain(246..=248).map(|count| (count, 17));
     for (count, key_bytes) in revisions.chain((0..=83).map(|count| (count, 1024))) {
         let buckets = leaves(count, key_bytes);
         let is_same = check(&write(&buckets)).map(|found| found == buckets);
-        assert_eq!(is_same, Ok(true), "{count} leaves, keys of {key_bytes} bytes");
+        assert_eq!(
+            is_same,
+            Ok(true),
+            "{count} leaves, keys of {key_bytes} bytes"
+        );
     }
 }
 
@@ -190,7 +200,10 @@ fn a_large_database_is_little_larger_than_its_entries() {
     let mut outline = Outline::default();
     (0..PODS).for_each(|_| outline.add(&[0; 17], 2800));
     let (layout, _) = Layout::new(vec![("key", outline)]);
-    assert!((PODS * 2800..PODS * 2900).contains(&layout.bytes()), "{layout:?}");
+    assert!(
+        (PODS * 2800..PODS * 2900).contains(&layout.bytes()),
+        "{layout:?}"
+    );
 }
 
 #[test]

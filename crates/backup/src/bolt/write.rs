@@ -1,24 +1,29 @@
 //! Writes a database from front to back.
 //!
-//! The first pages say where everything else is. So all entries are counted first ([`Outline`]), which decides the
-//! place of every page, and written afterwards ([`Bucket`]). Memory only holds one key per leaf.
+//! The first pages say where everything else is. So all entries are counted first ([`Outline`]),
+//! which decides the place of every page, and written afterwards ([`Bucket`]). Memory only holds
+//! one key per leaf.
 //!
-//! The leaves of a large bucket span several pages, as bbolt's own do if their entries are large. That keeps the list of
-//! leaves short, and the file small: a single page has room for one pod of 2.8 kB, and the rest of it would be empty.
+//! The leaves of a large bucket span several pages, as bbolt's own do if their entries are large.
+//! That keeps the list of leaves short, and the file small: a single page has room for one pod of
+//! 2.8 kB, and the rest of it would be empty.
 
 use super::{
-    BRANCH, BUCKET_BYTES, ELEMENT_BYTES, FREELIST, HEAD_BYTES, IS_BUCKET, LEAF, MAGIC, META, VERSION, fnv,
+    BRANCH, BUCKET_BYTES, ELEMENT_BYTES, FREELIST, HEAD_BYTES, IS_BUCKET, LEAF, MAGIC, META,
+    VERSION, fnv,
 };
 
 /// Size of a page.
 pub(super) const PAGE_BYTES: usize = 4096;
 /// The room in a leaf doubles after this many leaves, up to [`DOUBLINGS_MAX`] times.
 pub(super) const DOUBLED_AFTER: usize = 1024;
-/// The largest leaves have 256 KiB. When etcd changes one, it writes all of it again, divided into single pages.
+/// The largest leaves have 256 KiB. When etcd changes one, it writes all of it again, divided into
+/// single pages.
 const DOUBLINGS_MAX: usize = 6;
 /// Maximum number of elements in a page. More would not fit its count.
 const ELEMENTS_MAX: usize = u16::MAX as usize - 1;
-/// The pages before the first bucket: two meta pages, the empty list of free pages, and the list of buckets.
+/// The pages before the first bucket: two meta pages, the empty list of free pages, and the list of
+/// buckets.
 const DIRECTORY: u64 = 3;
 
 /// Decides which entries share a page. The same entries always result in the same pages.
@@ -31,11 +36,13 @@ struct Packer {
 }
 
 impl Packer {
-    /// Adds an entry with this many bytes of key and value. Returns whether it is the first one of a page.
+    /// Adds an entry with this many bytes of key and value. Returns whether it is the first one of
+    /// a page.
     fn add(&mut self, data_bytes: usize) -> bool {
         let bytes = ELEMENT_BYTES + data_bytes;
         let room = PAGE_BYTES << (self.begun / DOUBLED_AFTER).min(DOUBLINGS_MAX);
-        let is_first = self.elements == 0 || self.elements == ELEMENTS_MAX || self.bytes + bytes > room;
+        let is_first =
+            self.elements == 0 || self.elements == ELEMENTS_MAX || self.bytes + bytes > room;
         if is_first {
             *self = Packer {
                 elements: 0,
@@ -82,7 +89,8 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    /// Places the buckets, which must be in the order of their names. They must be written in the same order.
+    /// Places the buckets, which must be in the order of their names. They must be written in the
+    /// same order.
     pub(crate) fn new(outlines: Vec<(&str, Outline)>) -> (Layout, Vec<Bucket>) {
         let mut layout = Layout {
             roots: Vec::new(),
@@ -186,7 +194,8 @@ impl Bucket {
         }
     }
 
-    /// Adds the next entry, which must be the next one that was counted. Returns the previous page if that is complete.
+    /// Adds the next entry, which must be the next one that was counted. Returns the previous page
+    /// if that is complete.
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
         let is_first = self.packer.add(key.len() + value.len());
         let full = (is_first && !self.page.elements.is_empty()).then(|| self.leaf());
@@ -208,8 +217,14 @@ impl Bucket {
     fn leaf(&mut self) -> Vec<u8> {
         let page = std::mem::replace(&mut self.page, Page::new(LEAF));
         let counted = self.leaves.pop();
-        self.page.data.reserve(self.leaves.last().copied().unwrap_or(0));
-        assert_eq!(counted, Some(page.bytes()), "these entries were not counted");
+        self.page
+            .data
+            .reserve(self.leaves.last().copied().unwrap_or(0));
+        assert_eq!(
+            counted,
+            Some(page.bytes()),
+            "these entries were not counted"
+        );
         let page = page.finish(self.next);
         self.next += pages(page.len());
         page
@@ -221,8 +236,8 @@ type Child = (Box<[u8]>, u64);
 
 /// Divides two or more children among branches.
 ///
-/// Each branch gets at least two, even if it then needs more than one page: when bbolt deletes entries, it merges a small
-/// page with another child of its branch, and panics if there is none.
+/// Each branch gets at least two, even if it then needs more than one page: when bbolt deletes
+/// entries, it merges a small page with another child of its branch, and panics if there is none.
 fn groups(children: &[Child]) -> Vec<&[Child]> {
     let mut packer = Packer::default();
     let mut starts: Vec<usize> = Vec::new();
@@ -300,7 +315,9 @@ impl Page {
         let count = self.elements.len();
         for (at, mut element) in self.elements.into_iter().enumerate() {
             let place = &mut element[position.clone()];
-            let in_data = place.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes));
+            let in_data = place
+                .first_chunk()
+                .map_or(0, |bytes| u32::from_le_bytes(*bytes));
             let from_here = in_data + ((count - at) * ELEMENT_BYTES) as u32;
             place.copy_from_slice(&from_here.to_le_bytes());
             page.extend_from_slice(&element);

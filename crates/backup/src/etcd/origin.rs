@@ -57,15 +57,20 @@ impl Origin {
     /// [`BackupError`].
     pub fn of<F: ReadAt>(database: &Database<F>) -> Result<Origin, BackupError> {
         let mut origin = Origin::default();
-        // Only etcd lists members. In its database, the bucket describes the backup from which that etcd was once restored.
+        // Only etcd lists members. In its database, the bucket describes the backup from which that
+        // etcd was once restored.
         if database.entries("members").next().transpose()?.is_some() {
             return Ok(origin);
         }
         for entry in database.entries(BUCKET) {
             let entry = entry?;
             match &entry.key[..] {
-                INCOMPLETE => origin.incomplete = Some(String::from_utf8_lossy(&entry.value).into_owned()),
-                LINEAGE => origin.lineage_id = entry.value[..].try_into().ok().map(u64::from_be_bytes),
+                INCOMPLETE => {
+                    origin.incomplete = Some(String::from_utf8_lossy(&entry.value).into_owned())
+                }
+                LINEAGE => {
+                    origin.lineage_id = entry.value[..].try_into().ok().map(u64::from_be_bytes)
+                }
                 STANDBY => origin.is_standby = true,
                 TERMS => origin.terms = serde_json::from_slice(&entry.value).ok(),
                 _ => {}

@@ -1,14 +1,16 @@
 //! Writes a backup as an etcd database.
 
 use kv_core::{
-    AuthMetadata, Authorship, MetadataEntry, PasswordHash, Permission, PermissionKind, Record, Revision, User,
+    AuthMetadata, Authorship, MetadataEntry, PasswordHash, Permission, PermissionKind, Record,
+    Revision, User,
 };
 use kv_proto::{authpb, mvccpb};
 use prost::Message;
 use sha2::{Digest, Sha256};
 
 use super::{
-    APPLIED, AUTHORS, BUCKETS, COMPACTED, DELETED, Lease, REVISION_BYTES, SCHEDULED, StoredRole, StoredUser,
+    APPLIED, AUTHORS, BUCKETS, COMPACTED, DELETED, Lease, REVISION_BYTES, SCHEDULED, StoredRole,
+    StoredUser,
     origin::{self, Origin},
 };
 use crate::{
@@ -30,7 +32,8 @@ pub struct State {
     pub metadata: Vec<MetadataEntry>,
 }
 
-/// Writes a backup in pieces, each with the number of bytes that follow it. Stops when `send` returns `false`.
+/// Writes a backup in pieces, each with the number of bytes that follow it. Stops when `send`
+/// returns `false`.
 ///
 /// `records` is called twice and must return the same records, in the order of their revisions.
 ///
@@ -47,7 +50,8 @@ where
     write_with_authors(state, records, std::iter::empty, send)
 }
 
-/// Like [`write()`], with the authors of the revisions, in groups as [`Authorship::encode`] takes them. `authors` is called twice, too.
+/// Like [`write()`], with the authors of the revisions, in groups as [`Authorship::encode`] takes
+/// them. `authors` is called twice, too.
 ///
 /// # Errors
 /// Those of the records and authors.
@@ -90,7 +94,8 @@ where
     for name in BUCKETS.into_iter().chain([AUTHORS, origin::BUCKET]) {
         // Our own buckets are left out if they are empty.
         let mut outline = BUCKETS.contains(&name).then(Outline::default);
-        let mut add = |key: &[u8], value_bytes| outline.get_or_insert_default().add(key, value_bytes);
+        let mut add =
+            |key: &[u8], value_bytes| outline.get_or_insert_default().add(key, value_bytes);
         small(name).for_each(|(key, value)| add(key, value.len()));
         for record in (name == "key").then(&records).into_iter().flatten() {
             let (at, record) = record?;
@@ -110,7 +115,9 @@ where
         left: layout.bytes() + HASH_BYTES as u64,
         send,
     };
-    let record = |(at, record): (Revision, Record)| (revision(at, &record), message(&record).encode_to_vec());
+    let record = |(at, record): (Revision, Record)| {
+        (revision(at, &record), message(&record).encode_to_vec())
+    };
     for (name, mut bucket) in names.into_iter().zip(buckets) {
         let entries: Box<dyn Iterator<Item = Result<Entry, E>>> = match name {
             "key" => Box::new(records().map(|read| read.map(record))),
@@ -187,11 +194,20 @@ impl State {
                     leases.push((id.to_be_bytes().to_vec(), lease.encode_to_vec()));
                 }
                 MetadataEntry::Auth(AuthMetadata::Settings(settings)) => {
-                    auth.push((b"authEnabled".to_vec(), vec![u8::from(settings.secret.is_some())]));
-                    auth.push((b"authRevision".to_vec(), settings.revision.to_be_bytes().to_vec()));
+                    auth.push((
+                        b"authEnabled".to_vec(),
+                        vec![u8::from(settings.secret.is_some())],
+                    ));
+                    auth.push((
+                        b"authRevision".to_vec(),
+                        settings.revision.to_be_bytes().to_vec(),
+                    ));
                 }
                 MetadataEntry::Auth(AuthMetadata::User { name, user }) => {
-                    users.push((name.clone().into_bytes(), stored_user(name, user).encode_to_vec()));
+                    users.push((
+                        name.clone().into_bytes(),
+                        stored_user(name, user).encode_to_vec(),
+                    ));
                 }
                 MetadataEntry::Auth(AuthMetadata::Role { name, permissions }) => {
                     roles.push((
@@ -199,8 +215,11 @@ impl State {
                         stored_role(name, permissions).encode_to_vec(),
                     ));
                 }
-                // The clock only matters for the remaining time of leases. The others belong to a cluster.
-                MetadataEntry::Clock { .. } | MetadataEntry::Alarm(_) | MetadataEntry::Source(_) => {}
+                // The clock only matters for the remaining time of leases. The others belong to a
+                // cluster.
+                MetadataEntry::Clock { .. }
+                | MetadataEntry::Alarm(_)
+                | MetadataEntry::Source(_) => {}
             }
         }
         // Keys sort as bytes, which puts negative lease IDs last.
@@ -212,7 +231,9 @@ impl State {
                 main: self.compacted,
                 sub: 0,
             };
-            meta.extend([COMPACTED, SCHEDULED].map(|name| (name.to_vec(), revision_bytes(at).to_vec())));
+            meta.extend(
+                [COMPACTED, SCHEDULED].map(|name| (name.to_vec(), revision_bytes(at).to_vec())),
+            );
         }
         meta.push((b"term".to_vec(), term.to_be_bytes().to_vec()));
         vec![

@@ -56,7 +56,8 @@ impl Cluster {
         .map(drop)
     }
 
-    /// Restores every node from the archive as an operator would, and starts it. Returns the restored revision.
+    /// Restores every node from the archive as an operator would, and starts it. Returns the
+    /// restored revision.
     pub(crate) async fn restore(&mut self) -> anyhow::Result<u64> {
         let url = self.archive()?.url(ARCHIVE);
         let variables = self.archive()?.variables();
@@ -76,14 +77,17 @@ impl Cluster {
         };
         let listed: serde_json::Value =
             serde_json::from_slice(&quorate(&["archive", "list", &url, "-w", "json"]).await?)?;
-        let spans = listed["timelines"][0]["spans"].as_array().map(Vec::as_slice);
+        let spans = listed["timelines"][0]["spans"]
+            .as_array()
+            .map(Vec::as_slice);
         let (Some([span]), true) = (spans, listed["timelines"][1].is_null()) else {
             bail!("the archive has a gap, or several timelines: {listed}");
         };
         let revision = span["last"]["revision"]
             .as_u64()
             .context("the archive lists no revision")?;
-        // An upload may still have been on its way, so that the newest point would not be the same for all.
+        // An upload may still have been on its way, so that the newest point would not be the same
+        // for all.
         let to = revision.to_string();
         for node in &mut self.nodes {
             let dir = node.own()?.data_dir.display().to_string();

@@ -1,4 +1,5 @@
-//! Upgrade support for a cluster that the run has started: the binaries of both builds, and a standby.
+//! Upgrade support for a cluster that the run has started: the binaries of both builds, and a
+//! standby.
 
 use anyhow::{Context, bail, ensure};
 use tokio::process::Command;
@@ -6,7 +7,8 @@ use tokio::process::Command;
 use super::{Build, Cluster, Home, Site, this_program};
 
 impl Cluster {
-    /// Restarts a node with this program and its existing data, and waits until every node serves requests.
+    /// Restarts a node with this program and its existing data, and waits until every node serves
+    /// requests.
     pub(crate) async fn upgrade(&mut self, name: &str) -> anyhow::Result<()> {
         self.terminate(name).await?;
         self.node(name)?.own()?.process.program.binary = this_program()?;
@@ -24,14 +26,19 @@ impl Cluster {
 
     /// The client URLs of all nodes, as flags take them.
     pub(crate) fn client_urls(&self) -> String {
-        let urls: Vec<&str> = self.nodes.iter().map(|node| node.client_url.as_str()).collect();
+        let urls: Vec<&str> = self
+            .nodes
+            .iter()
+            .map(|node| node.client_url.as_str())
+            .collect();
         urls.join(",")
     }
 
     /// Runs a command of a build, and returns its standard output.
     pub(crate) async fn quorate(&self, build: Build, arguments: &[&str]) -> anyhow::Result<String> {
         let mut command = Command::new(self.site()?.binary(build)?);
-        // Ctrl-C in the terminal must not end the command halfway: the current fault is completed first.
+        // Ctrl-C in the terminal must not end the command halfway: the current fault is completed
+        // first.
         let output = command.args(arguments).process_group(0).output().await?;
         ensure!(
             output.status.success(),

@@ -11,7 +11,11 @@ pub(super) const CHANGE_WITHIN: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Removes the member with this name, if there is one and its ID is not among those to spare.
-pub(super) async fn remove_member(client: &Client, name: &str, spared: &[u64]) -> anyhow::Result<()> {
+pub(super) async fn remove_member(
+    client: &Client,
+    name: &str,
+    spared: &[u64],
+) -> anyhow::Result<()> {
     change_members(|| async {
         let members = client.member_list(true).await?.members;
         if let Some(member) = members
@@ -26,7 +30,8 @@ pub(super) async fn remove_member(client: &Client, name: &str, spared: &[u64]) -
     .with_context(|| format!("cannot remove the member {name}"))
 }
 
-/// Retries a membership change until it succeeds, because it can be rejected while another one is in progress.
+/// Retries a membership change until it succeeds, because it can be rejected while another one is
+/// in progress.
 pub(super) async fn change_members<F>(attempt: impl Fn() -> F) -> anyhow::Result<()>
 where
     F: Future<Output = anyhow::Result<()>>,

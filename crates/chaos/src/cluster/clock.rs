@@ -1,5 +1,5 @@
-//! The clock of one node. libfaketime shifts its wall clock by the offset in a file. The monotonic clock is not
-//! affected, as when an administrator sets the time.
+//! The clock of one node. libfaketime shifts its wall clock by the offset in a file. The monotonic
+//! clock is not affected, as when an administrator sets the time.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,11 @@ const NOTICED_AFTER_S: u32 = 1;
 
 /// The library, if it is installed.
 pub(crate) fn library() -> anyhow::Result<PathBuf> {
-    match LIBRARIES.iter().map(Path::new).find(|library| library.exists()) {
+    match LIBRARIES
+        .iter()
+        .map(Path::new)
+        .find(|library| library.exists())
+    {
         Some(library) => Ok(library.to_owned()),
         None => bail!("libfaketime is not installed (Debian package libfaketime)"),
     }
@@ -43,7 +47,8 @@ impl Clock {
         let new = self.file.with_extension("new");
         std::fs::write(&new, format!("{seconds:+}s\n"))
             .with_context(|| format!("cannot write {}", new.display()))?;
-        std::fs::rename(&new, &self.file).with_context(|| format!("cannot write {}", self.file.display()))
+        std::fs::rename(&new, &self.file)
+            .with_context(|| format!("cannot write {}", self.file.display()))
     }
 
     /// The environment variables that make a process use this clock.

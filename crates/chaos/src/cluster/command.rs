@@ -45,7 +45,8 @@ mod tests {
 
     #[test]
     fn a_tool_that_fails_is_no_violation() {
-        let verdict = |found: anyhow::Result<()>| finding("", 1, "", found.context("cannot stop n1")).verdict;
+        let verdict =
+            |found: anyhow::Result<()>| finding("", 1, "", found.context("cannot stop n1")).verdict;
         for tool in ["false", "/no/such/tool"] {
             let found = verdict(run(&[tool]).map(drop));
             assert!(matches!(found, Verdict::Undecided { .. }), "{found:?}");

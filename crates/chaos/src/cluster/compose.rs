@@ -1,7 +1,8 @@
 //! A cluster run by Docker Compose: the project in the current directory.
 //!
-//! The nodes find each other by name, so adding a node only means scaling the service up. Clients use the
-//! addresses of the containers, which can change when a container is restarted or reconnected.
+//! The nodes find each other by name, so adding a node only means scaling the service up. Clients
+//! use the addresses of the containers, which can change when a container is restarted or
+//! reconnected.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -34,9 +35,11 @@ impl Project {
     /// The project in the current directory.
     pub(crate) fn here() -> anyhow::Result<Project> {
         let known = [vec!["docker", "compose"], vec!["docker-compose"]];
-        let answers = |compose: &Vec<&str>| run(&[compose.as_slice(), &["version"]].concat()).is_ok();
+        let answers =
+            |compose: &Vec<&str>| run(&[compose.as_slice(), &["version"]].concat()).is_ok();
         let compose = known.into_iter().find(answers);
-        let compose = compose.context("neither `docker compose` nor `docker-compose` is installed")?;
+        let compose =
+            compose.context("neither `docker compose` nor `docker-compose` is installed")?;
         Ok(Project {
             compose: compose.into_iter().map(str::to_owned).collect(),
         })
@@ -58,7 +61,9 @@ impl Project {
         let mut containers = Vec::new();
         for id in self.compose(&["ps", "--all", "-q", service])?.lines() {
             let container = Container::new(id);
-            if container.inspect(r#"{{index .Config.Labels "com.docker.compose.oneoff"}}"#)? != "True" {
+            if container.inspect(r#"{{index .Config.Labels "com.docker.compose.oneoff"}}"#)?
+                != "True"
+            {
                 containers.push(container);
             }
         }
@@ -68,7 +73,8 @@ impl Project {
     /// The containers of a service. It is an error if there are none, or if one does not run.
     pub(crate) fn all_running(&self, service: &str) -> anyhow::Result<Vec<Container>> {
         let containers = self.containers(service)?;
-        let none = format!("no {service} is running: start the cluster here with `docker compose up -d`");
+        let none =
+            format!("no {service} is running: start the cluster here with `docker compose up -d`");
         ensure!(!containers.is_empty(), Obstacle(none));
         containers.iter().try_for_each(Container::check_running)?;
         Ok(containers)
@@ -81,7 +87,8 @@ impl Project {
 
     /// Starts one more container of a service.
     pub(super) fn scale_up(&self, service: &str) -> anyhow::Result<Container> {
-        // Compose would start a stopped container again, or the new one would continue with its data.
+        // Compose would start a stopped container again, or the new one would continue with its
+        // data.
         let before = self.all_running(service)?;
         let scale = format!("{service}={}", before.len() + 1);
         self.compose(&[
@@ -113,7 +120,8 @@ pub(crate) fn node(container: Container) -> anyhow::Result<Node> {
     })
 }
 
-/// Checks that this host has a route to the containers. Without one, the nodes would only seem to be slow to start.
+/// Checks that this host has a route to the containers. Without one, the nodes would only seem to
+/// be slow to start.
 pub(crate) async fn check_reachable(nodes: &[Node]) -> anyhow::Result<()> {
     let addresses: Vec<&str> = nodes
         .iter()
@@ -131,8 +139,12 @@ pub(crate) async fn check_reachable(nodes: &[Node]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether any attempt to connect gets an answer in time. A refusal is one, from a container whose node does not listen yet.
-async fn any_answers<T>(attempts: Vec<impl Future<Output = io::Result<T>>>, within: Duration) -> bool {
+/// Whether any attempt to connect gets an answer in time. A refusal is one, from a container whose
+/// node does not listen yet.
+async fn any_answers<T>(
+    attempts: Vec<impl Future<Output = io::Result<T>>>,
+    within: Duration,
+) -> bool {
     let mut limited = Vec::new();
     for attempt in attempts {
         limited.push(tokio::time::timeout(within, attempt));
@@ -157,7 +169,13 @@ mod tests {
         let within = Duration::ZERO;
         assert!(any_answers(vec![fails(HostUnreachable), ready(Ok(()))], within).await);
         assert!(any_answers(vec![fails(ConnectionRefused)], within).await);
-        assert!(!any_answers(vec![fails(HostUnreachable), fails(NetworkUnreachable)], within).await);
+        assert!(
+            !any_answers(
+                vec![fails(HostUnreachable), fails(NetworkUnreachable)],
+                within
+            )
+            .await
+        );
         assert!(!any_answers(vec![pending::<io::Result<()>>()], within).await);
     }
 }

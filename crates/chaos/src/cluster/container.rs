@@ -34,9 +34,11 @@ impl Container {
         run(&["docker", "inspect", "--format", format, &self.id])
     }
 
-    /// In images of earlier releases, which lack `instance-name`, a server has the host name of its container.
+    /// In images of earlier releases, which lack `instance-name`, a server has the host name of its
+    /// container.
     pub(super) fn instance_name(&self) -> anyhow::Result<String> {
-        run(&["docker", "exec", &self.id, "instance-name"]).or_else(|_| self.inspect("{{.Config.Hostname}}"))
+        run(&["docker", "exec", &self.id, "instance-name"])
+            .or_else(|_| self.inspect("{{.Config.Hostname}}"))
     }
 
     pub(super) fn check_running(&self) -> anyhow::Result<()> {
@@ -78,7 +80,8 @@ impl Container {
         Ok(format!("http://{}:{CLIENT_PORT}", self.ip_address()?))
     }
 
-    /// The URL of a port. A fixed port on the host is preferred, because visitors use it, and it stays the same after a restart.
+    /// The URL of a port. A fixed port on the host is preferred, because visitors use it, and it
+    /// stays the same after a restart.
     pub(super) fn url(&self, port: u16) -> anyhow::Result<String> {
         let bindings = serde_json::from_str(&self.inspect("{{json .HostConfig.PortBindings}}")?)?;
         Ok(match published_address(&bindings, port) {
@@ -89,7 +92,8 @@ impl Container {
 
     /// The address in the container's first network.
     pub(super) fn ip_address(&self) -> anyhow::Result<String> {
-        let addresses = self.inspect("{{range .NetworkSettings.Networks}}{{.IPAddress}} {{end}}")?;
+        let addresses =
+            self.inspect("{{range .NetworkSettings.Networks}}{{.IPAddress}} {{end}}")?;
         let address = addresses.split_whitespace().next();
         let address = address.with_context(|| format!("container {} has no address", self.id))?;
         Ok(address.to_owned())
@@ -132,7 +136,8 @@ impl Container {
 
     /// Disconnects the container from all networks.
     pub(crate) fn disconnect(&mut self) -> anyhow::Result<()> {
-        let networks = self.inspect("{{range $name, $_ := .NetworkSettings.Networks}}{{$name}} {{end}}")?;
+        let networks =
+            self.inspect("{{range $name, $_ := .NetworkSettings.Networks}}{{$name}} {{end}}")?;
         for network in networks.split_whitespace() {
             run(&["docker", "network", "disconnect", network, &self.id])?;
             self.left.push(network.to_owned());
@@ -140,8 +145,8 @@ impl Container {
         Ok(())
     }
 
-    /// Reconnects the container to its networks, with the alias that other nodes look up. Returns whether it had
-    /// been disconnected.
+    /// Reconnects the container to its networks, with the alias that other nodes look up. Returns
+    /// whether it had been disconnected.
     pub(crate) fn reconnect(&mut self) -> anyhow::Result<bool> {
         let left = std::mem::take(&mut self.left);
         for network in &left {

@@ -1,7 +1,8 @@
-//! The cluster of a running `quorate demo` on this machine. The nodes are child processes of the demo, which
-//! restarts them when they exit. They are identified by their command line.
+//! The cluster of a running `quorate demo` on this machine. The nodes are child processes of the
+//! demo, which restarts them when they exit. They are identified by their command line.
 //!
-//! A node that the run adds (a guest) is a child of this process instead, so the demo neither restarts it nor keeps its data.
+//! A node that the run adds (a guest) is a child of this process instead, so the demo neither
+//! restarts it nor keeps its data.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -40,7 +41,8 @@ fn no_demo(dir: &Path) -> String {
     )
 }
 
-/// The demo whose data is in `dir`, and its nodes, all of which must run. `out` is the directory of the run.
+/// The demo whose data is in `dir`, and its nodes, all of which must run. `out` is the directory of
+/// the run.
 pub(crate) fn find(dir: &Path, out: &Path) -> anyhow::Result<(Demo, Vec<Node>)> {
     let dir = dir.canonicalize().with_context(|| no_demo(dir))?;
     let mut found = running();
@@ -50,12 +52,17 @@ pub(crate) fn find(dir: &Path, out: &Path) -> anyhow::Result<(Demo, Vec<Node>)> 
     }
     found.sort_by(|one, other| one.name.cmp(&other.name));
     ensure!(
-        found.iter().all(|node| node.client_url.starts_with("http:")),
+        found
+            .iter()
+            .all(|node| node.client_url.starts_with("http:")),
         "the demo in {} runs with --tls: restart it without --tls to inject faults",
         dir.display()
     );
     let has_data = |name: &String| dir.join(name).join("identity.json").exists();
-    for name in (1..).map(|number| format!("n{number}")).take_while(has_data) {
+    for name in (1..)
+        .map(|number| format!("n{number}"))
+        .take_while(has_data)
+    {
         ensure!(
             found.iter().any(|node| node.name == name),
             "{name} is not running: if you killed it in the console, start it there first"
@@ -80,7 +87,10 @@ pub(crate) fn find(dir: &Path, out: &Path) -> anyhow::Result<(Demo, Vec<Node>)> 
             state: State::Up,
         })
     };
-    Ok((demo, found.into_iter().map(node).collect::<anyhow::Result<_>>()?))
+    Ok((
+        demo,
+        found.into_iter().map(node).collect::<anyhow::Result<_>>()?,
+    ))
 }
 
 /// A property of a process, if that exists.
@@ -112,12 +122,17 @@ impl Demo {
         }
     }
 
-    /// Starts a node that joins the members with these peer URLs. `guests` is the number of guests that are running.
+    /// Starts a node that joins the members with these peer URLs. `guests` is the number of guests
+    /// that are running.
     pub(crate) fn add(&self, peers: &[String], guests: u16) -> anyhow::Result<Node> {
-        assert!(guests < GUESTS_MAX, "no ports are reserved for another guest");
+        assert!(
+            guests < GUESTS_MAX,
+            "no ports are reserved for another guest"
+        );
         let port = self.port + 2 * guests;
         let name = guest_list::add(&self.dir)?;
-        let [client_url, peer_url] = [port, port + 1].map(|port| format!("http://127.0.0.1:{port}"));
+        let [client_url, peer_url] =
+            [port, port + 1].map(|port| format!("http://127.0.0.1:{port}"));
         let data_dir = self.out.join("data").join(&name);
         let mut arguments = vec![
             "node".to_owned(),

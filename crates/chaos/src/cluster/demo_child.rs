@@ -9,7 +9,8 @@ use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System, UpdateKind};
 
 use crate::finding::Obstacle;
 
-/// Pause between two checks whether a process has exited. There is no portable way to wait for a process that is not a child.
+/// Pause between two checks whether a process has exited. There is no portable way to wait for a
+/// process that is not a child.
 const EXIT_POLL: Duration = Duration::from_millis(2);
 
 /// The name of the demo's balancer.
@@ -20,7 +21,10 @@ pub(crate) enum Child {
     /// The node with this data directory.
     Node(PathBuf),
     /// The balancer or a web app.
-    Server { demo: sysinfo::Pid, name: &'static str },
+    Server {
+        demo: sysinfo::Pid,
+        name: &'static str,
+    },
 }
 
 /// A process on this machine.
@@ -36,7 +40,8 @@ pub(super) struct DemoNode {
     pub(super) name: String,
     pub(super) client_url: String,
     pub(super) data_dir: PathBuf,
-    /// The flags that a guest needs as well, to serve the console and to continue the archive if it leads.
+    /// The flags that a guest needs as well, to serve the console and to continue the archive if it
+    /// leads.
     pub(super) shared_flags: Vec<String>,
 }
 
@@ -76,11 +81,18 @@ impl Child {
     }
 
     fn process(&self) -> anyhow::Result<Process> {
-        let found = processes().into_iter().find(|process| self.runs_as(process));
+        let found = processes()
+            .into_iter()
+            .find(|process| self.runs_as(process));
         found.with_context(|| {
             Obstacle(match self {
-                Child::Node(dir) => format!("no node is running with the data directory {}", dir.display()),
-                Child::Server { name, .. } => format!("{name} is not running: see the output of the demo"),
+                Child::Node(dir) => format!(
+                    "no node is running with the data directory {}",
+                    dir.display()
+                ),
+                Child::Server { name, .. } => {
+                    format!("{name} is not running: see the output of the demo")
+                }
             })
         })
     }
@@ -91,7 +103,8 @@ impl Child {
                 found(process.pid, &process.arguments).is_some_and(|node| node.data_dir == *dir)
             }
             Child::Server { demo, name } => {
-                process.parent == Some(*demo) && server_name(&process.arguments).as_deref() == Some(name)
+                process.parent == Some(*demo)
+                    && server_name(&process.arguments).as_deref() == Some(name)
             }
         }
     }
@@ -105,7 +118,10 @@ fn processes() -> Vec<Process> {
     system.refresh_processes_specifics(ProcessesToUpdate::All, true, arguments);
 
     let processes = system.processes().iter().filter_map(|(pid, process)| {
-        let arguments = process.cmd().iter().map(|word| word.to_str().map(str::to_owned));
+        let arguments = process
+            .cmd()
+            .iter()
+            .map(|word| word.to_str().map(str::to_owned));
         Some(Process {
             pid: Pid::from_raw(pid.as_u32().cast_signed())?,
             parent: process.parent(),
@@ -125,7 +141,11 @@ pub(super) fn running() -> Vec<DemoNode> {
 
 /// The argument that follows a flag.
 pub(super) fn flag_value(arguments: &[String], flag: &str) -> Option<String> {
-    arguments.iter().skip_while(|word| *word != flag).nth(1).cloned()
+    arguments
+        .iter()
+        .skip_while(|word| *word != flag)
+        .nth(1)
+        .cloned()
 }
 
 fn server_name(arguments: &[String]) -> Option<String> {

@@ -1,7 +1,8 @@
-//! The disk of one node: a file system in a file, which can be filled up or frozen, so that every write waits.
+//! The disk of one node: a file system in a file, which can be filled up or frozen, so that every
+//! write waits.
 //!
-//! The file system is mounted in the mount namespace of the sandbox (see [`crate::sandbox`]), and disappears
-//! with it.
+//! The file system is mounted in the mount namespace of the sandbox (see [`crate::sandbox`]), and
+//! disappears with it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,7 +28,8 @@ impl Disk {
         std::fs::create_dir_all(at).with_context(|| format!("cannot create {}", at.display()))?;
         let image = at.with_extension("img");
         if image.exists() {
-            std::fs::remove_file(&image).with_context(|| format!("cannot remove {}", image.display()))?;
+            std::fs::remove_file(&image)
+                .with_context(|| format!("cannot remove {}", image.display()))?;
         }
         let image = image.display().to_string();
         let at_text = at.display().to_string();
@@ -57,19 +59,22 @@ impl Disk {
                 _ => Ok(()),
             };
         }
-        let file = std::fs::File::create(&ballast).context("cannot create the file that fills the disk")?;
+        let file = std::fs::File::create(&ballast)
+            .context("cannot create the file that fills the disk")?;
         let mut length = 0;
         // Allocates smaller and smaller pieces until no block is free.
         for piece in [64 << 20, 1 << 20, 64 << 10, 4 << 10] {
-            while rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), length, piece).is_ok() {
+            while rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), length, piece)
+                .is_ok()
+            {
                 length += piece;
             }
         }
         Ok(())
     }
 
-    /// Blocks all writes for `time`. A separate process ends this, so that the disk does not stay frozen if this
-    /// process is killed.
+    /// Blocks all writes for `time`. A separate process ends this, so that the disk does not stay
+    /// frozen if this process is killed.
     pub(crate) async fn freeze(&self, time: Duration) -> anyhow::Result<()> {
         let script = "fsfreeze --freeze \"$1\" && sleep \"$2\"; fsfreeze --unfreeze \"$1\"";
         let status = tokio::process::Command::new("sh")
@@ -79,15 +84,19 @@ impl Disk {
             .status()
             .await
             .context("cannot run sh")?;
-        ensure!(status.success(), "cannot freeze {}", self.mounted_at.display());
+        ensure!(
+            status.success(),
+            "cannot freeze {}",
+            self.mounted_at.display()
+        );
         Ok(())
     }
 }
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // The end of the namespace also unmounts the disk, but this frees the space earlier. The unmount is lazy
-        // because a process may still be exiting.
+        // The end of the namespace also unmounts the disk, but this frees the space earlier. The
+        // unmount is lazy because a process may still be exiting.
         if let Err(error) = run(&["umount", "--lazy", &self.mounted_at.display().to_string()]) {
             errln!("{error:#}");
         }

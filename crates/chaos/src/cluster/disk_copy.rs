@@ -27,10 +27,12 @@ impl Cluster {
         restored.with_context(|| format!("cannot restore the data of {name}"))
     }
 
-    /// Starts a stopped founder without its data, and waits until it has exited, as it must while another member remembers it.
+    /// Starts a stopped founder without its data, and waits until it has exited, as it must while
+    /// another member remembers it.
     pub(crate) async fn start_emptied(&mut self, name: &str) -> anyhow::Result<()> {
         let own = self.node(name)?.own()?;
-        // Only a founder would get its old ID again. A node that was added later would wait for a leader to admit it.
+        // Only a founder would get its old ID again. A node that was added later would wait for a
+        // leader to admit it.
         if own
             .process
             .program
@@ -40,10 +42,12 @@ impl Cluster {
         {
             return Ok(());
         }
-        fs::remove_dir_all(&own.data_dir).with_context(|| format!("cannot delete the data of {name}"))?;
+        fs::remove_dir_all(&own.data_dir)
+            .with_context(|| format!("cannot delete the data of {name}"))?;
         own.process.start()?;
         let status = own.process.wait(SERVES_WITHIN).await;
-        let status = status.with_context(|| format!("{name} keeps running under its ID without its data"))?;
+        let status = status
+            .with_context(|| format!("{name} keeps running under its ID without its data"))?;
         ensure!(
             status.code().is_some_and(|code| code != 0),
             "{name} did not refuse to start without its data: {status}"
@@ -62,7 +66,8 @@ impl Cluster {
         self.add_node(Build::First).await.map(drop)
     }
 
-    /// Waits until a node serves linearizable reads. It then has all writes that were acknowledged before.
+    /// Waits until a node serves linearizable reads. It then has all writes that were acknowledged
+    /// before.
     pub(crate) async fn until_serving(&mut self, name: &str) -> anyhow::Result<()> {
         let started = Instant::now();
         loop {

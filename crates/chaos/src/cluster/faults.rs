@@ -8,8 +8,8 @@ use kv_process::child::Signal;
 use rand::rngs::StdRng;
 
 use super::{
-    Body, Build, Cluster, Home, PAUSE, Part, SERVES_WITHIN, STOP_WITHIN, Servers, State, damage, own,
-    status_client,
+    Body, Build, Cluster, Home, PAUSE, Part, SERVES_WITHIN, STOP_WITHIN, Servers, State, damage,
+    own, status_client,
 };
 
 impl Cluster {
@@ -111,8 +111,12 @@ impl Cluster {
             self.reconnect(&name)?;
             let node = self.node(&name)?;
             if let Body::Process(own) = &node.body {
-                own.disk.as_ref().map_or(Ok(()), |disk| disk.set_full(false))?;
-                own.clock.as_ref().map_or(Ok(()), |clock| clock.set_offset(0))?;
+                own.disk
+                    .as_ref()
+                    .map_or(Ok(()), |disk| disk.set_full(false))?;
+                own.clock
+                    .as_ref()
+                    .map_or(Ok(()), |clock| clock.set_offset(0))?;
             }
             match node.state {
                 State::Up => {}
@@ -123,8 +127,13 @@ impl Cluster {
         self.servers.as_mut().map_or(Ok(()), Servers::resume)
     }
 
-    /// From now on drops these packets, each from the first node to the second, and `loss_percent` of all others.
-    pub(crate) fn drop_packets(&self, silences: &[(String, String)], loss_percent: u8) -> anyhow::Result<()> {
+    /// From now on drops these packets, each from the first node to the second, and `loss_percent`
+    /// of all others.
+    pub(crate) fn drop_packets(
+        &self,
+        silences: &[(String, String)],
+        loss_percent: u8,
+    ) -> anyhow::Result<()> {
         let Home::Own(site) = &self.home else {
             bail!("dropping packets is only supported for a new cluster");
         };
@@ -133,7 +142,9 @@ impl Cluster {
             node.and_then(own::number)
                 .with_context(|| format!("there is no node {name}"))
         };
-        let silences = silences.iter().map(|(from, to)| Ok((number(from)?, number(to)?)));
+        let silences = silences
+            .iter()
+            .map(|(from, to)| Ok((number(from)?, number(to)?)));
         site.drop_only(&silences.collect::<anyhow::Result<_>>()?, loss_percent)
     }
 
@@ -156,7 +167,8 @@ impl Cluster {
     /// Fills up a node's disk, or frees the space again.
     pub(crate) fn set_disk_full(&mut self, name: &str, full: bool) -> anyhow::Result<()> {
         let disk = self.node(name)?.own()?.disk.as_ref();
-        disk.context("the node has no disk of its own")?.set_full(full)
+        disk.context("the node has no disk of its own")?
+            .set_full(full)
     }
 
     /// Flips bits in the files of a stopped node. Returns their positions as text.
@@ -177,8 +189,9 @@ impl Cluster {
         Ok(flipped.collect::<anyhow::Result<Vec<_>>>()?.join(", "))
     }
 
-    /// Starts a node with damaged files. If it rejects them, it is replaced by an empty node. Otherwise it must
-    /// serve requests and have the same data as the others. Returns what happened as text.
+    /// Starts a node with damaged files. If it rejects them, it is replaced by an empty node.
+    /// Otherwise it must serve requests and have the same data as the others. Returns what happened
+    /// as text.
     pub(crate) async fn start_damaged(&mut self, name: &str) -> anyhow::Result<String> {
         self.start_node(name)?;
         let started = Instant::now();
@@ -206,8 +219,8 @@ impl Cluster {
         Ok("it serves requests and has the same data as the others".to_owned())
     }
 
-    /// Checks that all nodes have the same data at a revision of this node, with retries if a node does not
-    /// respond.
+    /// Checks that all nodes have the same data at a revision of this node, with retries if a node
+    /// does not respond.
     async fn holds_the_same(&self, name: &str) -> anyhow::Result<()> {
         let started = Instant::now();
         loop {

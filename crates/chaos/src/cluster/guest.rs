@@ -1,8 +1,8 @@
 //! Membership changes in a cluster that belongs to the user: that of Docker Compose or a demo.
 //!
-//! A run removes only the nodes that it has added, called guests. A new container is not necessarily a guest: it resumes an
-//! earlier member if it finds that member's data unlocked. So the IDs of earlier members are never removed, whatever their
-//! names.
+//! A run removes only the nodes that it has added, called guests. A new container is not
+//! necessarily a guest: it resumes an earlier member if it finds that member's data unlocked. So
+//! the IDs of earlier members are never removed, whatever their names.
 
 use anyhow::{Context, bail, ensure};
 
@@ -11,7 +11,8 @@ use super::{Body, Cluster, Guest, Home, State, guest_list};
 use crate::finding::Obstacle;
 
 impl Cluster {
-    /// Checks that each member is one of the nodes. With a member that is down, a fault could cost the quorum.
+    /// Checks that each member is one of the nodes. With a member that is down, a fault could cost
+    /// the quorum.
     pub(crate) async fn check_members_run(&self) -> anyhow::Result<()> {
         let client = self.client()?;
         let mut ids = Vec::new();
@@ -35,7 +36,10 @@ impl Cluster {
     pub(crate) async fn add_guest(&mut self, is_voter: bool) -> anyhow::Result<String> {
         let members = self.members().await?;
         let earlier: Vec<u64> = members.iter().map(|member| member.id).collect();
-        let peers: Vec<String> = members.into_iter().flat_map(|member| member.peer_ur_ls).collect();
+        let peers: Vec<String> = members
+            .into_iter()
+            .flat_map(|member| member.peer_ur_ls)
+            .collect();
         let node = match &self.home {
             Home::Compose(project) => project.add(),
             Home::Demo(demo) => demo.add(&peers, self.guests.len() as u16),
@@ -52,22 +56,28 @@ impl Cluster {
             if self.node(&name)?.state == State::Down {
                 return Err(error);
             }
-            // The user's cluster may have any amount of data, and a learner gets it only as fast as the load allows.
-            return Err(error.context(Obstacle(format!("{name} has not caught up; try a lower --rate"))));
+            // The user's cluster may have any amount of data, and a learner gets it only as fast as
+            // the load allows.
+            return Err(error.context(Obstacle(format!(
+                "{name} has not caught up; try a lower --rate"
+            ))));
         }
         let mut members = self.members().await?.into_iter();
         let new = members.find(|member| member.name == name && !earlier.contains(&member.id));
-        let new = new.with_context(|| Obstacle(format!("{name} has not joined as a new member")))?;
+        let new =
+            new.with_context(|| Obstacle(format!("{name} has not joined as a new member")))?;
         if is_voter {
             self.promote(new.id).await?;
         }
-        // Publish the guest's endpoint only now, because clients would slow it down while it catches up.
+        // Publish the guest's endpoint only now, because clients would slow it down while it
+        // catches up.
         self.publish();
         Ok(name)
     }
 
-    /// Makes a member a voter. Autopilot leaves it a learner if the number of voters would become even.
-    /// The leader is right to refuse that while the member is behind, which it can remain on an overloaded machine.
+    /// Makes a member a voter. Autopilot leaves it a learner if the number of voters would become
+    /// even. The leader is right to refuse that while the member is behind, which it can remain on
+    /// an overloaded machine.
     async fn promote(&self, id: u64) -> anyhow::Result<()> {
         let client = self.client()?;
         change_members(|| async {

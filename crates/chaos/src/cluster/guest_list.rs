@@ -1,6 +1,8 @@
-//! Records the nodes that a run has added to a demo (guests), each as an empty file in the demo's data directory.
+//! Records the nodes that a run has added to a demo (guests), each as an empty file in the demo's
+//! data directory.
 //!
-//! If the demo stops during a run, nobody can remove the guest from the cluster. The demo does that at its next start.
+//! If the demo stops during a run, nobody can remove the guest from the cluster. The demo does that
+//! at its next start.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,7 +24,8 @@ fn file(dir: &Path, name: &str) -> PathBuf {
 pub(super) fn add(dir: &Path) -> anyhow::Result<String> {
     let name = format!("{NAME_PREFIX}{:04x}", rand::random::<u16>());
     let file = file(dir, &name);
-    kv_process::private::create_new(&file).with_context(|| format!("cannot create {}", file.display()))?;
+    kv_process::private::create_new(&file)
+        .with_context(|| format!("cannot create {}", file.display()))?;
     Ok(name)
 }
 
@@ -32,7 +35,8 @@ pub(super) fn forget(dir: &Path, name: &str) -> anyhow::Result<()> {
     fs::remove_file(&file).with_context(|| format!("cannot remove {}", file.display()))
 }
 
-/// Removes the members that chaos runs have left in the demo with this data directory and these client URLs.
+/// Removes the members that chaos runs have left in the demo with this data directory and these
+/// client URLs.
 ///
 /// # Errors
 /// If the directory cannot be read, or the cluster refuses.
@@ -43,7 +47,9 @@ pub async fn remove_left_guests(
 ) -> anyhow::Result<()> {
     for entry in fs::read_dir(dir)? {
         let file = entry?.file_name();
-        let name = file.to_str().and_then(|file| file.strip_prefix(FILE_PREFIX));
+        let name = file
+            .to_str()
+            .and_then(|file| file.strip_prefix(FILE_PREFIX));
         let Some(name) = name.filter(|name| name.starts_with(NAME_PREFIX)) else {
             continue;
         };

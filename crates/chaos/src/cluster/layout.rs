@@ -36,7 +36,9 @@ impl Layout {
     /// The client URL of a node.
     pub(crate) fn client_url(&self, number: u16) -> String {
         match self {
-            Layout::Loopback { first_port } => format!("http://127.0.0.1:{}", first_port + 2 * (number - 1)),
+            Layout::Loopback { first_port } => {
+                format!("http://127.0.0.1:{}", first_port + 2 * (number - 1))
+            }
             Layout::Namespaces(_) => format!("http://{}:2379", network::address(number)),
         }
     }
@@ -44,7 +46,9 @@ impl Layout {
     /// The peer URL of a node.
     pub(crate) fn peer_url(&self, number: u16) -> String {
         match self {
-            Layout::Loopback { first_port } => format!("http://127.0.0.1:{}", first_port + 2 * number - 1),
+            Layout::Loopback { first_port } => {
+                format!("http://127.0.0.1:{}", first_port + 2 * number - 1)
+            }
             Layout::Namespaces(_) => format!("http://{}:2380", network::address(number)),
         }
     }
@@ -65,8 +69,13 @@ impl Layout {
         }
     }
 
-    /// From now on drops these packets and `loss_percent` of all others. This replaces the previous rules.
-    pub(crate) fn drop_only(&self, silences: &BTreeSet<Silence>, loss_percent: u8) -> anyhow::Result<()> {
+    /// From now on drops these packets and `loss_percent` of all others. This replaces the previous
+    /// rules.
+    pub(crate) fn drop_only(
+        &self,
+        silences: &BTreeSet<Silence>,
+        loss_percent: u8,
+    ) -> anyhow::Result<()> {
         match self {
             Layout::Loopback { .. } if silences.is_empty() && loss_percent == 0 => Ok(()),
             Layout::Loopback { .. } => bail!("cutting connections requires namespaces"),

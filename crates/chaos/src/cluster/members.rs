@@ -9,8 +9,8 @@ use super::change::{change_members, remove_member, retry};
 use super::{Body, Build, Cluster, Home, STOP_WITHIN};
 
 impl Cluster {
-    /// Adds a member to a cluster of our own, and starts its node. The member may still be a learner afterwards.
-    /// Returns its name.
+    /// Adds a member to a cluster of our own, and starts its node. The member may still be a
+    /// learner afterwards. Returns its name.
     pub(crate) async fn add_node(&mut self, build: Build) -> anyhow::Result<String> {
         let Home::Own(site) = &mut self.home else {
             bail!("only temporary nodes can be added to the user's cluster");
@@ -69,13 +69,17 @@ impl Cluster {
         match &mut node.body {
             Body::Process(own) => {
                 if own.process.running.is_some() {
-                    own.process.wait(STOP_WITHIN).await.with_context(still_runs)?;
+                    own.process
+                        .wait(STOP_WITHIN)
+                        .await
+                        .with_context(still_runs)?;
                 }
                 std::fs::remove_dir_all(&own.data_dir)
                     .with_context(|| format!("cannot remove {}", own.data_dir.display()))
             }
             Body::Container(container) => {
-                // Wait until the node has marked its data as removed. Otherwise the next container would try to continue with that data.
+                // Wait until the node has marked its data as removed. Otherwise the next container
+                // would try to continue with that data.
                 let stopped = container.wait(STOP_WITHIN).await;
                 container.remove()?;
                 stopped.with_context(still_runs)
@@ -94,7 +98,10 @@ impl Cluster {
             let find = |name: &str| self.nodes.iter().find(|node| node.name == name);
             let (from, to) = find(&leader).zip(find(name)).context("no such node")?;
             let status = to.status().await.context("it does not respond")?;
-            let id = status.header.context("a response without a header")?.member_id;
+            let id = status
+                .header
+                .context("a response without a header")?
+                .member_id;
             from.client.move_leader(&from.client_url, id).await?;
             bail!("{leader} is still the leader")
         })
@@ -102,8 +109,8 @@ impl Cluster {
         .with_context(|| format!("cannot transfer the leadership to {name}"))
     }
 
-    /// Waits until every node serves requests and, in a cluster of our own, is a voter. So each fault hits a
-    /// healthy cluster.
+    /// Waits until every node serves requests and, in a cluster of our own, is a voter. So each
+    /// fault hits a healthy cluster.
     pub(crate) async fn is_whole(&mut self) -> anyhow::Result<()> {
         self.serves().await?;
         if !self.is_own() {

@@ -83,7 +83,8 @@ async fn seen_by(node: &Node) -> anyhow::Result<Elections> {
     })
 }
 
-/// A counter from a server's metrics; 0 if it is missing. Uses HTTP/1.0, so the response ends with the connection.
+/// A counter from a server's metrics; 0 if it is missing. Uses HTTP/1.0, so the response ends with
+/// the connection.
 async fn counter(url: &str, name: &str) -> anyhow::Result<u64> {
     let address: Address = url.parse()?;
     ensure!(address.tls == Some(false), "only plain HTTP is supported");
@@ -92,7 +93,10 @@ async fn counter(url: &str, name: &str) -> anyhow::Result<u64> {
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
     let status = answer.lines().next().unwrap_or_default();
-    ensure!(status.contains(" 200 "), "the server responded with {status:?}");
+    ensure!(
+        status.contains(" 200 "),
+        "the server responded with {status:?}"
+    );
     value(&answer, name)
 }
 
@@ -100,7 +104,9 @@ fn value(metrics: &str, name: &str) -> anyhow::Result<u64> {
     let mut values = metrics
         .lines()
         .filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    let value = values.next().map_or(Ok(0.0), |value| value.trim().parse::<f64>());
+    let value = values
+        .next()
+        .map_or(Ok(0.0), |value| value.trim().parse::<f64>());
     Ok(value.with_context(|| format!("{name} is not a number"))? as u64)
 }
 

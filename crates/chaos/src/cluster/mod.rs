@@ -1,7 +1,7 @@
 //! A cluster of real nodes, and the operations on it, including faults.
 //!
-//! No process, namespace or mount outlives this process. If a node exits unexpectedly, the error contains its name
-//! and log file.
+//! No process, namespace or mount outlives this process. If a node exits unexpectedly, the error
+//! contains its name and log file.
 
 mod archive;
 mod builds;
@@ -116,7 +116,8 @@ impl Cluster {
         Cluster::of(nodes, Home::Compose(project)).await
     }
 
-    /// Uses the cluster that `quorate demo` runs with this data directory. `out` is the directory of the run.
+    /// Uses the cluster that `quorate demo` runs with this data directory. `out` is the directory
+    /// of the run.
     pub(crate) async fn demo(dir: &Path, out: &Path) -> anyhow::Result<Cluster> {
         let (demo, nodes) = demo::find(dir, out)?;
         Cluster::of(nodes, Home::Demo(demo)).await
@@ -147,7 +148,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Whether this is a cluster of our own, which contains no other keys and whose nodes keep their names.
+    /// Whether this is a cluster of our own, which contains no other keys and whose nodes keep
+    /// their names.
     pub(crate) fn is_own(&self) -> bool {
         matches!(self.home, Home::Own(_))
     }
@@ -187,7 +189,8 @@ impl Cluster {
         Ok(Client::new(config)?)
     }
 
-    /// Deletes the keys of one run. Others below [`LOAD_PREFIX`] may belong to the user, or to the checker of the console.
+    /// Deletes the keys of one run. Others below [`LOAD_PREFIX`] may belong to the user, or to the
+    /// checker of the console.
     pub(crate) async fn delete_load(&self, prefix: &str) -> anyhow::Result<()> {
         let all = DeleteRangeRequest {
             key: prefix.to_owned().into(),
@@ -213,7 +216,9 @@ impl Cluster {
                     && status
                         .header
                         .is_some_and(|header| header.member_id == status.leader)
-                    && leader.as_ref().is_none_or(|(term, _)| *term < status.raft_term)
+                    && leader
+                        .as_ref()
+                        .is_none_or(|(term, _)| *term < status.raft_term)
                 {
                     leader = Some((status.raft_term, node.name.clone()));
                 }
@@ -236,7 +241,10 @@ impl Cluster {
         for index in 0..self.nodes.len() {
             loop {
                 self.check_alive()?;
-                match self.nodes[index].serves(started.elapsed(), is_standby).await {
+                match self.nodes[index]
+                    .serves(started.elapsed(), is_standby)
+                    .await
+                {
                     Ok(()) => break,
                     Err(refusal) if started.elapsed() > SERVES_WITHIN => {
                         bail!(
@@ -259,7 +267,10 @@ impl Cluster {
             {
                 node.state = State::Down;
                 let log = own.process.log.display();
-                bail!("{} exited unexpectedly ({status}); its log is {log}", node.name);
+                bail!(
+                    "{} exited unexpectedly ({status}); its log is {log}",
+                    node.name
+                );
             }
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! Simulates other programs that keep the processors and the nodes' disk busy.
 //!
-//! The neighbours are threads of this process, and their files are already unlinked. So nothing remains when this
-//! process ends, even if it is killed.
+//! The neighbours are threads of this process, and their files are already unlinked. So nothing
+//! remains when this process ends, even if it is killed.
 
 use std::fs::File;
 use std::hint::black_box;
@@ -31,9 +31,13 @@ pub(crate) struct Neighbours {
 }
 
 impl Cluster {
-    /// Starts threads that spin, and threads that repeatedly write and sync large files on the nodes' disk. Only
-    /// works for a cluster of our own.
-    pub(crate) fn crowd(&self, spinning_per_processor: usize, writing: usize) -> anyhow::Result<Neighbours> {
+    /// Starts threads that spin, and threads that repeatedly write and sync large files on the
+    /// nodes' disk. Only works for a cluster of our own.
+    pub(crate) fn crowd(
+        &self,
+        spinning_per_processor: usize,
+        writing: usize,
+    ) -> anyhow::Result<Neighbours> {
         let Home::Own(site) = &self.home else {
             anyhow::bail!("the disk of this cluster's nodes is unknown");
         };
@@ -77,7 +81,9 @@ impl Neighbours {
         let threads = std::mem::take(&mut self.threads);
         let ended = tokio::task::spawn_blocking(|| {
             let join = |thread: JoinHandle<io::Result<()>>| {
-                thread.join().unwrap_or_else(|_| Err(io::Error::other("a panic")))
+                thread
+                    .join()
+                    .unwrap_or_else(|_| Err(io::Error::other("a panic")))
             };
             threads.into_iter().try_for_each(join)
         });
@@ -109,8 +115,8 @@ fn spin(stop: &AtomicBool) {
     }
 }
 
-/// Truncates the file each time so that new blocks are allocated, because these delay the syncs of other
-/// processes.
+/// Truncates the file each time so that new blocks are allocated, because these delay the syncs of
+/// other processes.
 fn write_and_sync(file: &File, stop: &AtomicBool) -> io::Result<()> {
     let piece = vec![0xa5; PIECE_BYTES];
     loop {

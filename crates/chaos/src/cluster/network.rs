@@ -1,7 +1,8 @@
-//! A network for one run: a namespace for each node, connected by a bridge, with rules that drop packets.
+//! A network for one run: a namespace for each node, connected by a bridge, with rules that drop
+//! packets.
 //!
-//! The network needs `ip`, `nft` and `nsenter`. The process must be in a sandbox (see [`crate::sandbox`]);
-//! the network disappears with it.
+//! The network needs `ip`, `nft` and `nsenter`. The process must be in a sandbox (see
+//! [`crate::sandbox`]); the network disappears with it.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -70,9 +71,13 @@ impl Network {
         Ok(())
     }
 
-    /// From now on drops these packets, and `loss_percent` of all others between nodes. This replaces the previous
-    /// rules.
-    pub(crate) fn drop_only(&self, silences: &BTreeSet<Silence>, loss_percent: u8) -> anyhow::Result<()> {
+    /// From now on drops these packets, and `loss_percent` of all others between nodes. This
+    /// replaces the previous rules.
+    pub(crate) fn drop_only(
+        &self,
+        silences: &BTreeSet<Silence>,
+        loss_percent: u8,
+    ) -> anyhow::Result<()> {
         for node in &self.nodes {
             let unheard = silences
                 .iter()
@@ -83,7 +88,9 @@ impl Network {
                 .collect();
             if loss_percent > 0 {
                 let others = format!("ip saddr != {}", address(OWN));
-                rules.push(format!("{others} numgen random mod 100 < {loss_percent} drop"));
+                rules.push(format!(
+                    "{others} numgen random mod 100 < {loss_percent} drop"
+                ));
             }
             self.filter(*node, &rules)?;
         }
@@ -105,7 +112,9 @@ impl Network {
             .spawn()
             .context("cannot run nsenter")?;
         let mut input = nft.stdin.take().context("nft has no input")?;
-        input.write_all(text.as_bytes()).context("cannot write to nft")?;
+        input
+            .write_all(text.as_bytes())
+            .context("cannot write to nft")?;
         drop(input);
         let status = nft.wait().context("cannot wait for nft")?;
         ensure!(status.success(), "nft failed with {status} on:\n{text}");

@@ -16,7 +16,8 @@ use super::disk::Disk;
 
 /// Timeout for requests about a node's state.
 const ASK_WITHIN: Duration = Duration::from_secs(1);
-/// Request timeout once a node has failed to answer quickly. On an overloaded machine, it may be slow without having failed.
+/// Request timeout once a node has failed to answer quickly. On an overloaded machine, it may be
+/// slow without having failed.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a hash, for which a node reads its whole store.
 const HASH_WITHIN: Duration = Duration::from_secs(120);
@@ -44,7 +45,8 @@ pub(crate) enum Body {
 
 /// A child process and its resources.
 pub(crate) struct Own {
-    /// The number of the node, starting at 1. It determines the addresses. The guest of a demo has 0.
+    /// The number of the node, starting at 1. It determines the addresses. The guest of a demo
+    /// has 0.
     pub(crate) number: u16,
     /// The peer URL, `http://…`.
     pub(crate) peer_url: String,
@@ -140,8 +142,8 @@ impl Node {
         slow.status(&self.client_url).await.ok()
     }
 
-    /// Checks that the node serves reads. Unless they are serializable, it is then connected to the quorum and up to date.
-    /// `waited` is how long the caller has been trying.
+    /// Checks that the node serves reads. Unless they are serializable, it is then connected to the
+    /// quorum and up to date. `waited` is how long the caller has been trying.
     pub(crate) async fn serves(&self, waited: Duration, serializable: bool) -> Result<(), String> {
         let client = if waited < SLOW_TIMEOUT {
             self.client.clone()

@@ -153,8 +153,13 @@ impl Site {
         self.start(node, &members, true)
     }
 
-    /// From now on drops these packets, each from the first node to the second, and `loss_percent` of all others.
-    pub(crate) fn drop_only(&self, silences: &BTreeSet<Silence>, loss_percent: u8) -> anyhow::Result<()> {
+    /// From now on drops these packets, each from the first node to the second, and `loss_percent`
+    /// of all others.
+    pub(crate) fn drop_only(
+        &self,
+        silences: &BTreeSet<Silence>,
+        loss_percent: u8,
+    ) -> anyhow::Result<()> {
         self.layout.drop_only(silences, loss_percent)
     }
 
@@ -177,7 +182,11 @@ impl Site {
         arguments.extend(flags.arguments());
         let snapshot_count = self.plan.snapshot_count;
         arguments.extend(snapshot_count.map(|count| format!("--snapshot-count={count}")));
-        arguments.extend(self.standby_of.iter().map(|urls| format!("--standby-of={urls}")));
+        arguments.extend(
+            self.standby_of
+                .iter()
+                .map(|urls| format!("--standby-of={urls}")),
+        );
         if let Some(server) = self.archive() {
             arguments.push(format!("--archive={}", server.url(ARCHIVE)));
             own.process.program.environment.extend(server.variables());
@@ -220,7 +229,11 @@ impl Site {
             body: Body::Process(Box::new(Own {
                 peer_url: self.layout.peer_url(number),
                 // Not the root of the disk, because it contains `lost+found`.
-                data_dir: if disk.is_some() { place.join("data") } else { place },
+                data_dir: if disk.is_some() {
+                    place.join("data")
+                } else {
+                    place
+                },
                 process: Restartable {
                     program,
                     log,

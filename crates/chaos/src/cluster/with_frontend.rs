@@ -8,11 +8,19 @@ use super::frontend::{Frontend, Servers};
 use super::{Build, Cluster, Home};
 
 impl Cluster {
-    /// Finds the balancer and the web apps or, for a temporary cluster, starts them from `build`. Waits until they serve requests.
-    /// `out` is the directory of the run.
-    pub(crate) async fn include_frontend(&mut self, build: Build, out: &Path) -> anyhow::Result<()> {
+    /// Finds the balancer and the web apps or, for a temporary cluster, starts them from `build`.
+    /// Waits until they serve requests. `out` is the directory of the run.
+    pub(crate) async fn include_frontend(
+        &mut self,
+        build: Build,
+        out: &Path,
+    ) -> anyhow::Result<()> {
         self.servers = match &self.home {
-            Home::Own(site) => Some(Servers::start(site.binary(build)?, out, &self.client_urls())?),
+            Home::Own(site) => Some(Servers::start(
+                site.binary(build)?,
+                out,
+                &self.client_urls(),
+            )?),
             Home::Demo(demo) => Some(Servers::of_demo(demo, out)?),
             Home::Compose(project) => Servers::of_compose(project)?,
         };

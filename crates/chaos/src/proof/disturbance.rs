@@ -1,8 +1,9 @@
 //! Finds out whether another client has interfered with a round, whose history then proves nothing.
 //!
-//! The evidence is the author that the store replicates with each revision. A put, a deletion, an undo and the
-//! revocation of a lease all have one, whichever API they came through. A write that the store loses, repeats
-//! or corrupts has no foreign author, and neither has a lease that expires early, so these remain violations.
+//! The evidence is the author that the store replicates with each revision. A put, a deletion, an
+//! undo and the revocation of a lease all have one, whichever API they came through. A write that
+//! the store loses, repeats or corrupts has no foreign author, and neither has a lease that expires
+//! early, so these remain violations.
 
 use std::fmt;
 
@@ -62,11 +63,17 @@ async fn foreign_change(client: &Client, prefix: &str) -> Result<Option<i64>, Er
 
     loop {
         let page = client.history(&request).await?;
-        if let Some(change) = page.revisions.iter().find(|change| is_foreign(&change.author)) {
+        if let Some(change) = page
+            .revisions
+            .iter()
+            .find(|change| is_foreign(&change.author))
+        {
             return Ok(Some(change.revision));
         }
 
-        let Some(next) = page.next else { return Ok(None) };
+        let Some(next) = page.next else {
+            return Ok(None);
+        };
         request.until = Some(When::Revision(next));
     }
 }
@@ -75,7 +82,8 @@ fn is_foreign(author: &Author) -> bool {
     author.kind == "client" && author.address.as_deref() != Some(CHECKER_ADDRESS)
 }
 
-/// The revision at which a round began. Reads do not count, or an old compaction would excuse a stale one.
+/// The revision at which a round began. Reads do not count, or an old compaction would excuse a
+/// stale one.
 fn first_revision(round: &[Record]) -> Option<u64> {
     round
         .iter()

@@ -1,7 +1,8 @@
 //! A continuous workload, checked in rounds: `quorate demo` runs it while its console is open.
 //!
-//! Each round has keys of its own, so it can be checked without the earlier ones. The next round begins before the checks of
-//! the last one, and there is always load. A round with which the visitor has interfered is skipped.
+//! Each round has keys of its own, so it can be checked without the earlier ones. The next round
+//! begins before the checks of the last one, and there is always load. A round with which the
+//! visitor has interfered is skipped.
 
 pub(crate) mod disturbance;
 
@@ -22,7 +23,8 @@ use crate::workload::{self, Load, Mix, Recorder, Role, Workload, client_of};
 
 /// Duration of a round.
 const ROUND: Duration = Duration::from_secs(8);
-/// Maximum number of rounds that wait for their checks. Without a quorum, none can finish, and no further one begins.
+/// Maximum number of rounds that wait for their checks. Without a quorum, none can finish, and no
+/// further one begins.
 const FINISHING_MAX: usize = 2;
 /// Interval at which the number of operations is updated.
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,7 +36,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const CLIENTS: u32 = 3;
 /// Target rate of all clients together: visible, but too little to slow the machine down.
 const OPERATIONS_PER_S: u32 = 40;
-/// The prefix of the keys of all rounds, as in kv-node/console/checker.js. `quorate chaos` uses others.
+/// The prefix of the keys of all rounds, as in kv-node/console/checker.js. `quorate chaos` uses
+/// others.
 const PREFIX: &str = "chaos/demo/";
 
 /// What the checks have found so far.
@@ -44,7 +47,8 @@ pub struct Proof {
     pub operations: u64,
     /// The operations of finished rounds, which have been checked.
     pub checked: u64,
-    /// The operations of finished rounds with a check that could not decide. These may have gone wrong.
+    /// The operations of finished rounds with a check that could not decide. These may have gone
+    /// wrong.
     pub undecided: u64,
     /// The first violation of a guarantee.
     pub violation: Option<String>,
@@ -58,8 +62,8 @@ enum Round {
     Skipped(Disturbance),
 }
 
-/// Puts load on a cluster and checks what its clients observe, until the future is dropped. `nodes` are the names of the nodes
-/// and their client URLs, `http://…`.
+/// Puts load on a cluster and checks what its clients observe, until the future is dropped. `nodes`
+/// are the names of the nodes and their client URLs, `http://…`.
 ///
 /// # Errors
 /// If a client cannot be created.
@@ -82,7 +86,9 @@ pub(crate) async fn run_rounds(
     };
 
     // If a pause still lasted when the load was last stopped, its end is unknown.
-    proof.send_modify(|proof| proof.pause = proof.pause.filter(|pause| pause.ended_at_unix_ms.is_some()));
+    proof.send_modify(|proof| {
+        proof.pause = proof.pause.filter(|pause| pause.ended_at_unix_ms.is_some())
+    });
     let known = nodes.borrow().clone();
     clean_up(&known).await;
     let endpoints = watch::Sender::new(endpoints(&known));
@@ -135,7 +141,8 @@ async fn finish_one(
     }
 }
 
-/// Writes a key again and again. So a pause ends as soon as the cluster accepts writes, even if no round has begun yet.
+/// Writes a key again and again. So a pause ends as soon as the cluster accepts writes, even if no
+/// round has begun yet.
 async fn keep_writing(client: &Client, pauses: &PauseDetector) {
     let request = PutRequest {
         key: format!("{PREFIX}pulse").into(),
@@ -197,7 +204,8 @@ async fn judge(client: &Client, recorder: Recorder) -> anyhow::Result<Round> {
     Ok(Round::Checked(report))
 }
 
-/// Deletes the keys of rounds that were not finished, now or in an earlier demo with the same data. There must be no load.
+/// Deletes the keys of rounds that were not finished, now or in an earlier demo with the same data.
+/// There must be no load.
 pub async fn clean_up(nodes: &[(String, String)]) {
     // Without a quorum, the keys stay until the next call.
     let _ = delete(&endpoints(nodes), PREFIX.to_owned()).await;

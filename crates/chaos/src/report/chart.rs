@@ -1,4 +1,5 @@
-//! The report's chart: faults, leaders, the visitors' waits and the store's load, on one time axis that ends with the load.
+//! The report's chart: faults, leaders, the visitors' waits and the store's load, on one time axis
+//! that ends with the load.
 
 use std::fmt::Write as _;
 use std::ops::Range;
@@ -72,7 +73,11 @@ pub(super) fn draw(summary: &Summary, history: &[Record]) -> String {
         } else {
             "narrow"
         },
-        site_legend = if summary.site.is_some() { SITE_LEGEND } else { "" },
+        site_legend = if summary.site.is_some() {
+            SITE_LEGEND
+        } else {
+            ""
+        },
     )
 }
 
@@ -121,7 +126,9 @@ impl Chart {
 
     /// Writes the labels horizontally if they all fit, and otherwise vertically.
     fn fault_labels(&mut self, faults: &[Injected]) {
-        let lengths = faults.iter().map(|fault| fault.fault.label().chars().count());
+        let lengths = faults
+            .iter()
+            .map(|fault| fault.fault.label().chars().count());
         let longest = lengths.max().unwrap_or(0) as f64 * CHARACTER_WIDTH;
         let starts: Vec<f64> = faults
             .iter()
@@ -160,9 +167,15 @@ impl Chart {
             if !known.contains(&leader) {
                 known.push(leader);
             }
-            let colour = known.iter().position(|name| *name == leader).unwrap_or(0) % LEADER_COLOURS;
+            let colour =
+                known.iter().position(|name| *name == leader).unwrap_or(0) % LEADER_COLOURS;
             let tooltip = format!("{leader}, term {}", reign.term);
-            self.rectangle(&format!("t{colour}"), reign.from_ns..to_ns, y.clone(), &tooltip);
+            self.rectangle(
+                &format!("t{colour}"),
+                reign.from_ns..to_ns,
+                y.clone(),
+                &tooltip,
+            );
 
             let x = self.x(reign.from_ns) + 4.0;
             if self.x(to_ns) - x > leader.len() as f64 * CHARACTER_WIDTH {
@@ -175,7 +188,11 @@ impl Chart {
         let scale = self.duration_panel("Wait from opening the form to the answer", 0..6);
         let mut answered = String::new();
         let mut errors = String::new();
-        for visit in site.visits.iter().filter(|visit| visit.start_ns < self.end_ns) {
+        for visit in site
+            .visits
+            .iter()
+            .filter(|visit| visit.start_ns < self.end_ns)
+        {
             let dots = match visit.outcome {
                 VisitOutcome::Confirmed(_) | VisitOutcome::Taken(_) => &mut answered,
                 _ => &mut errors,
@@ -308,7 +325,12 @@ impl Chart {
     /// Marks a period below the latest panel.
     fn mark_below(&mut self, class: &str, period: Range<u64>, what: &str) {
         let tooltip = format!("{what} for {} ms", (period.end - period.start) / 1_000_000);
-        self.rectangle(class, period, self.bottom + 2.0..self.bottom + 7.0, &tooltip);
+        self.rectangle(
+            class,
+            period,
+            self.bottom + 2.0..self.bottom + 7.0,
+            &tooltip,
+        );
     }
 
     fn rectangle(&mut self, class: &str, period: Range<u64>, y: Range<f64>, tooltip: &str) {
@@ -360,7 +382,10 @@ mod tests {
 
         let mut chart = Chart::new(&faults, 600 * SECOND);
         chart.fault_labels(&faults);
-        assert_eq!(chart.svg.matches("rotate(-90)'>restart balancer<").count(), 120);
+        assert_eq!(
+            chart.svg.matches("rotate(-90)'>restart balancer<").count(),
+            120
+        );
         for pair in faults.windows(2) {
             assert!((chart.x(pair[1].start_ns) - chart.x(pair[0].start_ns)).round() >= LINE_HEIGHT);
         }

@@ -58,7 +58,10 @@ fn verdict(summary: &Summary) -> String {
 
 fn details(summary: &Summary) -> String {
     let Summary {
-        seconds, nodes, seed, ..
+        seconds,
+        nodes,
+        seed,
+        ..
     } = summary;
     let started = summary.started.format("%Y-%m-%d %H:%M:%S UTC");
     let mut sentences = vec![
@@ -81,7 +84,8 @@ fn details(summary: &Summary) -> String {
 
 fn fault_table(summary: &Summary) -> String {
     let mut table =
-        "<div class=scroll tabindex=0><table class=faults><tr><th class=n>Start<th>Fault".to_owned();
+        "<div class=scroll tabindex=0><table class=faults><tr><th class=n>Start<th>Fault"
+            .to_owned();
     if summary.visitors.is_some() {
         table += "<th class=n>Longest wait<th class=n>Site closed<th class=n>Error pages";
     }
@@ -93,7 +97,11 @@ fn fault_table(summary: &Summary) -> String {
             "<tr id=fault-{index}><td class=n>{:.1} s<td>{}{}<td class=n>{}<td class=n>{:.1} s<td>{}",
             fault.start_ns as f64 / 1e9,
             escape(&fault.words),
-            summary.impacts().get(index).map(impact_cells).unwrap_or_default(),
+            summary
+                .impacts()
+                .get(index)
+                .map(impact_cells)
+                .unwrap_or_default(),
             gap.map_or_else(|| "—".to_owned(), |ms| format!("{ms:.0} ms")),
             (fault.end_ns - fault.start_ns) as f64 / 1e9,
             diagnosis(fault),

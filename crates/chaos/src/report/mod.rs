@@ -50,8 +50,8 @@ pub(crate) struct Summary {
     pub(crate) operations: Counts,
     /// The results of all checks of the cluster and the history.
     pub(crate) checks: Vec<Check>,
-    /// The longest time without an acknowledged write for each fault, in milliseconds; `None` if no write was
-    /// acknowledged any more.
+    /// The longest time without an acknowledged write for each fault, in milliseconds; `None` if no
+    /// write was acknowledged any more.
     pub(crate) gaps_ms: Vec<Option<f64>>,
     /// The median and the maximum of these times.
     pub(crate) gap_p50_and_max_ms: Option<(f64, f64)>,
@@ -137,7 +137,11 @@ impl Summary {
         for record in history {
             operations.add(&record.outcome);
         }
-        let end_ns = history.iter().map(|record| record.end_ns).max().unwrap_or(0);
+        let end_ns = history
+            .iter()
+            .map(|record| record.end_ns)
+            .max()
+            .unwrap_or(0);
         let acknowledged = gaps::acknowledgements(history);
         let begun: Vec<u64> = info.faults.iter().map(|fault| fault.start_ns).collect();
         let gaps = gaps::around(&begun, &acknowledged, info.load_ended_ns);
@@ -176,8 +180,12 @@ impl Summary {
     pub(crate) fn verdict(&self) -> &'static str {
         match self.conclusion() {
             Conclusion::Passed => "PASSED: all checks succeeded.",
-            Conclusion::Violated => "FAILED: a guarantee was violated; see the lines marked VIOLATION.",
-            Conclusion::Undecided => "UNDECIDED: the run was inconclusive; see the lines marked UNDECIDED.",
+            Conclusion::Violated => {
+                "FAILED: a guarantee was violated; see the lines marked VIOLATION."
+            }
+            Conclusion::Undecided => {
+                "UNDECIDED: the run was inconclusive; see the lines marked UNDECIDED."
+            }
         }
     }
 
@@ -192,14 +200,21 @@ impl Summary {
 
     /// What visitors noticed of each fault. Empty if there were none.
     fn impacts(&self) -> &[Impact] {
-        self.visitors.as_ref().map_or(&[], |figures| &figures.faults)
+        self.visitors
+            .as_ref()
+            .map_or(&[], |figures| &figures.faults)
     }
 
     fn describe_operations(&self) -> String {
-        let Counts { ok, failed, unknown } = self.operations;
+        let Counts {
+            ok,
+            failed,
+            unknown,
+        } = self.operations;
         let total = self.operations.total();
-        let counts =
-            format!("{total} operations: {ok} answered, {failed} failed, {unknown} with an unknown outcome");
+        let counts = format!(
+            "{total} operations: {ok} answered, {failed} failed, {unknown} with an unknown outcome"
+        );
         match self.through_balancer {
             0 => counts,
             answered => format!("{counts}; {answered} answered through the balancer"),
@@ -263,7 +278,10 @@ fn words(verdict: &Verdict) -> (&'static str, &str) {
 }
 
 /// Reads a JSON file that not every run has.
-pub(crate) fn read_if_present<T: DeserializeOwned>(dir: &Path, name: &str) -> anyhow::Result<Option<T>> {
+pub(crate) fn read_if_present<T: DeserializeOwned>(
+    dir: &Path,
+    name: &str,
+) -> anyhow::Result<Option<T>> {
     let path = dir.join(name);
     match std::fs::read(&path) {
         Ok(json) => serde_json::from_slice(&json).with_context(|| format!("cannot parse {name}")),
@@ -282,7 +300,8 @@ pub(crate) fn write(
 ) -> anyhow::Result<()> {
     let create = |name: &str| {
         let path = dir.join(name);
-        let file = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
+        let file =
+            File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
         anyhow::Ok(BufWriter::new(file))
     };
     let mut file = create(SETTINGS)?;
@@ -294,7 +313,8 @@ pub(crate) fn write(
     }
     file.flush()?;
 
-    // Written as `null` without visitors, to replace the file of an earlier run in the same directory.
+    // Written as `null` without visitors, to replace the file of an earlier run in the same
+    // directory.
     let mut file = create(VISITORS)?;
     serde_json::to_writer(&mut file, &summary.site)?;
     file.flush()?;

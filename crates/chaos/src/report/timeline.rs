@@ -1,4 +1,5 @@
-//! Divides a run into slices of equal length, and counts the operations and their latencies in each.
+//! Divides a run into slices of equal length, and counts the operations and their latencies in
+//! each.
 
 use quorate_checkers::history::{Outcome, Record, Request};
 
@@ -33,7 +34,8 @@ pub(super) struct Timeline {
 }
 
 impl Timeline {
-    /// Divides a history into slices, up to the end of the load. Watches and lock requests are omitted, because they wait intentionally.
+    /// Divides a history into slices, up to the end of the load. Watches and lock requests are
+    /// omitted, because they wait intentionally.
     pub(super) fn new(history: &[Record], load_ended_ns: u64) -> Timeline {
         let waits = |record: &&Record| {
             !matches!(

@@ -23,8 +23,12 @@ pub(crate) struct Features {
 }
 
 impl Features {
-    /// Starts a standby of the first build. `None` if that is older than 0.1.2, which brought undo and standbys.
-    pub(crate) async fn start(primary: &Cluster, recorder: &Recorder) -> anyhow::Result<Option<Features>> {
+    /// Starts a standby of the first build. `None` if that is older than 0.1.2, which brought undo
+    /// and standbys.
+    pub(crate) async fn start(
+        primary: &Cluster,
+        recorder: &Recorder,
+    ) -> anyhow::Result<Option<Features>> {
         let flags = primary.quorate(Build::First, &["node", "--help"]).await?;
         if !flags.contains("--standby-of") {
             outln!(
@@ -47,7 +51,8 @@ impl Features {
         upgraded.map_err(|error| error.context("in the standby"))
     }
 
-    /// Tries undo and the status through every member, and lets the standby copy under each of `standby_leaders`.
+    /// Tries undo and the status through every member, and lets the standby copy under each of
+    /// `standby_leaders`.
     pub(super) async fn check(
         &mut self,
         primary: &Cluster,
@@ -105,7 +110,8 @@ impl Features {
     }
 }
 
-/// The attempts of one check. The upgrade continues after a failure, so that the other checks still get their results.
+/// The attempts of one check. The upgrade continues after a failure, so that the other checks still
+/// get their results.
 #[derive(Default)]
 struct Results(Vec<anyhow::Result<()>>);
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use crate::cluster::{Build, Cluster};
 pub(crate) use features::Features;
 
-/// Replaces the nodes by this build, one after the other. While there are nodes of both builds, each build leads
-/// for a while, and sends its data to an empty node of the other build.
+/// Replaces the nodes by this build, one after the other. While there are nodes of both builds,
+/// each build leads for a while, and sends its data to an empty node of the other build.
 pub(crate) async fn run(
     cluster: &mut Cluster,
     order: &[String],
@@ -24,11 +24,15 @@ pub(crate) async fn run(
         }
         cluster.upgrade(node).await?;
         tokio::time::sleep(hold).await;
-        let Some(old) = order.get(index + 1) else { break };
+        let Some(old) = order.get(index + 1) else {
+            break;
+        };
         for (leader, newcomer) in [(old, Build::This), (node, Build::First)] {
             cluster.hand_over_to(leader).await?;
             if let Some(features) = &mut features {
-                features.check(cluster, &order[..=index], &[old, node]).await?;
+                features
+                    .check(cluster, &order[..=index], &[old, node])
+                    .await?;
             }
             tokio::time::sleep(hold).await;
             let added = cluster.add_node(newcomer).await?;

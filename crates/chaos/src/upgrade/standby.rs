@@ -6,7 +6,11 @@ use kv_proto::etcdserverpb::{PutRequest, RangeRequest};
 use crate::cluster::{Build, Cluster, LOAD_PREFIX, retry};
 
 /// Makes a node the leader of the standby, which must then copy what the primary has written since.
-pub(super) async fn follows_under(leader: &str, standby: &Cluster, primary: &Cluster) -> anyhow::Result<()> {
+pub(super) async fn follows_under(
+    leader: &str,
+    standby: &Cluster,
+    primary: &Cluster,
+) -> anyhow::Result<()> {
     standby.hand_over_to(leader).await?;
     let any_key = RangeRequest {
         key: LOAD_PREFIX.into(),
@@ -18,7 +22,8 @@ pub(super) async fn follows_under(leader: &str, standby: &Cluster, primary: &Clu
     have_same_data(standby, primary, revision + 1).await
 }
 
-/// Promotes the standby. It must have every revision of the primary, and be the only one that accepts writes.
+/// Promotes the standby. It must have every revision of the primary, and be the only one that
+/// accepts writes.
 pub(super) async fn takes_over(standby: &Cluster, primary: &Cluster) -> anyhow::Result<()> {
     let promote = ["standby", "promote", "--endpoints", &standby.client_urls()];
     standby.quorate(Build::This, &promote).await?;

@@ -14,8 +14,9 @@ pub(super) async fn differ(cluster: &Cluster) -> anyhow::Result<bool> {
     Ok(!line.split_whitespace().any(|word| word == VERSION))
 }
 
-/// Waits until the status from a node shows this version for exactly the members in `current`, because reports are a little
-/// behind. Returns the warning, which must be there as long as there are other members.
+/// Waits until the status from a node shows this version for exactly the members in `current`,
+/// because reports are a little behind. Returns the warning, which must be there as long as there
+/// are other members.
 pub(super) async fn are_shown(
     cluster: &Cluster,
     node: &Node,
@@ -29,7 +30,11 @@ pub(super) async fn are_shown(
     .await
 }
 
-fn warning_in(report: &Report, members: &[String], current: &[String]) -> anyhow::Result<Option<String>> {
+fn warning_in(
+    report: &Report,
+    members: &[String],
+    current: &[String],
+) -> anyhow::Result<Option<String>> {
     let mut problems = report.problems.iter().map(|problem| &problem.text);
     let warning = problems.find(|text| text.starts_with(WARNING));
     ensure!(

@@ -1,7 +1,8 @@
-//! Registers a name as a browser does: opens the form, sends it, follows the redirect, and reads the confirmation.
+//! Registers a name as a browser does: opens the form, sends it, follows the redirect, and reads
+//! the confirmation.
 //!
-//! A request is repeated only if the connection fails, or if the web app says that it is waiting for the store.
-//! Any other unexpected response ends the visit as an error page.
+//! A request is repeated only if the connection fails, or if the web app says that it is waiting
+//! for the store. Any other unexpected response ends the visit as an error page.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use reqwest::{Client, ClientBuilder, RequestBuilder, StatusCode, Url, header, re
 use super::history::VisitOutcome;
 use super::page::Page;
 
-/// Timeout for a connection. The address of a stopped container does not refuse connections, but ignores them.
+/// Timeout for a connection. The address of a stopped container does not refuse connections, but
+/// ignores them.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// Pause after a connection has failed.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
@@ -50,7 +52,8 @@ impl<'a> Browser<'a> {
     /// Registers a name, however long that takes.
     pub(super) async fn register(&mut self, name: &str) -> VisitOutcome {
         let form = self.open(self.home).await;
-        let (StatusCode::OK, Some(action)) = (form.status, self.resolve(form.form_action().as_deref()))
+        let (StatusCode::OK, Some(action)) =
+            (form.status, self.resolve(form.form_action().as_deref()))
         else {
             return error_page("opening the form", &form);
         };
@@ -58,7 +61,9 @@ impl<'a> Browser<'a> {
         let response = self.submit(action, name).await;
         let location = self.resolve(response.location.as_deref());
         match (response.status, location, response.earlier_entry()) {
-            (StatusCode::SEE_OTHER, Some(location), _) => self.read_confirmation(&location, name).await,
+            (StatusCode::SEE_OTHER, Some(location), _) => {
+                self.read_confirmation(&location, name).await
+            }
             (StatusCode::CONFLICT, _, Some(earlier)) => VisitOutcome::Taken(earlier.registered_at),
             _ => error_page("sending the form", &response),
         }
@@ -87,14 +92,23 @@ impl<'a> Browser<'a> {
 
     async fn submit(&mut self, mut action: Url, name: &str) -> Page {
         // Web apps up to release 0.1.4 leave the ticket to the page's script.
-        add_if_missing(&mut action, "ticket", &format!("{:032x}", rand::random::<u128>()));
+        add_if_missing(
+            &mut action,
+            "ticket",
+            &format!("{:032x}", rand::random::<u128>()),
+        );
         let origin = self.home.origin().ascii_serialization();
 
         loop {
-            let request = self.http.post(action.clone()).header(header::ORIGIN, &origin);
+            let request = self
+                .http
+                .post(action.clone())
+                .header(header::ORIGIN, &origin);
             match self.attempt(request.form(&[("name", name)])).await {
                 Some(page) if page.is_outage() => {
-                    action = self.resolve(page.form_action().as_deref()).unwrap_or(action)
+                    action = self
+                        .resolve(page.form_action().as_deref())
+                        .unwrap_or(action)
                 }
                 Some(page) => return page,
                 None => add_if_missing(&mut action, "unsure", "1"),

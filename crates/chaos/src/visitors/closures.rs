@@ -1,5 +1,6 @@
 //! Measures when the site is closed: a new connection fails, or the balancer has no web app for it.
-//! Visitors come too rarely to measure that. A response that is only slow counts towards their waits instead.
+//! Visitors come too rarely to measure that. A response that is only slow counts towards their
+//! waits instead.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -32,7 +33,8 @@ impl Probe {
         })
     }
 
-    /// Records each period from a failed request to the next successful response, until the future is dropped.
+    /// Records each period from a failed request to the next successful response, until the future
+    /// is dropped.
     pub(super) async fn record(self, clock: Recorder, closures: watch::Sender<Vec<Range<u64>>>) {
         let mut was_closed = false;
         loop {

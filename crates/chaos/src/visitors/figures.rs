@@ -53,15 +53,18 @@ impl Figures {
 }
 
 impl Impact {
-    /// A wait counts in full for every period that it overlaps, because it is not known which fault caused it.
+    /// A wait counts in full for every period that it overlaps, because it is not known which fault
+    /// caused it.
     fn during(history: &SiteHistory, period: Range<u64>) -> Impact {
         let mut impact = Impact::default();
         for visit in &history.visits {
             if visit.start_ns < period.end && visit.end_ns >= period.start {
-                impact.longest_wait_ms = Some(visit.wait_ms().max(impact.longest_wait_ms.unwrap_or(0.0)));
+                impact.longest_wait_ms =
+                    Some(visit.wait_ms().max(impact.longest_wait_ms.unwrap_or(0.0)));
             }
             if period.contains(&visit.end_ns) {
-                impact.error_pages += usize::from(matches!(visit.outcome, VisitOutcome::ErrorPage(_)));
+                impact.error_pages +=
+                    usize::from(matches!(visit.outcome, VisitOutcome::ErrorPage(_)));
                 impact.waited_for_store += usize::from(visit.outage_pages > 0);
                 impact.reconnected += usize::from(visit.connection_failures > 0);
             }
@@ -78,7 +81,8 @@ impl Impact {
     }
 
     pub(crate) fn longest_wait(&self) -> String {
-        self.longest_wait_ms.map_or_else(|| "unknown".to_owned(), seconds)
+        self.longest_wait_ms
+            .map_or_else(|| "unknown".to_owned(), seconds)
     }
 
     pub(crate) fn closed(&self) -> String {
@@ -102,9 +106,12 @@ impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} confirmed, ", count(self.confirmed, "name"))?;
         match self.lost.zip(self.duplicated) {
-            Some((lost, duplicated)) => {
-                write!(f, "{} lost, {} duplicated, ", grouped(lost), grouped(duplicated))?
-            }
+            Some((lost, duplicated)) => write!(
+                f,
+                "{} lost, {} duplicated, ",
+                grouped(lost),
+                grouped(duplicated)
+            )?,
             None => write!(f, "not compared with the store, ")?,
         }
         let errors = count(self.overall.error_pages, "error page");
@@ -134,7 +141,11 @@ fn seconds(ms: f64) -> String {
 
 /// `1 name` or `1,204 names`.
 fn count(number: usize, noun: &str) -> String {
-    format!("{} {noun}{}", grouped(number), if number == 1 { "" } else { "s" })
+    format!(
+        "{} {noun}{}",
+        grouped(number),
+        if number == 1 { "" } else { "s" }
+    )
 }
 
 fn grouped(number: usize) -> String {

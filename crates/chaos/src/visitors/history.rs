@@ -60,7 +60,8 @@ pub(crate) enum VisitOutcome {
     Taken(String),
     /// Any other page, with a description. The name may have been stored.
     ErrorPage(String),
-    /// The visitor was still waiting when the run ended, for this reason. The name may have been stored.
+    /// The visitor was still waiting when the run ended, for this reason. The name may have been
+    /// stored.
     Unanswered(String),
 }
 

@@ -1,5 +1,6 @@
-//! Follows the list of names as the page's script does: loads the page, listens for server-sent events from its revision on,
-//! and loads it again if the web app asks for that. Errors are not visible to a visitor, so they only delay the list.
+//! Follows the list of names as the page's script does: loads the page, listens for server-sent
+//! events from its revision on, and loads it again if the web app asks for that. Errors are not
+//! visible to a visitor, so they only delay the list.
 
 use std::time::Duration;
 
@@ -54,7 +55,9 @@ impl LiveList {
     /// Succeeds when the web app asks for the page to be loaded again.
     async fn listen(&self) -> anyhow::Result<()> {
         let after = revision_of(&self.updates.borrow());
-        let request = self.http.get(self.home.join(&format!("/events?after={after}"))?);
+        let request = self
+            .http
+            .get(self.home.join(&format!("/events?after={after}"))?);
         let mut response = request
             .header(header::ACCEPT, "text/event-stream")
             .send()

@@ -1,7 +1,9 @@
-//! Visitors who use the site during a run: they register names through the balancer and the form, and follow the live list.
+//! Visitors who use the site during a run: they register names through the balancer and the form,
+//! and follow the live list.
 //!
-//! Their observations form a [`SiteHistory`], which is saved and is the only input of the checks. People may use the site at the
-//! same time, so the run picks random names, and neither records nor removes any others.
+//! Their observations form a [`SiteHistory`], which is saved and is the only input of the checks.
+//! People may use the site at the same time, so the run picks random names, and neither records nor
+//! removes any others.
 
 mod browser;
 mod checks;
@@ -55,8 +57,13 @@ pub(crate) struct Visitors {
 }
 
 impl Visitors {
-    /// Starts visitors of the form at this URL, whose load on the store stays within about `ops_per_s`.
-    pub(crate) fn start(form_url: &str, ops_per_s: u32, clock: &Recorder) -> anyhow::Result<Visitors> {
+    /// Starts visitors of the form at this URL, whose load on the store stays within about
+    /// `ops_per_s`.
+    pub(crate) fn start(
+        form_url: &str,
+        ops_per_s: u32,
+        clock: &Recorder,
+    ) -> anyhow::Result<Visitors> {
         let home = Url::parse(form_url)?;
         let http = browser::http().build()?;
 
@@ -75,7 +82,8 @@ impl Visitors {
         }
 
         let second = Duration::from_secs(1);
-        let spacing = (second * OPERATIONS_PER_NAME / ops_per_s.max(1)).max(second / NAMES_PER_S_MAX);
+        let spacing =
+            (second * OPERATIONS_PER_NAME / ops_per_s.max(1)).max(second / NAMES_PER_S_MAX);
         let deadline = watch::Sender::new(None);
         let mut registering = JoinSet::new();
         for number in 0..VISITORS {
@@ -99,9 +107,11 @@ impl Visitors {
         })
     }
 
-    /// Lets each visitor register a last name. Call this once all faults are undone, or the run counts as abandoned.
+    /// Lets each visitor register a last name. Call this once all faults are undone, or the run
+    /// counts as abandoned.
     pub(crate) fn wind_down(&self) {
-        self.deadline.send_replace(Some(Instant::now() + FINISH_WITHIN));
+        self.deadline
+            .send_replace(Some(Instant::now() + FINISH_WITHIN));
     }
 
     /// Stops the visitors, completes their history with the final state, and removes their names.
@@ -110,12 +120,18 @@ impl Visitors {
         if is_abandoned {
             self.deadline.send_replace(Some(Instant::now()));
         }
-        let mut visits = std::mem::take(&mut self.registering).join_all().await.concat();
+        let mut visits = std::mem::take(&mut self.registering)
+            .join_all()
+            .await
+            .concat();
         visits.sort_by_key(|visit| visit.start_ns);
         let names: BTreeSet<String> = visits.iter().map(|visit| visit.name.clone()).collect();
 
         let client = cluster.client()?;
-        let stored = or_warn("read the registered names", stored::read(&client, &names).await);
+        let stored = or_warn(
+            "read the registered names",
+            stored::read(&client, &names).await,
+        );
         if let Some(stored) = &stored
             && !is_abandoned
         {
@@ -146,7 +162,12 @@ impl Visitors {
     }
 
     async fn wait_for_lists(&mut self, stored: &StoredNames) {
-        let newest = stored.names.values().map(|name| name.revision).max().unwrap_or(0);
+        let newest = stored
+            .names
+            .values()
+            .map(|name| name.revision)
+            .max()
+            .unwrap_or(0);
         let deadline = Instant::now() + FINISH_WITHIN;
         for list in &mut self.lists {
             // The checks report a list that stays behind.
@@ -160,7 +181,11 @@ impl Visitors {
 
     /// The updates of all lists, without the names of other visitors.
     fn updates_of(&self, names: &BTreeSet<String>) -> Vec<Vec<ListUpdate>> {
-        let mut lists: Vec<_> = self.lists.iter().map(|list| list.borrow().clone()).collect();
+        let mut lists: Vec<_> = self
+            .lists
+            .iter()
+            .map(|list| list.borrow().clone())
+            .collect();
         for update in lists.iter_mut().flatten() {
             update.rows.retain(|row| names.contains(&row.name));
         }
@@ -169,7 +194,9 @@ impl Visitors {
 
     async fn measure_shares(&self, cluster: &Cluster) -> anyhow::Result<Vec<Shares>> {
         let http = browser::http().build()?;
-        let stats_url = cluster.stats_url().context("the balancer has no statistics")?;
+        let stats_url = cluster
+            .stats_url()
+            .context("the balancer has no statistics")?;
         let hosts = cluster.web_app_names();
         timeout(
             FINISH_WITHIN,

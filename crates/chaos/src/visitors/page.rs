@@ -1,4 +1,5 @@
-//! Reads the web app's pages. Their text is escaped, so a name cannot imitate the markup that is searched for here.
+//! Reads the web app's pages. Their text is escaped, so a name cannot imitate the markup that is
+//! searched for here.
 
 use reqwest::{RequestBuilder, StatusCode, header};
 
@@ -15,7 +16,8 @@ pub(super) struct Page {
 }
 
 impl Page {
-    /// Sends a request with the headers of a browser's navigation, by which the balancer chooses a rotation.
+    /// Sends a request with the headers of a browser's navigation, by which the balancer chooses a
+    /// rotation.
     pub(super) async fn navigate(request: RequestBuilder) -> reqwest::Result<Page> {
         Page::fetch(request.header(header::UPGRADE_INSECURE_REQUESTS, "1")).await
     }
@@ -26,7 +28,9 @@ impl Page {
         let location = response.headers().get(header::LOCATION);
         Ok(Page {
             status: response.status(),
-            location: location.and_then(|value| value.to_str().ok()).map(str::to_owned),
+            location: location
+                .and_then(|value| value.to_str().ok())
+                .map(str::to_owned),
             html: response.text().await?,
         })
     }
@@ -54,7 +58,11 @@ impl Page {
 
     /// The host name of the web app that served the page.
     pub(super) fn host(&self) -> Option<&str> {
-        between(between(&self.html, "class=\"host\"", "</p>")?, "<strong>", "<")
+        between(
+            between(&self.html, "class=\"host\"", "</p>")?,
+            "<strong>",
+            "<",
+        )
     }
 
     /// The revision at which the list was read.
@@ -72,7 +80,10 @@ impl Page {
 
     /// The status and the beginning of the text, in one line.
     pub(super) fn describe(&self) -> String {
-        let content = self.html.find("<h1").map_or(&*self.html, |at| &self.html[at..]);
+        let content = self
+            .html
+            .find("<h1")
+            .map_or(&*self.html, |at| &self.html[at..]);
         let texts = content
             .split('<')
             .map(|part| part.split_once('>').map_or(part, |(_, text)| text));

@@ -1,8 +1,9 @@
 //! Measures how the balancer distributes pages and forms.
 //!
-//! Counts over a whole run prove little: faults and failed health checks skew them, and other visitors take turns too.
-//! So a short series of requests is sent one at a time, and counted by the host name on each response. The series is valid
-//! if the balancer's statistics show that every web app stayed up and no request was retried. Its result plays no part in that.
+//! Counts over a whole run prove little: faults and failed health checks skew them, and other
+//! visitors take turns too. So a short series of requests is sent one at a time, and counted by the
+//! host name on each response. The series is valid if the balancer's statistics show that every web
+//! app stayed up and no request was retried. Its result plays no part in that.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -43,7 +44,8 @@ impl Pool {
     /// The number of backends that have been up for at least this long.
     fn up_for(&self, ms: u128) -> usize {
         let up = self.backends.iter().filter(|backend| backend.state == "up");
-        up.filter(|backend| u128::from(backend.since_ms) >= ms).count()
+        up.filter(|backend| u128::from(backend.since_ms) >= ms)
+            .count()
     }
 }
 
@@ -59,10 +61,12 @@ pub(super) async fn measure(
 ) -> anyhow::Result<Vec<Shares>> {
     let before = web_pool(http, stats_url).await?;
     let healthy = before.up_for(0);
-    // The series is sent even if too few are up, because a web app with a half-open circuit needs a request to recover.
+    // The series is sent even if too few are up, because a web app with a half-open circuit needs a
+    // request to recover.
     let expected = healthy.max(hosts.len());
 
-    // Nobody else requests this path, so it has its own rotation. Its "Page not found" does not depend on the store.
+    // Nobody else requests this path, so it has its own rotation. Its "Page not found" does not
+    // depend on the store.
     let unused_path = home.join(&format!("/chaos-{:016x}", rand::random::<u64>()))?;
     let action = home.join(&format!("/names?ticket={:032x}", rand::random::<u128>()))?;
     let mut pages: BTreeMap<String, u64> = hosts.iter().map(|host| (host.clone(), 0)).collect();

@@ -1,5 +1,5 @@
-//! Reads and removes the names of a run directly in the store, so that a faulty web app cannot vouch for itself.
-//! `webapp/src/keys.rs` describes the keys.
+//! Reads and removes the names of a run directly in the store, so that a faulty web app cannot
+//! vouch for itself. `webapp/src/keys.rs` describes the keys.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,8 @@ const BY_NAME: &str = "names/by-name/";
 const NEWEST_FIRST: &str = "names/by-time/";
 const OLDEST_FIRST: &str = "names/by-time-asc/";
 const KEYS_PER_READ: i64 = 1_000;
-/// By default, a store allows 128 operations in a transaction. A multiple of three keeps the keys of a name together.
+/// By default, a store allows 128 operations in a transaction. A multiple of three keeps the keys
+/// of a name together.
 const DELETIONS_PER_TXN: usize = 120;
 
 /// The keys that hold some names, at one revision.

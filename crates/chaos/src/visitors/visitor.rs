@@ -27,10 +27,12 @@ pub(super) struct Visitor {
 }
 
 impl Visitor {
-    /// Registers a name in every interval. The last one begins after the deadline is set, to show that the form works in the end.
+    /// Registers a name in every interval. The last one begins after the deadline is set, to show
+    /// that the form works in the end.
     pub(super) async fn run(self, first: Instant, interval: Duration) -> Vec<Visit> {
         let mut ticks = tokio::time::interval_at(first, interval);
-        // Keeps the visitors spread over the interval after they have all waited for the same fault.
+        // Keeps the visitors spread over the interval after they have all waited for the same
+        // fault.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
 
         let mut visits = Vec::new();
@@ -82,8 +84,9 @@ impl Visitor {
     }
 }
 
-/// The least pause before the next visit. It keeps visitors from crowding out the store's clients on a slow machine.
-/// It follows the fastest recent visit, so that the wait for one fault does not make a visitor miss the next fault.
+/// The least pause before the next visit. It keeps visitors from crowding out the store's clients
+/// on a slow machine. It follows the fastest recent visit, so that the wait for one fault does not
+/// make a visitor miss the next fault.
 fn backoff(visits: &[Visit]) -> Duration {
     let recent = visits.iter().rev().take(3);
     let fastest_ns = recent

@@ -1,12 +1,15 @@
-//! Clients that read and write keys: registers, compare-and-set, transactions on two keys, and sets.
+//! Clients that read and write keys: registers, compare-and-set, transactions on two keys, and
+//! sets.
 //!
-//! New keys are used every few seconds (an epoch). Otherwise the history of a key could become too long, or
-//! contain too many unknown outcomes, to be checked.
+//! New keys are used every few seconds (an epoch). Otherwise the history of a key could become too
+//! long, or contain too many unknown outcomes, to be checked.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
-use quorate_checkers::history::{Compare, Keys, Op, OpReply, Outcome, Reply, Request, Test, Txn, TxnReply};
+use quorate_checkers::history::{
+    Compare, Keys, Op, OpReply, Outcome, Reply, Request, Test, Txn, TxnReply,
+};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
@@ -49,15 +52,17 @@ pub(super) async fn run(
             seen = HashMap::new();
         }
         match mix {
-            Mix::Everything | Mix::WithoutSets => one(&mut session, &mut rng, mix, epoch, &mut seen).await?,
+            Mix::Everything | Mix::WithoutSets => {
+                one(&mut session, &mut rng, mix, epoch, &mut seen).await?
+            }
             Mix::Writes => drop(session.ask(addition(&session.recorder, epoch)).await?),
         }
     }
     Ok(())
 }
 
-/// Runs one operation, or two for a transaction. `seen` contains the last value of each register that this client
-/// saw.
+/// Runs one operation, or two for a transaction. `seen` contains the last value of each register
+/// that this client saw.
 async fn one(
     session: &mut Session,
     rng: &mut StdRng,
@@ -66,7 +71,10 @@ async fn one(
     seen: &mut HashMap<String, Option<String>>,
 ) -> anyhow::Result<()> {
     let prefix = session.recorder.prefix();
-    let register = format!("{prefix}register/{epoch}/{}", rng.random_range(0..REGISTERS));
+    let register = format!(
+        "{prefix}register/{epoch}/{}",
+        rng.random_range(0..REGISTERS)
+    );
     let value = format!("v{}", session.recorder.unique());
     let request = match rng.random_range(0..if mix == Mix::WithoutSets { 81 } else { 100 }) {
         0..34 => Request::Read {
@@ -130,13 +138,17 @@ fn note(
     }
 }
 
-/// Reads two keys in one transaction, and writes both in another one if neither has changed in between.
+/// Reads two keys in one transaction, and writes both in another one if neither has changed in
+/// between.
 async fn transfer(session: &mut Session, rng: &mut StdRng, epoch: u64) -> anyhow::Result<()> {
     let first = rng.random_range(0..ACCOUNTS);
     let second = (first + rng.random_range(1..ACCOUNTS)) % ACCOUNTS;
     let prefix = session.recorder.prefix();
     let keys = [first, second].map(|account| format!("{prefix}account/{epoch}/{account}"));
-    let read: Vec<Op> = keys.iter().map(|key| Op::Read(Keys::Key(key.clone()))).collect();
+    let read: Vec<Op> = keys
+        .iter()
+        .map(|key| Op::Read(Keys::Key(key.clone())))
+        .collect();
     let lookup = Request::Txn(Txn {
         then: read.clone(),
         ..Txn::default()

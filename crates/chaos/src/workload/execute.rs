@@ -3,7 +3,9 @@
 use kv_client::{Client, Error};
 use kv_proto::etcdserverpb::ResponseHeader;
 use quorate_checkers::history::{Answer, Keys, Outcome, Reply, Request, TxnReply};
-use quorate_checkers::wire::{compare_and_set, delete, key_values, op_reply, put, range, text, txn};
+use quorate_checkers::wire::{
+    compare_and_set, delete, key_values, op_reply, put, range, text, txn,
+};
 
 /// Executes a request, and returns its outcome.
 pub(crate) async fn execute(client: &Client, request: &Request) -> Outcome {
@@ -39,7 +41,11 @@ async fn ask(client: &Client, request: &Request) -> Result<Answer, Error> {
             let deleted = answer.deleted.cast_unsigned();
             Ok(answered(answer.header, Reply::Delete { deleted }))
         }
-        Request::CompareAndSet { key, expected, value } => {
+        Request::CompareAndSet {
+            key,
+            expected,
+            value,
+        } => {
             let answer = client
                 .txn(compare_and_set(key, expected.as_deref(), value))
                 .await?;
@@ -57,14 +63,19 @@ async fn ask(client: &Client, request: &Request) -> Result<Answer, Error> {
             Ok(answered(answer.header, Reply::Txn(reply)))
         }
         Request::SetAdd { set, element } => {
-            let answer = client.put(put(&format!("{set}{element}"), element, None)).await?;
+            let answer = client
+                .put(put(&format!("{set}{element}"), element, None))
+                .await?;
             Ok(answered(answer.header, Reply::SetAdd))
         }
         Request::SetRead { set, serializable } => {
             let mut request = range(&Keys::Prefix(set.clone()), *serializable, 0);
             request.keys_only = true;
             let answer = client.range(request).await?;
-            let elements = answer.kvs.iter().map(|kv| text(&kv.key)[set.len()..].to_owned());
+            let elements = answer
+                .kvs
+                .iter()
+                .map(|kv| text(&kv.key)[set.len()..].to_owned());
             Ok(answered(answer.header, Reply::SetRead(elements.collect())))
         }
         Request::LockRelease { key, .. } => {

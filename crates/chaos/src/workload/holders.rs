@@ -22,8 +22,8 @@ const LEASE_TTL_S: std::ops::RangeInclusive<u64> = 2..=5;
 /// Pause between two rounds.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Repeatedly acquires a lock, writes a key on condition that the fencing token is still valid, and releases the
-/// lock.
+/// Repeatedly acquires a lock, writes a key on condition that the fencing token is still valid, and
+/// releases the lock.
 pub(super) async fn lock(mut session: Session, mut rng: StdRng) -> anyhow::Result<()> {
     while !session.is_over() {
         let id = session.recorder.role().lease_id(&mut rng);
@@ -51,14 +51,20 @@ async fn guarded(session: &mut Session, lease: i64) -> anyhow::Result<()> {
     let acquired = tokio::time::timeout(LOCK_WITHIN, acquire(&client, lease, &name)).await;
     let outcome = match acquired {
         Ok(Ok(Some(answer))) => Outcome::Ok(answer),
-        Ok(Ok(None)) => Outcome::Unknown("the lease ended before the lock could be confirmed".to_owned()),
+        Ok(Ok(None)) => {
+            Outcome::Unknown("the lease ended before the lock could be confirmed".to_owned())
+        }
         // The client may have joined the queue for the lock despite the error.
         Ok(Err(error)) => Outcome::Unknown(error.to_string()),
         Err(_) => Outcome::Unknown(format!("not acquired within {} s", LOCK_WITHIN.as_secs())),
     };
-    session
-        .recorder
-        .take(session.number, &endpoint, start_ns, request, outcome.clone());
+    session.recorder.take(
+        session.number,
+        &endpoint,
+        start_ns,
+        request,
+        outcome.clone(),
+    );
     let Outcome::Ok(Answer {
         reply: Reply::Lock { key, fencing },
         ..
@@ -83,7 +89,8 @@ async fn guarded(session: &mut Session, lease: i64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Acquires the lock, and reads the owner's key to get a revision at which the lock was certainly held.
+/// Acquires the lock, and reads the owner's key to get a revision at which the lock was certainly
+/// held.
 async fn acquire(client: &Client, lease: i64, name: &str) -> Result<Option<Answer>, Error> {
     let lease = client.keep_alive(lease).await?;
     let lock = client.lock(&lease, name.as_bytes()).await?;
@@ -119,8 +126,10 @@ pub(super) async fn lease(mut session: Session, mut rng: StdRng) -> anyhow::Resu
                 })
                 .await?;
 
-            // Revoking a lease without keys creates no revision, so nothing would show that a visitor did it.
-            let is_checkable = matches!(put, Outcome::Ok(_)) || session.recorder.role() == Role::ChaosRun;
+            // Revoking a lease without keys creates no revision, so nothing would show that a
+            // visitor did it.
+            let is_checkable =
+                matches!(put, Outcome::Ok(_)) || session.recorder.role() == Role::ChaosRun;
             if rng.random_range(0..2) == 0 && is_checkable {
                 tokio::time::sleep(Duration::from_millis(rng.random_range(100..1_500))).await;
                 session.ask(Request::LeaseKeepAlive { lease }).await?;

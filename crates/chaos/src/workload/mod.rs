@@ -1,8 +1,8 @@
 //! Clients that put load on a cluster and record the history.
 //!
-//! Each client is a task that sends one request at a time, at a steady pace. Most clients switch to another node
-//! when theirs fails, as real programs do. Some use only one node, so that isolated and stopped nodes receive
-//! requests too. Others connect through the balancer, if there is one.
+//! Each client is a task that sends one request at a time, at a steady pace. Most clients switch to
+//! another node when theirs fails, as real programs do. Some use only one node, so that isolated
+//! and stopped nodes receive requests too. Others connect through the balancer, if there is one.
 
 mod clients;
 mod execute;
@@ -64,7 +64,8 @@ pub(crate) struct Load {
 pub(crate) struct Workload {
     recorder: Recorder,
     clients: ClientGroup,
-    /// Watchers stop last, because without their events the checkers can only guess what some writes did.
+    /// Watchers stop last, because without their events the checkers can only guess what some
+    /// writes did.
     watchers: ClientGroup,
 }
 
@@ -101,7 +102,14 @@ impl Workload {
         recorder: &Recorder,
     ) -> Workload {
         let mut clients = ClientGroup::new();
-        let session = |index| Session::new(recorder, endpoints, Targets::of(index, balancer), &clients.stop);
+        let session = |index| {
+            Session::new(
+                recorder,
+                endpoints,
+                Targets::of(index, balancer),
+                &clients.stop,
+            )
+        };
         let pace = Duration::from_secs(1) * load.clients / load.ops_per_s.max(1);
         for index in 0..load.clients {
             let asking = clients::run(session(index), rng_of(load.seed, index), pace, load.mix);

@@ -13,8 +13,8 @@ use quorate_checkers::history::{Outcome, Record, Request};
 /// Minimum number of operations on keys that must start during each fault.
 pub(crate) const OPERATIONS_DURING_FAULT_MIN: usize = 30;
 
-/// Whether this is an operation of the clients that keep up the load. The clients of locks and leases have their
-/// own pace, and watches last as long as the run.
+/// Whether this is an operation of the clients that keep up the load. The clients of locks and
+/// leases have their own pace, and watches last as long as the run.
 pub(crate) fn is_of_keys(request: &Request) -> bool {
     match request {
         Request::Put { lease, .. } => lease.is_none(),
@@ -100,7 +100,8 @@ impl Recorder {
         }
     }
 
-    /// The prefix of all keys of this run. It is unique because the cluster may contain keys of earlier runs.
+    /// The prefix of all keys of this run. It is unique because the cluster may contain keys of
+    /// earlier runs.
     pub(crate) fn prefix(&self) -> &str {
         &self.shared.prefix
     }
@@ -150,7 +151,10 @@ impl Recorder {
     /// The number of operations that were certainly executed.
     pub(crate) fn successes(&self) -> u64 {
         let records = self.shared.records.lock();
-        records.iter().filter(|record| record.answer().is_some()).count() as u64
+        records
+            .iter()
+            .filter(|record| record.answer().is_some())
+            .count() as u64
     }
 
     /// The number of finished operations on keys that started at or after a time.

@@ -1,4 +1,5 @@
-//! How the demo's checker marks its writes and leases, so that they can be told from those of the visitor.
+//! How the demo's checker marks its writes and leases, so that they can be told from those of the
+//! visitor.
 
 use kv_client::Client;
 use kv_client::internals::forward_for;

@@ -1,5 +1,5 @@
-//! Undoes writes. The history gets the ordinary write that each undo must amount to, so the checkers compare its effect with
-//! what readers and watchers see.
+//! Undoes writes. The history gets the ordinary write that each undo must amount to, so the
+//! checkers compare its effect with what readers and watchers see.
 
 use anyhow::{bail, ensure};
 use kv_client::{Client, Error, Rewrite};
@@ -26,7 +26,9 @@ pub(crate) async fn put_and_undo(node: &Node, recorder: &Recorder) -> anyhow::Re
         value: recorder.unique().to_string(),
         lease: None,
     };
-    let delete = Request::Delete { keys: Keys::Key(key) };
+    let delete = Request::Delete {
+        keys: Keys::Key(key),
+    };
     let start_ns = recorder.now_ns();
     let mut revision = record(start_ns, put.clone(), execute(&client, &put).await)?.revision;
     for (effect, reply) in [(delete, Reply::Delete { deleted: 1 }), (put, Reply::Put)] {

@@ -5,7 +5,9 @@ use std::time::Duration;
 use kv_client::{Client, Error, Watch, WatchItem};
 use kv_proto::etcdserverpb::WatchCreateRequest;
 use kv_proto::mvccpb::{self, event::EventType};
-use quorate_checkers::history::{ANY, Answer, Event, Keys, Outcome, Reply, Request, WatchEnd, WatchResponse};
+use quorate_checkers::history::{
+    ANY, Answer, Event, Keys, Outcome, Reply, Request, WatchEnd, WatchResponse,
+};
 use quorate_checkers::wire::{key_value, span, text};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -63,7 +65,8 @@ pub(super) async fn run(
 }
 
 impl Watcher {
-    /// Opens the watch and records it until it is reopened. Returns the revision at which it continues.
+    /// Opens the watch and records it until it is reopened. Returns the revision at which it
+    /// continues.
     async fn once(&mut self, from: Option<u64>) -> anyhow::Result<Option<u64>> {
         let (client, endpoint) = self.client()?;
         let start_ns = self.recorder.now_ns();
@@ -120,16 +123,20 @@ impl Watcher {
             };
             let at_ns = self.recorder.now_ns();
             match item {
-                Some(Ok(WatchItem::Events { events, revision })) => opening.responses.push(WatchResponse {
-                    at_ns,
-                    revision: revision.cast_unsigned(),
-                    events: events.into_iter().map(event).collect(),
-                }),
-                Some(Ok(WatchItem::Progress { revision })) => opening.responses.push(WatchResponse {
-                    at_ns,
-                    revision: revision.cast_unsigned(),
-                    events: Vec::new(),
-                }),
+                Some(Ok(WatchItem::Events { events, revision })) => {
+                    opening.responses.push(WatchResponse {
+                        at_ns,
+                        revision: revision.cast_unsigned(),
+                        events: events.into_iter().map(event).collect(),
+                    })
+                }
+                Some(Ok(WatchItem::Progress { revision })) => {
+                    opening.responses.push(WatchResponse {
+                        at_ns,
+                        revision: revision.cast_unsigned(),
+                        events: Vec::new(),
+                    })
+                }
                 Some(Ok(WatchItem::Interrupted { reason })) => {
                     let start_revision = Some(watch.next_revision().cast_unsigned());
                     let next = Opening {
@@ -165,8 +172,13 @@ impl Watcher {
                 end,
             },
         });
-        self.recorder
-            .take(self.number, &opening.endpoint, opening.start_ns, request, outcome);
+        self.recorder.take(
+            self.number,
+            &opening.endpoint,
+            opening.start_ns,
+            request,
+            outcome,
+        );
     }
 
     /// All keys of the run.
@@ -186,7 +198,9 @@ impl Watcher {
     /// The name of the node at `host:port`.
     fn name_of(&self, address: &str) -> String {
         let endpoints = self.endpoints.borrow();
-        let endpoint = endpoints.iter().find(|endpoint| endpoint.url.ends_with(address));
+        let endpoint = endpoints
+            .iter()
+            .find(|endpoint| endpoint.url.ends_with(address));
         endpoint.map_or_else(|| address.to_owned(), |endpoint| endpoint.name.clone())
     }
 

@@ -41,13 +41,19 @@ impl fmt::Display for Request {
             }
             Request::Put { key, value, lease } => put(f, key, value, *lease),
             Request::Delete { keys } => write!(f, "delete {keys}"),
-            Request::CompareAndSet { key, expected, value } => match expected {
+            Request::CompareAndSet {
+                key,
+                expected,
+                value,
+            } => match expected {
                 Some(expected) => write!(f, "set {key} from {expected:?} to {value:?}"),
                 None => write!(f, "create {key} = {value:?}"),
             },
             Request::Txn(txn) => txn.fmt(f),
             Request::SetAdd { set, element } => write!(f, "add {element} to {set}"),
-            Request::SetRead { set, serializable } => write!(f, "read the set {set}{}", how(serializable)),
+            Request::SetRead { set, serializable } => {
+                write!(f, "read the set {set}{}", how(serializable))
+            }
             Request::Watch {
                 watch,
                 keys,
@@ -62,7 +68,9 @@ impl fmt::Display for Request {
                 lease.map_or(Ok(()), |lease| write!(f, " with lease {lease:x}"))
             }
             Request::LockRelease { key, .. } => write!(f, "unlock {key}"),
-            Request::LeaseGrant { lease, ttl_s } => write!(f, "grant lease {lease:x} for {ttl_s} s"),
+            Request::LeaseGrant { lease, ttl_s } => {
+                write!(f, "grant lease {lease:x} for {ttl_s} s")
+            }
             Request::LeaseKeepAlive { lease } => write!(f, "renew lease {lease:x}"),
             Request::LeaseTimeToLive { lease } => write!(f, "get TTL of lease {lease:x}"),
             Request::LeaseRevoke { lease } => write!(f, "revoke lease {lease:x}"),
@@ -140,7 +148,9 @@ impl fmt::Display for Reply {
                 Ok(())
             }
             Reply::SetRead(elements) => write!(f, "{} elements", elements.len()),
-            Reply::Watch { responses, end } => write!(f, "{} responses, ended with {end:?}", responses.len()),
+            Reply::Watch { responses, end } => {
+                write!(f, "{} responses, ended with {end:?}", responses.len())
+            }
             Reply::Lock { key, fencing } => write!(f, "held by {key} with fencing token {fencing}"),
             Reply::Lease { ttl_s: 0 } => f.write_str("no such lease"),
             Reply::Lease { ttl_s } => write!(f, "TTL {ttl_s} s"),
@@ -149,11 +159,16 @@ impl fmt::Display for Reply {
                 revision,
                 compact_revision,
             } => {
-                write!(f, "{hash:016x} of revisions {compact_revision} to {revision}")
+                write!(
+                    f,
+                    "{hash:016x} of revisions {compact_revision} to {revision}"
+                )
             }
-            Reply::Put | Reply::SetAdd | Reply::LockReleased | Reply::LeaseRevoked | Reply::Compacted => {
-                f.write_str("ok")
-            }
+            Reply::Put
+            | Reply::SetAdd
+            | Reply::LockReleased
+            | Reply::LeaseRevoked
+            | Reply::Compacted => f.write_str("ok"),
         }
     }
 }

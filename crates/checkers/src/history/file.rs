@@ -32,8 +32,8 @@ pub fn write(to: &mut impl Write, record: &Record) -> io::Result<()> {
 /// Reads all records.
 ///
 /// # Errors
-/// [`Error::Io`]; [`Error::Line`] for an invalid line, including a last line that was cut off when the run was
-/// killed.
+/// [`Error::Io`]; [`Error::Line`] for an invalid line, including a last line that was cut off when
+/// the run was killed.
 pub fn read(from: impl BufRead) -> Result<Vec<Record>, Error> {
     let mut records = Vec::new();
     for (index, line) in from.lines().enumerate() {

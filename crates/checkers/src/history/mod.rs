@@ -26,18 +26,23 @@
 //!
 //! # Rules for a harness
 //!
-//! - **Time**: All clients use one monotonic clock, in nanoseconds since the run began. Take `start_ns` before sending
-//!   the request, and `end_ns` after receiving the response or when the client gives up.
-//! - **Outcomes**: Record an operation as **failed** only if it was certainly not executed. If there is any doubt,
-//!   for example after a timeout, a broken connection or the loss of the leader, it is **unknown**. Such a write
-//!   can take effect at any time after its start, or never.
-//! - **Completeness**: Record every operation. Those still in progress when the run ends have an unknown outcome.
-//! - **Retries**: Record each attempt separately. If the client retries internally, record one operation for all
-//!   attempts. Its outcome is unknown unless the last response settles it for all of them.
-//! - **Values**: Each value is written only once in a run, so that a value identifies the write that created it.
+//! - **Time**: All clients use one monotonic clock, in nanoseconds since the run began. Take
+//!   `start_ns` before sending the request, and `end_ns` after receiving the response or when the
+//!   client gives up.
+//! - **Outcomes**: Record an operation as **failed** only if it was certainly not executed. If
+//!   there is any doubt, for example after a timeout, a broken connection or the loss of the
+//!   leader, it is **unknown**. Such a write can take effect at any time after its start, or never.
+//! - **Completeness**: Record every operation. Those still in progress when the run ends have an
+//!   unknown outcome.
+//! - **Retries**: Record each attempt separately. If the client retries internally, record one
+//!   operation for all attempts. Its outcome is unknown unless the last response settles it for all
+//!   of them.
+//! - **Values**: Each value is written only once in a run, so that a value identifies the write
+//!   that created it.
 //! - **Keys**: A run uses its own key prefix, and no key with it exists when the run begins.
-//! - **Watch everything**: Record one watch over all keys of the run, started before the first write, as a normal
-//!   [`Request::Watch`]. It shows what the writes with unknown outcomes did, so the checkers can decide more cases.
+//! - **Watch everything**: Record one watch over all keys of the run, started before the first
+//!   write, as a normal [`Request::Watch`]. It shows what the writes with unknown outcomes did, so
+//!   the checkers can decide more cases.
 
 mod describe;
 mod file;

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 /// The response to an operation that was executed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// The revision in the response header: for a write, the revision it created; for a read, the latest revision
-    /// on the node.
+    /// The revision in the response header: for a write, the revision it created; for a read, the
+    /// latest revision on the node.
     pub revision: u64,
     /// The rest of the response.
     pub reply: Reply,
@@ -38,13 +38,14 @@ pub enum Reply {
     SetRead(Vec<String>),
     /// Response to `Watch`: everything received until the watch ended.
     Watch {
-        /// Responses with events and progress notifications, in the order received. The response that confirms the
-        /// creation of the watch is not included.
+        /// Responses with events and progress notifications, in the order received. The response
+        /// that confirms the creation of the watch is not included.
         responses: Vec<WatchResponse>,
         /// Why the watch ended.
         end: WatchEnd,
     },
-    /// Response to `LockAcquire`: the lock is acquired, and was held at the revision of the response.
+    /// Response to `LockAcquire`: the lock is acquired, and was held at the revision of the
+    /// response.
     Lock {
         /// The owner's key.
         key: String,
@@ -55,8 +56,8 @@ pub enum Reply {
     LockReleased,
     /// Response to `LeaseGrant`, `LeaseKeepAlive` and `LeaseTimeToLive`.
     Lease {
-        /// Remaining TTL in seconds; 0 if there is no such lease. Responses to `LeaseTimeToLive` round it down, so
-        /// the checkers ignore that value.
+        /// Remaining TTL in seconds; 0 if there is no such lease. Responses to `LeaseTimeToLive`
+        /// round it down, so the checkers ignore that value.
         ttl_s: u64,
     },
     /// Response to `LeaseRevoke`.
@@ -120,8 +121,8 @@ pub struct WatchResponse {
     pub at_ns: u64,
     /// The revision in the response header.
     pub revision: u64,
-    /// The events. Empty for a progress notification, which means that all events up to `revision` have been
-    /// delivered.
+    /// The events. Empty for a progress notification, which means that all events up to `revision`
+    /// have been delivered.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub events: Vec<Event>,
 }

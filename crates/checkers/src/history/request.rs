@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
-    /// Reads keys. The read is linearizable unless `serializable` is set, and returns the current state unless a
-    /// `revision` is given.
+    /// Reads keys. The read is linearizable unless `serializable` is set, and returns the current
+    /// state unless a `revision` is given.
     Read {
         /// The keys to read.
         keys: Keys,
@@ -33,8 +33,8 @@ pub enum Request {
         /// The keys to delete.
         keys: Keys,
     },
-    /// Sets a key if it has the expected value. This is a transaction that compares the value, or the version with
-    /// 0 if the key must not exist.
+    /// Sets a key if it has the expected value. This is a transaction that compares the value, or
+    /// the version with 0 if the key must not exist.
     CompareAndSet {
         /// The key.
         key: String,
@@ -45,8 +45,8 @@ pub enum Request {
     },
     /// A transaction.
     Txn(Txn),
-    /// Adds an element to a set by putting the key `set` + `element` with the element as its value. Each element
-    /// is added only once in a run.
+    /// Adds an element to a set by putting the key `set` + `element` with the element as its value.
+    /// Each element is added only once in a run.
     SetAdd {
         /// The key prefix of the set.
         set: String,
@@ -63,13 +63,15 @@ pub enum Request {
     },
     /// Watches keys. A watch has one record for each time it is opened on a node.
     Watch {
-        /// Identifies the watch. If it is interrupted and resumed, all its records have the same number, and
-        /// `start_revision` of each is the revision after the last one received in the previous record.
+        /// Identifies the watch. If it is interrupted and resumed, all its records have the same
+        /// number, and `start_revision` of each is the revision after the last one received in the
+        /// previous record.
         watch: u64,
         /// The keys to watch.
         keys: Keys,
-        /// The first revision to watch. `None` starts after the revision of the [`Answer`](super::Answer), which
-        /// is taken from the response that confirmed the creation of the watch.
+        /// The first revision to watch. `None` starts after the revision of the
+        /// [`Answer`](super::Answer), which is taken from the response that confirmed the creation
+        /// of the watch.
         #[serde(default, skip_serializing_if = "is_default")]
         start_revision: Option<u64>,
         /// Whether events should include the previous state of the key.
@@ -80,8 +82,8 @@ pub enum Request {
     LockAcquire {
         /// The name of the lock. The owner's key begins with `name` + `/`.
         name: String,
-        /// The owner's lease. If it is `None`, the node grants a lease whose ID is unknown, so only the order of
-        /// the fencing tokens is checked.
+        /// The owner's lease. If it is `None`, the node grants a lease whose ID is unknown, so only
+        /// the order of the fencing tokens is checked.
         #[serde(default, skip_serializing_if = "is_default")]
         lease: Option<i64>,
     },
@@ -94,7 +96,8 @@ pub enum Request {
     },
     /// Grants a lease.
     LeaseGrant {
-        /// The ID of the lease. The harness chooses it, so that it is known even if the outcome is not.
+        /// The ID of the lease. The harness chooses it, so that it is known even if the outcome is
+        /// not.
         lease: i64,
         /// The TTL in seconds.
         ttl_s: u64,
@@ -183,8 +186,8 @@ pub struct Txn {
     pub otherwise: Vec<Op>,
 }
 
-/// Compares one property of a key. For a key that does not exist, the revisions and the version are 0, and
-/// comparing the value always fails.
+/// Compares one property of a key. For a key that does not exist, the revisions and the version are
+/// 0, and comparing the value always fails.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compare {
     /// The key.
@@ -201,7 +204,8 @@ pub enum Test {
     Value(String),
     /// Number of writes since the key was created.
     Version(u64),
-    /// The revision that created the key. Lock owners compare it to check that they still hold the lock.
+    /// The revision that created the key. Lock owners compare it to check that they still hold the
+    /// lock.
     CreateRevision(u64),
     /// The revision of the last write to the key.
     ModRevision(u64),

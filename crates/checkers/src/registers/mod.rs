@@ -1,8 +1,8 @@
 //! Linearizability of registers, key by key.
 //!
-//! This checker uses only values, so it also detects errors that wrong but consistent revisions would hide. It
-//! covers keys that are only read, written or compared individually; `revisions` checks operations on several
-//! keys.
+//! This checker uses only values, so it also detects errors that wrong but consistent revisions
+//! would hide. It covers keys that are only read, written or compared individually; `revisions`
+//! checks operations on several keys.
 
 mod search;
 mod step;
@@ -14,8 +14,8 @@ use crate::{Check, Verdict};
 use search::SearchResult;
 use step::{Register, Touched};
 
-/// Search positions that are tried before giving up: per operation on the key, and the minimum for short
-/// histories.
+/// Search positions that are tried before giving up: per operation on the key, and the minimum for
+/// short histories.
 const POSITIONS_PER_STEP_MAX: u64 = 200;
 const POSITIONS_MIN: u64 = 1_000_000;
 
@@ -53,7 +53,8 @@ fn registers(history: &[Record]) -> Vec<(&str, Register<'_>)> {
             }
         }
     }
-    let is_alone = |key: &str| !others.contains(key) && !ranges.iter().any(|range| range.contain(key));
+    let is_alone =
+        |key: &str| !others.contains(key) && !ranges.iter().any(|range| range.contain(key));
     let mut registers: Vec<_> = alone
         .into_iter()
         .filter(|(key, _)| is_alone(key))

@@ -1,11 +1,12 @@
-//! Searches for a valid order of operations, with the algorithm of Wing and Gong and Lowe's cache of visited
-//! positions.
+//! Searches for a valid order of operations, with the algorithm of Wing and Gong and Lowe's cache
+//! of visited positions.
 //!
-//! An operation can be next if it began before any remaining operation ended, and if it is compatible with the
-//! current value. A read is placed immediately, because that cannot rule out a valid order. For writes, the search
-//! tries all possibilities, except positions that it has already visited: the same operations placed, with the
-//! same value. (The crate porcupine-rs implements the same search, but it starts a thread per key, and with
-//! diagnostics enabled it reports a timeout as a violation.)
+//! An operation can be next if it began before any remaining operation ended, and if it is
+//! compatible with the current value. A read is placed immediately, because that cannot rule out a
+//! valid order. For writes, the search tries all possibilities, except positions that it has
+//! already visited: the same operations placed, with the same value. (The crate porcupine-rs
+//! implements the same search, but it starts a thread per key, and with diagnostics enabled it
+//! reports a timeout as a violation.)
 
 use std::collections::HashSet;
 
@@ -34,8 +35,8 @@ pub(super) struct Stuck {
     pub(super) next: Vec<usize>,
 }
 
-/// Searches for a valid order of `steps`. They must be sorted: first the certain ones, then the others, each by
-/// start time.
+/// Searches for a valid order of `steps`. They must be sorted: first the certain ones, then the
+/// others, each by start time.
 pub(super) fn search(steps: &[Step], positions_max: u64) -> SearchResult {
     let certain = steps.partition_point(|step| step.certain);
     let mut search = Search {
@@ -61,8 +62,8 @@ pub(super) fn search(steps: &[Step], positions_max: u64) -> SearchResult {
     SearchResult::TooMany(search.furthest)
 }
 
-/// A position in the search: the placed steps and the current value. Placed are all certain steps before `low`,
-/// and all steps whose bit is set.
+/// A position in the search: the placed steps and the current value. Placed are all certain steps
+/// before `low`, and all steps whose bit is set.
 #[derive(PartialEq, Eq, Hash)]
 struct Position {
     low: usize,
@@ -103,7 +104,10 @@ impl Search<'_> {
             .copied()
             .filter(|&step| self.may_be_next(step))
             .collect();
-        if let Some(read) = fitting.iter().find(|&&step| self.steps[step].after.is_none()) {
+        if let Some(read) = fitting
+            .iter()
+            .find(|&&step| self.steps[step].after.is_none())
+        {
             fitting = vec![*read];
         }
         // The last one is tried first, so it should be the most likely.
@@ -125,7 +129,8 @@ impl Search<'_> {
         forward
     }
 
-    /// Backtracks to the last operation that has an alternative, and places that one; false if there is none.
+    /// Backtracks to the last operation that has an alternative, and places that one; false if
+    /// there is none.
     fn back(&mut self) -> bool {
         while let Some(last) = self.path.pop() {
             self.placed[last.step] = false;
@@ -139,12 +144,13 @@ impl Search<'_> {
         false
     }
 
-    /// Whether a step is compatible with the current value and worth trying. If the last step is an uncertain one,
-    /// this step must depend on it. Otherwise the order without the uncertain step, or with it at a later
-    /// position, is just as good.
+    /// Whether a step is compatible with the current value and worth trying. If the last step is an
+    /// uncertain one, this step must depend on it. Otherwise the order without the uncertain step,
+    /// or with it at a later position, is just as good.
     fn may_be_next(&self, step: usize) -> bool {
-        let needed =
-            |last: &Placed| self.steps[last.step].certain || !self.steps[step].fits(last.value_before);
+        let needed = |last: &Placed| {
+            self.steps[last.step].certain || !self.steps[step].fits(last.value_before)
+        };
         self.steps[step].fits(self.value) && self.path.last().is_none_or(needed)
     }
 

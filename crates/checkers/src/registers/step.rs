@@ -25,12 +25,13 @@ pub(super) struct Step {
     pub(super) record: usize,
     pub(super) start_ns: u64,
     pub(super) end_ns: u64,
-    /// Whether the operation certainly took effect. If not, it could have done so at any time after its start, or
-    /// never.
+    /// Whether the operation certainly took effect. If not, it could have done so at any time after
+    /// its start, or never.
     pub(super) certain: bool,
     pub(super) before: Before,
     pub(super) after: Option<Value>,
-    /// The likely position among all operations. It only affects the order in which possibilities are tried.
+    /// The likely position among all operations. It only affects the order in which possibilities
+    /// are tried.
     pub(super) hint: u64,
 }
 
@@ -62,12 +63,18 @@ impl<'a> Touched<'a> {
                 serializable: false,
                 revision: None,
             }
-            | Request::Put { key, lease: None, .. }
-            | Request::Delete { keys: Keys::Key(key) }
+            | Request::Put {
+                key, lease: None, ..
+            }
+            | Request::Delete {
+                keys: Keys::Key(key),
+            }
             | Request::CompareAndSet { key, .. } => Touched::Register(key),
             // The key can be deleted when its lease expires.
             Request::Put {
-                key, lease: Some(_), ..
+                key,
+                lease: Some(_),
+                ..
             } => Touched::Otherwise(Vec::new(), vec![key]),
             Request::Delete { keys } => Touched::Otherwise(vec![keys], Vec::new()),
             Request::Txn(txn) => {
@@ -110,7 +117,9 @@ impl<'a> Register<'a> {
 
     /// The text of a value; `None` for [`ABSENT`].
     pub(super) fn value(&self, value: Value) -> Option<&'a str> {
-        value.checked_sub(1).map(|index| self.values[index as usize])
+        value
+            .checked_sub(1)
+            .map(|index| self.values[index as usize])
     }
 }
 
@@ -129,8 +138,8 @@ impl<'a> Numbers<'a> {
     }
 }
 
-/// `None` for operations without information: those that were not executed, reads without a response, and
-/// responses of the wrong type.
+/// `None` for operations without information: those that were not executed, reads without a
+/// response, and responses of the wrong type.
 fn step<'a>(index: usize, record: &'a Record, numbers: &mut Numbers<'a>) -> Option<Step> {
     let reply = match &record.outcome {
         Outcome::Ok(answer) => Some(&answer.reply),
@@ -142,12 +151,23 @@ fn step<'a>(index: usize, record: &'a Record, numbers: &mut Numbers<'a>) -> Opti
             let seen = kvs.first().map_or(ABSENT, |kv| numbers.of(&kv.value));
             (Before::Is(seen), None)
         }
-        (Request::Put { value, .. }, Some(Reply::Put) | None) => (Before::Any, Some(numbers.of(value))),
+        (Request::Put { value, .. }, Some(Reply::Put) | None) => {
+            (Before::Any, Some(numbers.of(value)))
+        }
         (Request::Delete { .. }, Some(Reply::Delete { deleted: 0 })) => (Before::Is(ABSENT), None),
-        (Request::Delete { .. }, Some(Reply::Delete { .. })) => (Before::IsNot(ABSENT), Some(ABSENT)),
+        (Request::Delete { .. }, Some(Reply::Delete { .. })) => {
+            (Before::IsNot(ABSENT), Some(ABSENT))
+        }
         (Request::Delete { .. }, None) => (Before::Any, Some(ABSENT)),
-        (Request::CompareAndSet { expected, value, .. }, reply) => {
-            let expected = expected.as_ref().map_or(ABSENT, |expected| numbers.of(expected));
+        (
+            Request::CompareAndSet {
+                expected, value, ..
+            },
+            reply,
+        ) => {
+            let expected = expected
+                .as_ref()
+                .map_or(ABSENT, |expected| numbers.of(expected));
             match reply {
                 Some(Reply::CompareAndSet { succeeded: false }) => (Before::IsNot(expected), None),
                 Some(Reply::CompareAndSet { succeeded: true }) | None => {
@@ -161,7 +181,11 @@ fn step<'a>(index: usize, record: &'a Record, numbers: &mut Numbers<'a>) -> Opti
     Some(Step {
         record: index,
         start_ns: record.start_ns,
-        end_ns: if reply.is_some() { record.end_ns } else { u64::MAX },
+        end_ns: if reply.is_some() {
+            record.end_ns
+        } else {
+            u64::MAX
+        },
         certain: reply.is_some(),
         before,
         after,
@@ -172,9 +196,9 @@ fn step<'a>(index: usize, record: &'a Record, numbers: &mut Numbers<'a>) -> Opti
     })
 }
 
-/// Resolves writes with unknown outcomes. If a client saw the value, the write took effect before that client got
-/// its response. If no client saw it, the write can be ignored, unless an operation depends on the value being
-/// different from another one.
+/// Resolves writes with unknown outcomes. If a client saw the value, the write took effect before
+/// that client got its response. If no client saw it, the write can be ignored, unless an operation
+/// depends on the value being different from another one.
 fn settle(steps: &mut Vec<Step>, numbers: &mut Numbers<'_>) {
     let mut writers = vec![Vec::new(); numbers.values.len() + 1];
     for (index, step) in steps.iter().enumerate() {
@@ -182,7 +206,9 @@ fn settle(steps: &mut Vec<Step>, numbers: &mut Numbers<'_>) {
             writers[value as usize].push(index);
         }
     }
-    let mut seen: Vec<usize> = (0..steps.len()).filter(|&index| steps[index].certain).collect();
+    let mut seen: Vec<usize> = (0..steps.len())
+        .filter(|&index| steps[index].certain)
+        .collect();
     while let Some(observer) = seen.pop() {
         let Before::Is(value) = steps[observer].before else {
             continue;
@@ -200,10 +226,12 @@ fn settle(steps: &mut Vec<Step>, numbers: &mut Numbers<'_>) {
             writer_step.hint = writer_step.hint.min(hint);
         }
     }
-    let others_matter = steps.iter().any(|step| matches!(step.before, Before::IsNot(_)));
+    let others_matter = steps
+        .iter()
+        .any(|step| matches!(step.before, Before::IsNot(_)));
     steps.retain(|step| step.certain || others_matter || step.after == Some(ABSENT));
-    // Values that no operation depends on are interchangeable. Giving them the same number makes many steps
-    // equivalent, and only one of those has to be tried.
+    // Values that no operation depends on are interchangeable. Giving them the same number makes
+    // many steps equivalent, and only one of those has to be tried.
     let asked_for: HashSet<Value> = steps
         .iter()
         .filter_map(|step| match step.before {

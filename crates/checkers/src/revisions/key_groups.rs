@@ -1,5 +1,6 @@
-//! Groups keys that depend on each other: two keys are in the same group if a write changes or compares both. A
-//! contradiction in one group cannot be resolved by a different choice in another group.
+//! Groups keys that depend on each other: two keys are in the same group if a write changes or
+//! compares both. A contradiction in one group cannot be resolved by a different choice in another
+//! group.
 
 use std::collections::{HashMap, HashSet};
 
@@ -70,7 +71,8 @@ impl KeyGroups {
                         }
                     }
                 }
-                // All keys of a range are joined the first time; after that, one of them represents the range.
+                // All keys of a range are joined the first time; after that, one of them represents
+                // the range.
                 CallOp::Delete(span) => {
                     let ids = names.ids(*span);
                     let known = matches!(span, Span::Prefix(prefix) if !ranges.insert(prefix));

@@ -1,5 +1,5 @@
-//! What the responses show about revisions before anything is replayed: which operation created each one, and when
-//! clients knew of it.
+//! What the responses show about revisions before anything is replayed: which operation created
+//! each one, and when clients knew of it.
 
 use std::collections::HashMap;
 
@@ -16,7 +16,8 @@ struct Sighting {
 pub(crate) struct Known {
     /// Sorted by time, each with the latest revision that was known then.
     newest: Vec<Sighting>,
-    /// Acknowledged writes by start time, each with the oldest revision of all writes that began then or later.
+    /// Acknowledged writes by start time, each with the oldest revision of all writes that began
+    /// then or later.
     begun: Vec<Sighting>,
 }
 
@@ -24,7 +25,9 @@ impl Known {
     pub(crate) fn of(history: &[Record]) -> Known {
         let mut newest = Vec::with_capacity(history.len());
         for record in history {
-            let Some(answer) = record.answer() else { continue };
+            let Some(answer) = record.answer() else {
+                continue;
+            };
             let end = Sighting {
                 at_ns: record.end_ns,
                 revision: answer.revision,
@@ -51,16 +54,23 @@ impl Known {
         }
     }
 
-    /// The latest revision that can have existed at a time: writes that began later have larger ones.
+    /// The latest revision that can have existed at a time: writes that began later have larger
+    /// ones.
     pub(crate) fn at_most(&self, time_ns: u64) -> u64 {
         let later = self.begun.partition_point(|write| write.at_ns <= time_ns);
-        self.begun.get(later).map_or(u64::MAX, |write| write.revision - 1)
+        self.begun
+            .get(later)
+            .map_or(u64::MAX, |write| write.revision - 1)
     }
 
     /// The latest revision that was known before a time.
     pub(crate) fn before(&self, time_ns: u64) -> u64 {
-        let count = self.newest.partition_point(|sighting| sighting.at_ns < time_ns);
-        count.checked_sub(1).map_or(0, |last| self.newest[last].revision)
+        let count = self
+            .newest
+            .partition_point(|sighting| sighting.at_ns < time_ns);
+        count
+            .checked_sub(1)
+            .map_or(0, |last| self.newest[last].revision)
     }
 
     /// When a client first knew that a revision existed.
@@ -98,7 +108,8 @@ fn begun(history: &[Record]) -> Vec<Sighting> {
     begun
 }
 
-/// The acknowledged write that created each revision. Returns an error if two writes have the same revision.
+/// The acknowledged write that created each revision. Returns an error if two writes have the same
+/// revision.
 pub(super) fn writers(history: &[Record]) -> Result<HashMap<u64, usize>, String> {
     let mut writers: HashMap<u64, usize> = HashMap::new();
     for (index, record) in history.iter().enumerate() {
@@ -117,17 +128,21 @@ pub(super) fn writers(history: &[Record]) -> Result<HashMap<u64, usize>, String>
     Ok(writers)
 }
 
-/// Checks that the revision of every answered operation, except serializable reads, is consistent with what
-/// clients knew when the operation began.
+/// Checks that the revision of every answered operation, except serializable reads, is consistent
+/// with what clients knew when the operation began.
 pub(super) fn real_time(history: &[Record], known: &Known) -> Result<u64, String> {
     let mut checked = 0;
     for record in history {
-        let Some(answer) = record.answer() else { continue };
+        let Some(answer) = record.answer() else {
+            continue;
+        };
         if Call::of(&record.request).is_none() {
             continue;
         }
         let Some(said) = CallResponse::of(record) else {
-            return Err(format!("the response does not match the request:\n{record}"));
+            return Err(format!(
+                "the response does not match the request:\n{record}"
+            ));
         };
         if record.request.is_serializable() {
             continue;
@@ -163,8 +178,8 @@ fn evidence(history: &[Record], before_ns: u64, least: u64) -> String {
         .map_or_else(String::new, ToString::to_string)
 }
 
-/// A change that a client saw at a revision which no acknowledged write created: the key and its new value, or
-/// `None` if the key was deleted.
+/// A change that a client saw at a revision which no acknowledged write created: the key and its
+/// new value, or `None` if the key was deleted.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Trace<'a> {
     pub(super) key: &'a str,

@@ -16,7 +16,8 @@ pub(super) enum Maker {
     Write(usize),
     /// The creation of the owner's key by this attempt to acquire a lock.
     Join(usize),
-    /// The deletion of the owner's key, by the end of this attempt to acquire a lock or by this release.
+    /// The deletion of the owner's key, by the end of this attempt to acquire a lock or by this
+    /// release.
     Leave(usize),
     /// The expiry or revocation of this lease.
     LeaseEnd(i64),
@@ -25,22 +26,22 @@ pub(super) enum Maker {
 }
 
 impl Maker {
-    /// Whether it creates at most one revision. The others are limited by the state: a key that does not exist
-    /// cannot be deleted.
+    /// Whether it creates at most one revision. The others are limited by the state: a key that
+    /// does not exist cannot be deleted.
     pub(super) fn once(self) -> bool {
         matches!(self, Maker::Write(_) | Maker::LeaseEnd(_))
     }
 }
 
-/// The index of a request, and the latest revision that was known before it began. Any revision that it created is
-/// newer.
+/// The index of a request, and the latest revision that was known before it began. Any revision
+/// that it created is newer.
 type Asked = (usize, u64);
 
 /// All possible origins of revisions.
 pub(super) struct Makers<'a> {
     history: &'a [Record],
-    /// Writes with an unknown outcome whose values no client saw. If a client saw one, the revision of the write
-    /// is known.
+    /// Writes with an unknown outcome whose values no client saw. If a client saw one, the revision
+    /// of the write is known.
     writes: Vec<Asked>,
     by_value: HashMap<&'a str, Vec<Asked>>,
     /// Writes with an unknown outcome that delete keys.
@@ -48,7 +49,8 @@ pub(super) struct Makers<'a> {
     /// Attempts to acquire a lock and its releases, by the owner's key.
     joins: HashMap<String, Vec<Asked>>,
     leaves: HashMap<String, Vec<Asked>>,
-    /// By lease ID, the time until which the lease certainly exists, in nanoseconds since the run began.
+    /// By lease ID, the time until which the lease certainly exists, in nanoseconds since the run
+    /// began.
     leases: BTreeMap<i64, u64>,
 }
 
@@ -59,7 +61,11 @@ impl<'a> Makers<'a> {
         traces: &HashMap<u64, Vec<Trace<'a>>>,
         checks_lease_expiry: bool,
     ) -> Makers<'a> {
-        let seen: HashSet<&str> = traces.values().flatten().filter_map(|trace| trace.put).collect();
+        let seen: HashSet<&str> = traces
+            .values()
+            .flatten()
+            .filter_map(|trace| trace.put)
+            .collect();
         let mut makers = Makers {
             history,
             writes: Vec::new(),
@@ -83,7 +89,9 @@ impl<'a> Makers<'a> {
                         makers.leaves.entry(key).or_default().push(asked);
                     }
                 }
-                Request::LockRelease { key, .. } => makers.leaves.entry(key.clone()).or_default().push(asked),
+                Request::LockRelease { key, .. } => {
+                    makers.leaves.entry(key.clone()).or_default().push(asked)
+                }
                 Request::LeaseGrant { lease, .. } | Request::LeaseRevoke { lease } => {
                     makers.leases.insert(*lease, 0);
                 }
@@ -127,8 +135,9 @@ impl<'a> Makers<'a> {
         }
     }
 
-    /// The possible origins of `revision`, the most likely ones first. `traces` are the changes that clients saw
-    /// at this revision, `store` is the state before it, and `by_ns` is the time at which it certainly existed.
+    /// The possible origins of `revision`, the most likely ones first. `traces` are the changes
+    /// that clients saw at this revision, `store` is the state before it, and `by_ns` is the time
+    /// at which it certainly existed.
     pub(super) fn of_revision(
         &self,
         revision: u64,
@@ -136,7 +145,8 @@ impl<'a> Makers<'a> {
         traces: &[Trace<'a>],
         store: &Store<'a>,
     ) -> Vec<Maker> {
-        let of_key = |of: &HashMap<String, Vec<Asked>>, key: &str| of.get(key).cloned().unwrap_or_default();
+        let of_key =
+            |of: &HashMap<String, Vec<Asked>>, key: &str| of.get(key).cloned().unwrap_or_default();
         let of_all = |of: &HashMap<String, Vec<Asked>>| of.values().flatten().copied().collect();
         let (writes, joins, leaves) = match traces {
             [] => (&self.writes[..], of_all(&self.joins), of_all(&self.leaves)),
@@ -150,7 +160,9 @@ impl<'a> Makers<'a> {
                 let writes = self.by_value.get(value).map_or(&[][..], Vec::as_slice);
                 (writes, of_key(&self.joins, key), Vec::new())
             }
-            [Trace { key, put: None }, ..] => (&self.deletes[..], Vec::new(), of_key(&self.leaves, key)),
+            [Trace { key, put: None }, ..] => {
+                (&self.deletes[..], Vec::new(), of_key(&self.leaves, key))
+            }
         };
         let began = |asked: &&Asked| asked.1 < revision;
         // If an answered request took effect, it did so at the revision of its response.
@@ -212,8 +224,8 @@ impl<'a> Makers<'a> {
         }
     }
 
-    /// Whether `one` can replace `other` without affecting later choices, provided that both make the same
-    /// changes.
+    /// Whether `one` can replace `other` without affecting later choices, provided that both make
+    /// the same changes.
     pub(super) fn as_good(&self, one: Maker, other: Maker) -> bool {
         match (one, other) {
             (Maker::Write(one), Maker::Write(other)) => {
@@ -246,10 +258,16 @@ impl<'a> Makers<'a> {
 }
 
 /// Whether the changes since `done_from` include everything that clients saw.
-pub(super) fn shows(store: &Store<'_>, done_from: usize, traces: &[Trace<'_>], names: &Names) -> bool {
+pub(super) fn shows(
+    store: &Store<'_>,
+    done_from: usize,
+    traces: &[Trace<'_>],
+    names: &Names,
+) -> bool {
     traces.iter().all(|trace| {
         store.changes[done_from..].iter().any(|change| {
-            names.name(change.key) == trace.key && change.after.map(|after| after.value) == trace.put
+            names.name(change.key) == trace.key
+                && change.after.map(|after| after.value) == trace.put
         })
     })
 }

@@ -1,5 +1,5 @@
-//! Checks strict serializability: every write transaction has a revision, and the order of revisions must explain
-//! every response and agree with real time.
+//! Checks strict serializability: every write transaction has a revision, and the order of
+//! revisions must explain every response and agree with real time.
 
 mod key_groups;
 mod known;
@@ -33,7 +33,8 @@ pub(crate) fn check<'a>(
     known: &Known,
     strangers: Option<&OutsideWrites>,
 ) -> Revisions<'a> {
-    let past = |record: &Record| record.request.is_serializable() || record.request.as_of().is_some();
+    let past =
+        |record: &Record| record.request.is_serializable() || record.request.as_of().is_some();
     let count = |of_past: bool| {
         history
             .iter()
@@ -61,7 +62,9 @@ pub(crate) fn check<'a>(
     }
     if count(true) > 0 {
         checks.push(Check {
-            checker: "serializable reads and reads of old revisions match the state at their revision".into(),
+            checker:
+                "serializable reads and reads of old revisions match the state at their revision"
+                    .into(),
             checked: count(true),
             of: "reads".into(),
             verdict: past_reads,
@@ -70,8 +73,8 @@ pub(crate) fn check<'a>(
     Revisions { checks, replayed }
 }
 
-/// Replays the history. If that only succeeds without the reads of past states, also returns what is wrong with
-/// those reads.
+/// Replays the history. If that only succeeds without the reads of past states, also returns what
+/// is wrong with those reads.
 fn replay<'a>(
     history: &'a [Record],
     names: &'a Names,

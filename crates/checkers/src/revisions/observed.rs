@@ -1,10 +1,10 @@
-//! What clients saw of changes. A watch event contains the new state of its key, and possibly the previous one. For
-//! a range of revisions that a watch covers completely, the absence of an event shows that nothing changed. This
-//! helps to explain revisions of which clients saw nothing else.
+//! What clients saw of changes. A watch event contains the new state of its key, and possibly the
+//! previous one. For a range of revisions that a watch covers completely, the absence of an event
+//! shows that nothing changed. This helps to explain revisions of which clients saw nothing else.
 //!
-//! A read also shows a change: the state that a key got at its `mod_revision`. Comparing it at that revision
-//! exposes a missing write at once. At the revision of the read, the search would first try every explanation of
-//! the revisions in between.
+//! A read also shows a change: the state that a key got at its `mod_revision`. Comparing it at that
+//! revision exposes a missing write at once. At the revision of the read, the search would first
+//! try every explanation of the revisions in between.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -17,9 +17,11 @@ use crate::session::whole;
 /// The events of all watches in a history, and the results of its reads.
 #[derive(Default)]
 pub(super) struct Observed<'a> {
-    /// By revision, one event for each change, with the previous state of the key if any watch received it.
+    /// By revision, one event for each change, with the previous state of the key if any watch
+    /// received it.
     events: HashMap<u64, Vec<&'a Event>>,
-    /// The ranges of revisions in which watches received all changes of these keys: sorted and without overlaps.
+    /// The ranges of revisions in which watches received all changes of these keys: sorted and
+    /// without overlaps.
     whole: HashMap<Range<Id>, Vec<(u64, u64)>>,
     /// The states that reads returned, by key and `mod_revision`.
     reads: HashMap<(Id, u64), &'a KeyValue>,
@@ -42,7 +44,9 @@ impl<'a> Observed<'a> {
                     observed.reads.insert((key, kv.mod_revision), kv);
                 }
             }
-            if let Some(Reply::Watch { responses, .. }) = record.answer().map(|answer| &answer.reply) {
+            if let Some(Reply::Watch { responses, .. }) =
+                record.answer().map(|answer| &answer.reply)
+            {
                 let events = responses.iter().flat_map(|response| &response.events);
                 events.for_each(|event| observed.add(event));
             }
@@ -63,7 +67,8 @@ impl<'a> Observed<'a> {
         }
     }
 
-    /// Finds an event or a read that contradicts the changes of a revision, or a change without the expected event.
+    /// Finds an event or a read that contradicts the changes of a revision, or a change without the
+    /// expected event.
     pub(super) fn contradiction(
         &self,
         revision: u64,
@@ -79,11 +84,16 @@ impl<'a> Observed<'a> {
             (!fits).then(|| Contradiction { key, why: why() })
         });
         let unheard = || {
-            let has_event = |key: Id| events.iter().any(|event| names.id(event.key()) == Some(key));
+            let has_event = |key: Id| {
+                events
+                    .iter()
+                    .any(|event| names.id(event.key()) == Some(key))
+            };
             let mut changed = changes.iter().map(|change| change.key);
             let key = changed.find(|key| !has_event(*key) && self.is_whole(*key, revision))?;
             let name = names.name(key);
-            let why = format!("a watch received all events of {name}, but none at revision {revision}");
+            let why =
+                format!("a watch received all events of {name}, but none at revision {revision}");
             Some(Contradiction { key, why })
         };
         unfit
@@ -106,7 +116,10 @@ impl<'a> Observed<'a> {
             }
             Some(Contradiction {
                 key: change.key,
-                why: format!("there was {}, but a client read {read:?}", written.describe(name)),
+                why: format!(
+                    "there was {}, but a client read {read:?}",
+                    written.describe(name)
+                ),
             })
         })
     }
@@ -148,8 +161,8 @@ fn join(parts: &mut Vec<(u64, u64)>) {
 }
 
 impl Change<'_> {
-    /// Whether an event describes this change correctly. The event may omit the previous state unless `with_prev`
-    /// is set.
+    /// Whether an event describes this change correctly. The event may omit the previous state
+    /// unless `with_prev` is set.
     pub(crate) fn matches_event(&self, event: &Event, names: &Names, with_prev: bool) -> bool {
         let name = names.name(self.key);
         let same = |value: Option<Value<'_>>, kv: Option<&KeyValue>| match (value, kv) {

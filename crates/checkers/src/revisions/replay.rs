@@ -1,9 +1,10 @@
 //! Replays the history on a simple model, revision by revision.
 //!
-//! The position of every acknowledged write and every read follows from the revision in its response. What has to
-//! be searched for is the origin of the unclaimed revisions, which no acknowledged write created: a write with an
-//! unknown outcome, or the end of a lease. The replay tries the possible origins until nothing contradicts the
-//! choice. Operations with unknown outcomes that are not needed are assumed not to have happened.
+//! The position of every acknowledged write and every read follows from the revision in its
+//! response. What has to be searched for is the origin of the unclaimed revisions, which no
+//! acknowledged write created: a write with an unknown outcome, or the end of a lease. The replay
+//! tries the possible origins until nothing contradicts the choice. Operations with unknown
+//! outcomes that are not needed are assumed not to have happened.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::{Range, RangeInclusive};
@@ -19,8 +20,8 @@ use crate::names::{Id, Names};
 use crate::outside_writes::OutsideWrites;
 use crate::report::Verdict;
 
-/// Revisions that are replayed after the first contradiction before giving up: per revision of the history, and
-/// the minimum for short histories.
+/// Revisions that are replayed after the first contradiction before giving up: per revision of the
+/// history, and the minimum for short histories.
 const AGAIN_PER_REVISION_MAX: u64 = 10;
 const AGAIN_MIN: u64 = 200_000;
 
@@ -30,15 +31,16 @@ pub(crate) struct Replayed<'a> {
     pub(crate) changes: Vec<Change<'a>>,
     /// The leases whose end created a revision, each with that revision.
     pub(crate) lease_ends: Vec<(i64, u64)>,
-    /// Number of unclaimed revisions that no client saw and that have more than one possible origin.
+    /// Number of unclaimed revisions that no client saw and that have more than one possible
+    /// origin.
     pub(crate) guesses: u64,
     /// Why it could not be decided whether there is an order that also satisfies locks and leases.
     pub(super) doubt: Option<String>,
 }
 
 impl Replayed<'_> {
-    /// The verdict for a lock or lease that is wrong in this order. It is undecided if another order might be
-    /// valid.
+    /// The verdict for a lock or lease that is wrong in this order. It is undecided if another
+    /// order might be valid.
     pub(crate) fn wrong(&self, explanation: String) -> Verdict {
         match &self.doubt {
             None => Verdict::Violation { explanation },
@@ -81,7 +83,8 @@ impl<'a> Replay<'_, 'a> {
             Ok(replayed) => return Ok(replayed),
             Err(failure) => failure,
         };
-        // Unacknowledged writes may have come before all other writes, and their effects may be visible later.
+        // Unacknowledged writes may have come before all other writes, and their effects may be
+        // visible later.
         let unheard = unheard_before(base, self.history, self.known);
         if unheard == 0 {
             return Err(failure);
@@ -91,15 +94,17 @@ impl<'a> Replay<'_, 'a> {
             failure,
         ) {
             (Ok(replayed), _) => Ok(replayed),
-            (Err(Failure::Undecided(_)), Failure::Violation(why)) => Err(Failure::Violation(format!(
-                "{why}\n(unless unacknowledged writes came before revision {base}: too many possibilities to check)"
-            ))),
+            (Err(Failure::Undecided(_)), Failure::Violation(why)) => {
+                Err(Failure::Violation(format!(
+                    "{why}\n(unless unacknowledged writes came before revision {base}: too many possibilities to check)"
+                )))
+            }
             (Err(_), failure) => Err(failure),
         }
     }
 
-    /// Replays the history from a revision on. Clients outside the history could have created the revisions up to
-    /// `base`.
+    /// Replays the history from a revision on. Clients outside the history could have created the
+    /// revisions up to `base`.
     fn run_from(
         &self,
         first: u64,
@@ -107,7 +112,10 @@ impl<'a> Replay<'_, 'a> {
         reads: Vec<(u64, usize)>,
         traces: HashMap<u64, Vec<Trace<'a>>>,
     ) -> Result<Replayed<'a>, Failure> {
-        let last = self.known.last().max(traces.keys().copied().max().unwrap_or(0));
+        let last = self
+            .known
+            .last()
+            .max(traces.keys().copied().max().unwrap_or(0));
         let mut run = Run {
             replay: self,
             makers: Makers::of(self.history, self.known, &traces, self.checks_lease_expiry),
@@ -140,12 +148,14 @@ impl<'a> Replay<'_, 'a> {
     }
 }
 
-/// All answered operations that show the state at a revision, sorted by that revision: operations that changed
-/// nothing, and operations on locks and leases.
+/// All answered operations that show the state at a revision, sorted by that revision: operations
+/// that changed nothing, and operations on locks and leases.
 fn reads(history: &[Record], include: impl Fn(&Record) -> bool) -> Vec<(u64, usize)> {
     let mut reads: Vec<(u64, usize)> = Vec::new();
     for (index, record) in history.iter().enumerate() {
-        let Some(answer) = record.answer() else { continue };
+        let Some(answer) = record.answer() else {
+            continue;
+        };
         let says = match CallResponse::of(record) {
             Some(said) => !said.wrote() && include(record),
             None => Remains::of(record).is_some(),
@@ -181,10 +191,17 @@ impl<'a> Remains<'a> {
     }
 }
 
-/// The revision before everything in the history. The keys of the run do not exist at that revision, unless an
-/// unacknowledged write came before.
-fn base(writers: &HashMap<u64, usize>, traces: &HashMap<u64, Vec<Trace<'_>>>, history: &[Record]) -> u64 {
-    let made = writers.keys().chain(traces.keys()).map(|revision| revision - 1);
+/// The revision before everything in the history. The keys of the run do not exist at that
+/// revision, unless an unacknowledged write came before.
+fn base(
+    writers: &HashMap<u64, usize>,
+    traces: &HashMap<u64, Vec<Trace<'_>>>,
+    history: &[Record],
+) -> u64 {
+    let made = writers
+        .keys()
+        .chain(traces.keys())
+        .map(|revision| revision - 1);
     let read = history
         .iter()
         .filter(|record| record.request.as_of().is_none())
@@ -301,12 +318,13 @@ impl<'a> Run<'_, 'a> {
         self.seen(revision, done_from)
     }
 
-    /// Compares everything that clients saw of this revision with its changes, which begin at `done_from`, and
-    /// with the state.
+    /// Compares everything that clients saw of this revision with its changes, which begin at
+    /// `done_from`, and with the state.
     fn seen(&mut self, revision: u64, done_from: usize) -> Result<(), Wrong> {
         let names = self.replay.names;
         let changes = &self.store.changes[done_from..];
-        if let Some(Contradiction { key, why }) = self.replay.observed.contradiction(revision, changes, names)
+        if let Some(Contradiction { key, why }) =
+            self.replay.observed.contradiction(revision, changes, names)
         {
             let keys: Vec<_> = std::iter::once(key..key + 1).collect();
             let why = format!("{why}{}", self.last_changes(&keys, done_from));
@@ -331,7 +349,8 @@ impl<'a> Run<'_, 'a> {
     fn read_one(&mut self, index: usize, revision: u64) -> Result<(), Wrong> {
         let record = &self.replay.history[index];
         let (Some(call), Some(said)) = (Call::of(&record.request), CallResponse::of(record)) else {
-            return Remains::of(record).map_or(Ok(()), |remains| self.remains(record, &remains, revision));
+            return Remains::of(record)
+                .map_or(Ok(()), |remains| self.remains(record, &remains, revision));
         };
         let done_from = self.store.changes.len();
         let differs = self
@@ -350,8 +369,8 @@ impl<'a> Run<'_, 'a> {
         let (fits, keys) = match *remains {
             Remains::Held(lock, key, since) => {
                 let line = names.ids(Span::Prefix(&format!("{lock}/")));
-                let is_first =
-                    !self.replay.checks_lock_order || self.store.oldest(line.clone()) == Some(since);
+                let is_first = !self.replay.checks_lock_order
+                    || self.store.oldest(line.clone()) == Some(since);
                 (self.store.created(key) == since && is_first, vec![line])
             }
             Remains::Free(key) => (self.store.is_absent(key), vec![names.ids(Span::Key(key))]),
@@ -402,7 +421,9 @@ impl<'a> Run<'_, 'a> {
     fn choose(&mut self, revision: u64) -> Result<(), Wrong> {
         let traces = self.traces.get(&revision).map_or(&[][..], Vec::as_slice);
         let by_ns = self.replay.known.since(revision);
-        let mut makers = self.makers.of_revision(revision, by_ns, traces, &self.store);
+        let mut makers = self
+            .makers
+            .of_revision(revision, by_ns, traces, &self.store);
         let may_be_outside = self
             .replay
             .strangers
@@ -417,7 +438,12 @@ impl<'a> Run<'_, 'a> {
     }
 
     /// Takes the first origin, starting from the end, that is consistent with what clients saw.
-    fn try_each(&mut self, revision: u64, changes: usize, mut others: Vec<Maker>) -> Result<(), Wrong> {
+    fn try_each(
+        &mut self,
+        revision: u64,
+        changes: usize,
+        mut others: Vec<Maker>,
+    ) -> Result<(), Wrong> {
         let mut read_wrong = None;
         while let Some(maker) = others.pop() {
             if self.makes(maker, revision, changes) {
@@ -452,8 +478,8 @@ impl<'a> Run<'_, 'a> {
         Err(wrong)
     }
 
-    /// Applies the changes of `maker` as `revision`. Returns whether they include everything that clients saw of
-    /// it.
+    /// Applies the changes of `maker` as `revision`. Returns whether they include everything that
+    /// clients saw of it.
     fn makes(&mut self, maker: Maker, revision: u64, changes: usize) -> bool {
         self.makers.make(maker, revision, &mut self.store);
         let traces = self.traces.get(&revision).map_or(&[][..], Vec::as_slice);
@@ -461,8 +487,15 @@ impl<'a> Run<'_, 'a> {
         changed && makers::shows(&self.store, changes, traces, self.replay.names)
     }
 
-    /// Removes the alternatives that contradict what clients saw, or that are equivalent to the chosen one.
-    fn drop_equals(&mut self, taken: Maker, revision: u64, changes: usize, others: &mut Vec<Maker>) {
+    /// Removes the alternatives that contradict what clients saw, or that are equivalent to the
+    /// chosen one.
+    fn drop_equals(
+        &mut self,
+        taken: Maker,
+        revision: u64,
+        changes: usize,
+        others: &mut Vec<Maker>,
+    ) {
         let made = self.store.take_back(changes);
         others.retain(|&other| {
             let possible = self.makes(other, revision, changes);
@@ -473,18 +506,24 @@ impl<'a> Run<'_, 'a> {
         self.makers.make(taken, revision, &mut self.store);
     }
 
-    /// Backtracks to the last choice that could affect a contradiction, and chooses another origin. Returns the
-    /// revision of that choice.
+    /// Backtracks to the last choice that could affect a contradiction, and chooses another origin.
+    /// Returns the revision of that choice.
     fn choose_again(&mut self) -> Result<u64, Failure> {
         while let Some(choice) = self.choices.pop() {
             if self.again > self.again_max {
-                let why = self.furthest.take().map_or_else(String::new, |(_, why)| why);
+                let why = self
+                    .furthest
+                    .take()
+                    .map_or_else(String::new, |(_, why)| why);
                 return Err(Failure::Undecided(format!(
                     "too many possible explanations for revisions without an acknowledged write; a watch over all keys \
                      would show what they changed\n{why}"
                 )));
             }
-            while let Some((_, maker)) = self.made.pop_if(|(revision, _)| *revision >= choice.revision) {
+            while let Some((_, maker)) = self
+                .made
+                .pop_if(|(revision, _)| *revision >= choice.revision)
+            {
                 self.used.remove(&maker);
             }
             let concerned = self.concerned(&choice);
@@ -496,7 +535,10 @@ impl<'a> Run<'_, 'a> {
                 }
             }
         }
-        let why = self.furthest.take().map_or_else(String::new, |(_, why)| why);
+        let why = self
+            .furthest
+            .take()
+            .map_or_else(String::new, |(_, why)| why);
         Err(Failure::Violation(why))
     }
 
@@ -507,9 +549,10 @@ impl<'a> Run<'_, 'a> {
             .iter()
             .take_while(|change| change.revision == choice.revision);
         of_any
-            || made
-                .into_iter()
-                .any(|change| self.wrong.contains(&Some(self.key_groups.group(change.key))))
+            || made.into_iter().any(|change| {
+                self.wrong
+                    .contains(&Some(self.key_groups.group(change.key)))
+            })
     }
 
     fn unexplained(&self, revision: u64) -> Wrong {
@@ -517,7 +560,9 @@ impl<'a> Run<'_, 'a> {
         let mut why = format!("no operation in the history can have created revision {revision}");
         for Trace { key, put } in traces {
             match put {
-                Some(value) => why += &format!("\nit put {key} = {value:?}; {}", self.makers.origin(value)),
+                Some(value) => {
+                    why += &format!("\nit put {key} = {value:?}; {}", self.makers.origin(value))
+                }
                 None => why += &format!("\nit deleted {key}"),
             }
         }
@@ -528,7 +573,8 @@ impl<'a> Run<'_, 'a> {
         Wrong { why, keys }
     }
 
-    /// Describes the last changes of some of these keys before the change number `before`, for explanations.
+    /// Describes the last changes of some of these keys before the change number `before`, for
+    /// explanations.
     fn last_changes(&self, keys: &[Range<Id>], before: usize) -> String {
         const SHOWN_MAX: usize = 4;
         let names = self.replay.names;

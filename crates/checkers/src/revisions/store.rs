@@ -70,8 +70,15 @@ impl<'a> Store<'a> {
 
     /// Executes a call as this revision. All compares use the state before it.
     pub(super) fn execute(&mut self, call: &Call<'a>, revision: u64) -> Done<'a> {
-        let succeeded = call.compares.iter().all(|(key, guard)| self.holds(key, *guard));
-        let acts = if succeeded { &call.then } else { &call.otherwise };
+        let succeeded = call
+            .compares
+            .iter()
+            .all(|(key, guard)| self.holds(key, *guard));
+        let acts = if succeeded {
+            &call.then
+        } else {
+            &call.otherwise
+        };
         let results = acts.iter().map(|act| self.step(act, revision)).collect();
         Done { succeeded, results }
     }
@@ -137,7 +144,8 @@ impl<'a> Store<'a> {
 
     /// All keys that are attached to a lease.
     pub(super) fn attached(&self, lease: i64) -> Vec<Id> {
-        let hangs = |id: &Id| self.now[*id as usize].is_some_and(|value| value.lease == Some(lease));
+        let hangs =
+            |id: &Id| self.now[*id as usize].is_some_and(|value| value.lease == Some(lease));
         (0..self.now.len() as Id).filter(hangs).collect()
     }
 
@@ -161,7 +169,9 @@ impl<'a> Store<'a> {
 
     /// The leases that `key`, or any key, is attached to.
     pub(super) fn leases_of(&self, key: Option<&str>) -> BTreeSet<i64> {
-        let ids = key.map_or(0..self.now.len() as Id, |key| self.names.ids(Span::Key(key)));
+        let ids = key.map_or(0..self.now.len() as Id, |key| {
+            self.names.ids(Span::Key(key))
+        });
         ids.filter_map(|id| self.now[id as usize]?.lease).collect()
     }
 
@@ -217,7 +227,9 @@ impl Result<'_> {
         let text = match (self, saw) {
             (Result::Put, OpResponse::Put) => return None,
             (Result::Deleted(count), OpResponse::Deleted(said)) if count == said => return None,
-            (Result::Deleted(count), OpResponse::Deleted(_)) => format!("there were {count} keys to delete"),
+            (Result::Deleted(count), OpResponse::Deleted(_)) => {
+                format!("there were {count} keys to delete")
+            }
             (Result::Kvs(kvs), OpResponse::Kvs(said)) => return differ(kvs, said, names),
             (Result::Kvs(kvs), OpResponse::Elements(said)) => {
                 // Names include the prefix of the set, elements do not.
@@ -239,7 +251,8 @@ fn differ(kvs: &[(Id, Value<'_>)], said: &[KeyValue], names: &Names) -> Option<D
     let mut said = said.iter().peekable();
     for (id, value) in kvs {
         let name = names.name(*id);
-        // Both lists are in key order, so a smaller key in the response does not exist in the model.
+        // Both lists are in key order, so a smaller key in the response does not exist in the
+        // model.
         let saw = said.next_if(|said| *said.key <= *name);
         if let Some(saw) = saw
             && *saw.key != *name

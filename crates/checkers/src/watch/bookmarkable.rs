@@ -1,5 +1,5 @@
-//! Bookmarkable: a progress notification guarantees that all events up to its revision have been delivered, so a
-//! client can resume from there.
+//! Bookmarkable: a progress notification guarantees that all events up to its revision have been
+//! delivered, so a client can resume from there.
 
 use crate::session::Session;
 
@@ -9,7 +9,11 @@ pub(super) fn wrong(session: &Session<'_>) -> Option<String> {
         if response.events.is_empty() {
             progress = response.revision.max(progress);
         }
-        if let Some(event) = response.events.iter().find(|event| event.revision() <= progress) {
+        if let Some(event) = response
+            .events
+            .iter()
+            .find(|event| event.revision() <= progress)
+        {
             return Some(format!(
                 "an event of revision {} ({}) arrived after a progress notification for revision {progress}",
                 event.revision(),

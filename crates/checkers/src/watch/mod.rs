@@ -15,7 +15,11 @@ use crate::revisions::Replayed;
 use crate::session::{Session, compactions};
 use crate::{Check, Verdict};
 
-pub(crate) fn check(history: &[Record], names: &Names, replayed: Option<&Replayed<'_>>) -> Vec<Check> {
+pub(crate) fn check(
+    history: &[Record],
+    names: &Names,
+    replayed: Option<&Replayed<'_>>,
+) -> Vec<Check> {
     let compactions = compactions(history);
     let sessions: Vec<Session<'_>> = history
         .iter()
@@ -35,7 +39,10 @@ pub(crate) fn check(history: &[Record], names: &Names, replayed: Option<&Replaye
         wrong.map_or(Verdict::Ok, |(session, wrong)| violation(session, &wrong))
     };
     [
-        ("ordered: events arrive in revision order", all(ordered::wrong)),
+        (
+            "ordered: events arrive in revision order",
+            all(ordered::wrong),
+        ),
         ("unique: no event arrives twice", all(unique::wrong)),
         (
             "atomic: the events of a revision arrive together",
@@ -72,7 +79,8 @@ fn violation(session: &Session<'_>, wrong: &str) -> Verdict {
 fn reliable(sessions: &[Session<'_>], names: &Names, replayed: Option<&Replayed<'_>>) -> Verdict {
     let Some(replayed) = replayed else {
         return Verdict::Undecided {
-            why: "no order of revisions explains the responses, so the expected events are unknown".into(),
+            why: "no order of revisions explains the responses, so the expected events are unknown"
+                .into(),
         };
     };
     let wrong = sessions
@@ -102,7 +110,9 @@ fn resumable(sessions: &[Session<'_>]) -> Verdict {
             .iter()
             .find_map(|session| Some((*session, resumable::wrong(session)?)));
         let mut pairs = sessions.iter().zip(sessions.iter().skip(1));
-        one.or_else(|| pairs.find_map(|(before, after)| Some((*after, resumable::gap(before, after)?))))
+        one.or_else(|| {
+            pairs.find_map(|(before, after)| Some((*after, resumable::gap(before, after)?)))
+        })
     });
     wrong.map_or(Verdict::Ok, |(session, wrong)| violation(session, &wrong))
 }

@@ -1,5 +1,5 @@
-//! Reliable: a watch delivers every change between its first and its last revision, with correct content. The
-//! previous state may be missing if it was compacted.
+//! Reliable: a watch delivers every change between its first and its last revision, with correct
+//! content. The previous state may be missing if it was compacted.
 
 use crate::session::Session;
 use crate::{
@@ -8,7 +8,11 @@ use crate::{
     revisions::{Change, Replayed},
 };
 
-pub(super) fn wrong(session: &Session<'_>, names: &Names, replayed: &Replayed<'_>) -> Option<String> {
+pub(super) fn wrong(
+    session: &Session<'_>,
+    names: &Names,
+    replayed: &Replayed<'_>,
+) -> Option<String> {
     let through = session.delivered_through();
     let first = replayed
         .changes
@@ -38,7 +42,9 @@ pub(super) fn wrong(session: &Session<'_>, names: &Names, replayed: &Replayed<'_
         let delivered = events.next_if(|delivered| delivered.place <= place);
         match delivered {
             None => return Some(format!("missing: {}", describe(change, names))),
-            Some(delivered) if delivered.place != place => return Some(made_up(session, delivered.event)),
+            Some(delivered) if delivered.place != place => {
+                return Some(made_up(session, delivered.event));
+            }
             Some(delivered) if !change.matches_event(delivered.event, names, delivered.prev_kv) => {
                 return Some(format!(
                     "the watch received {:?}, but the change was: {}",
@@ -49,7 +55,9 @@ pub(super) fn wrong(session: &Session<'_>, names: &Names, replayed: &Replayed<'_
             Some(_) => {}
         }
     }
-    events.next().map(|delivered| made_up(session, delivered.event))
+    events
+        .next()
+        .map(|delivered| made_up(session, delivered.event))
 }
 
 /// A received event.

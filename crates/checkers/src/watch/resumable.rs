@@ -1,5 +1,6 @@
-//! Resumable: a watch that starts at an old revision receives all events from there on and no earlier ones, or an
-//! error if the revision was compacted. (`reliable` checks that no event is missing.)
+//! Resumable: a watch that starts at an old revision receives all events from there on and no
+//! earlier ones, or an error if the revision was compacted. (`reliable` checks that no event is
+//! missing.)
 
 use crate::history::WatchEnd;
 use crate::session::Session;
@@ -14,7 +15,9 @@ pub(super) fn wrong(session: &Session<'_>) -> Option<String> {
         ));
     }
     match session.end {
-        WatchEnd::Compacted { compact_revision } if *compact_revision <= session.delivered_through() => {
+        WatchEnd::Compacted { compact_revision }
+            if *compact_revision <= session.delivered_through() =>
+        {
             Some(format!(
                 "the watch was canceled because of a compaction, but its next revision comes after {}, and the oldest \
              available revision is {compact_revision}",

@@ -70,7 +70,10 @@ fn compare_and_set_that_does_not_compare() {
 
 #[test]
 fn a_serializable_read_that_mixes_two_states() {
-    found(Bug::MixedRead, &["serializable reads and reads of old revisions"]);
+    found(
+        Bug::MixedRead,
+        &["serializable reads and reads of old revisions"],
+    );
 }
 
 #[test]
@@ -88,9 +91,9 @@ fn a_lost_element() {
     found(Bug::LostElement, &["sets"]);
 }
 
-/// An attempt to acquire a lock can only have created revision 3 if it began before clients knew of that revision.
-/// (In a run of the simulation, revisions were attributed to attempts that began minutes later, until there were
-/// too many possibilities to check.)
+/// An attempt to acquire a lock can only have created revision 3 if it began before clients knew of
+/// that revision. (In a run of the simulation, revisions were attributed to attempts that began
+/// minutes later, until there were too many possibilities to check.)
 #[test]
 fn a_revision_that_only_later_attempts_to_lock_could_have_made() {
     let put = |revision: u64| {

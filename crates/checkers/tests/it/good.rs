@@ -49,16 +49,17 @@ fn the_report_lists_what_was_checked() {
 }
 
 fn all_is_well(lines: &[&str]) {
-    let history = history::read(lines.join("\n").as_bytes()).expect("the lines are a valid history");
+    let history =
+        history::read(lines.join("\n").as_bytes()).expect("the lines are a valid history");
     for check in check(&history, &Settings::default()).checks {
         let trivial = check.checker.contains("trivial");
         assert!(trivial || check.verdict == Verdict::Ok, "{check:?}");
     }
 }
 
-/// Revision 4, which no client saw, is the end of one of two leases with one key each, and only one of the leases
-/// could have expired by then. (In a run of the simulation, the checker chose the other lease and reported that it
-/// ended early.)
+/// Revision 4, which no client saw, is the end of one of two leases with one key each, and only one
+/// of the leases could have expired by then. (In a run of the simulation, the checker chose the
+/// other lease and reported that it ended early.)
 #[test]
 fn a_revision_that_a_lease_made_is_of_one_that_could_end() {
     let record = |start_s: u64, request: &str, revision: u64, reply: &str| {
@@ -68,7 +69,12 @@ fn a_revision_that_a_lease_made_is_of_one_that_could_end() {
     };
     let grant = |lease: i64, ttl_s: u64| {
         let request = format!(r#"{{"lease_grant":{{"lease":{lease},"ttl_s":{ttl_s}}}}}"#);
-        record(1, &request, 1, &format!(r#"{{"lease":{{"ttl_s":{ttl_s}}}}}"#))
+        record(
+            1,
+            &request,
+            1,
+            &format!(r#"{{"lease":{{"ttl_s":{ttl_s}}}}}"#),
+        )
     };
     let put = |start_s: u64, key: &str, lease: &str, revision: u64| {
         let request = format!(r#"{{"put":{{"key":"{key}","value":"{key}","lease":{lease}}}}}"#);
@@ -85,8 +91,8 @@ fn a_revision_that_a_lease_made_is_of_one_that_could_end() {
     }
 }
 
-/// A write whose response was lost came before all acknowledged writes, and is visible only in its effects. (The
-/// run with this seed was reported as a violation.)
+/// A write whose response was lost came before all acknowledged writes, and is visible only in its
+/// effects. (The run with this seed was reported as a violation.)
 #[test]
 fn the_first_write_may_be_unacknowledged() {
     let report = check(
@@ -109,9 +115,9 @@ fn the_first_write_may_be_unacknowledged() {
     all_is_well(&[grant, lost, put, read]);
 }
 
-/// No client saw revision 3, which either of two writes with unknown outcomes could have created. But a watch
-/// shows the previous state of a key that was deleted later. (A run of the simulation ended undecided, because a
-/// compaction had hidden the revision.)
+/// No client saw revision 3, which either of two writes with unknown outcomes could have created.
+/// But a watch shows the previous state of a key that was deleted later. (A run of the simulation
+/// ended undecided, because a compaction had hidden the revision.)
 #[test]
 fn watch_events_decide_which_operation_made_a_revision() {
     let put = |client: u32, key: &str, outcome: &str| {
@@ -134,9 +140,9 @@ fn watch_events_decide_which_operation_made_a_revision() {
     }
 }
 
-/// No client saw revision 3, which either of two writes with unknown outcomes could have created. But a watch that
-/// covers the key of one of them received all events up to revision 4, and none for that write. (A run of the
-/// simulation ended undecided, because the checker chose that write.)
+/// No client saw revision 3, which either of two writes with unknown outcomes could have created.
+/// But a watch that covers the key of one of them received all events up to revision 4, and none
+/// for that write. (A run of the simulation ended undecided, because the checker chose that write.)
 #[test]
 fn a_write_without_a_watch_event_did_not_happen() {
     let put = |client: u32, key: &str, outcome: &str| {

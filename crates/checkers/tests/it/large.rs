@@ -1,5 +1,5 @@
-//! Checks long histories. After changing a checker, run the ignored test manually to see its time and memory:
-//! `cargo test --release -p quorate-checkers --test it -- --ignored --nocapture large`.
+//! Checks long histories. After changing a checker, run the ignored test manually to see its time
+//! and memory: `cargo test --release -p quorate-checkers --test it -- --ignored --nocapture large`.
 
 use std::time::Instant;
 

@@ -24,18 +24,19 @@ fn found(by: &str, change: impl Fn(&mut Vec<Record>, &mut Random)) {
 /// Like [`found`], for changes to the responses of the watch over all keys.
 fn mutate_watch(by: &str, change: impl Fn(&mut Vec<WatchResponse>, &mut Random)) {
     found(by, |history, random| {
-        let watch = history
-            .iter_mut()
-            .find_map(|record| match (&record.request, &mut record.outcome) {
-                (
-                    Request::Watch { watch: 0, .. },
-                    Outcome::Ok(Answer {
-                        reply: Reply::Watch { responses, .. },
-                        ..
-                    }),
-                ) => Some(responses),
-                _ => None,
-            });
+        let watch =
+            history
+                .iter_mut()
+                .find_map(|record| match (&record.request, &mut record.outcome) {
+                    (
+                        Request::Watch { watch: 0, .. },
+                        Outcome::Ok(Answer {
+                            reply: Reply::Watch { responses, .. },
+                            ..
+                        }),
+                    ) => Some(responses),
+                    _ => None,
+                });
         change(watch.expect("there is a watch over all keys"), random);
     });
 }
@@ -96,7 +97,9 @@ fn an_event_with_another_value_before() {
             .iter_mut()
             .flat_map(|response| &mut response.events)
             .find_map(|event| match event {
-                Event::Put { prev: Some(prev), .. } => Some(prev),
+                Event::Put {
+                    prev: Some(prev), ..
+                } => Some(prev),
                 _ => None,
             });
         before.expect("something is overwritten").version += 1;
@@ -129,7 +132,8 @@ fn a_revision_in_two_parts() {
         let index = responses
             .iter()
             .position(|response| {
-                response.events.len() > 1 && response.events[0].revision() == response.events[1].revision()
+                response.events.len() > 1
+                    && response.events[0].revision() == response.events[1].revision()
             })
             .expect("a transaction with two writes");
         let mut first = responses[index].clone();
@@ -154,14 +158,16 @@ fn progress_ahead_of_an_event() {
 #[test]
 fn an_event_from_before_the_start() {
     found("resumable", |history, _| {
-        let starts = history.iter_mut().find_map(|record| match &mut record.request {
-            Request::Watch {
-                watch: 0,
-                start_revision,
-                ..
-            } => Some(start_revision),
-            _ => None,
-        });
+        let starts = history
+            .iter_mut()
+            .find_map(|record| match &mut record.request {
+                Request::Watch {
+                    watch: 0,
+                    start_revision,
+                    ..
+                } => Some(start_revision),
+                _ => None,
+            });
         *starts.expect("there is a watch over all keys") = Some(20);
     });
 }
@@ -204,7 +210,8 @@ fn stale(history: &mut [Record], random: &mut Random, with_its_revision: bool) {
             Some((read, *older?))
         })
         .expect("the same key is read twice");
-    let (Outcome::Ok(old), Outcome::Ok(new)) = (history[older].outcome.clone(), &mut history[read].outcome)
+    let (Outcome::Ok(old), Outcome::Ok(new)) =
+        (history[older].outcome.clone(), &mut history[read].outcome)
     else {
         panic!("both were answered");
     };
@@ -276,13 +283,15 @@ fn a_lease_whose_end_is_heard_of_early() {
 #[test]
 fn a_fencing_number_that_falls() {
     found("locks", |history, _| {
-        let mut holds = history.iter_mut().filter_map(|record| match &mut record.outcome {
-            Outcome::Ok(Answer {
-                reply: Reply::Lock { fencing, .. },
-                ..
-            }) => Some(fencing),
-            _ => None,
-        });
+        let mut holds = history
+            .iter_mut()
+            .filter_map(|record| match &mut record.outcome {
+                Outcome::Ok(Answer {
+                    reply: Reply::Lock { fencing, .. },
+                    ..
+                }) => Some(fencing),
+                _ => None,
+            });
         let first = holds.next().expect("an owner");
         let last = holds.next_back().expect("another owner");
         std::mem::swap(first, last);

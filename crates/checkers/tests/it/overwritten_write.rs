@@ -1,5 +1,6 @@
-//! A history from the simulation in which two puts of `r/0` time out, and both take effect. Only the key's version, read 22 revisions
-//! later, shows the first one. No client watches, and clients outside the history create most revisions.
+//! A history from the simulation in which two puts of `r/0` time out, and both take effect. Only
+//! the key's version, read 22 revisions later, shows the first one. No client watches, and clients
+//! outside the history create most revisions.
 
 use quorate_checkers::{Report, Settings, Verdict, check, history};
 
@@ -27,7 +28,9 @@ fn an_unacknowledged_write_explains_a_version() {
 fn a_version_that_no_write_explains_is_a_violation() {
     // Without the locks and leases, the search is short enough to rule out every explanation.
     let registers = HISTORY.lines().filter(|line| line.contains(r#""r/"#));
-    let without_first_put: Vec<_> = registers.filter(|line| !line.contains(r#""1-5""#)).collect();
+    let without_first_put: Vec<_> = registers
+        .filter(|line| !line.contains(r#""1-5""#))
+        .collect();
 
     let report = report(&without_first_put.join("\n"));
     let mut verdicts = report.checks.iter().map(|check| &check.verdict);

@@ -13,7 +13,8 @@ pub enum Caller {
     User {
         /// The user's name.
         name: String,
-        /// The auth revision at which it authenticated. A later change of the user's credentials invalidates it.
+        /// The auth revision at which it authenticated. A later change of the user's credentials
+        /// invalidates it.
         revision: u64,
     },
 }

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::KeyRange;
 
-/// Changes users or roles, or enables or disables authentication. While authentication is enabled, this
-/// requires the role `root`.
+/// Changes users or roles, or enables or disables authentication. While authentication is enabled,
+/// this requires the role `root`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuthCommand {
     /// Enables authentication.
@@ -77,7 +77,8 @@ pub enum AuthCommand {
         /// The permission's range, as it was granted.
         range: PermissionRange,
     },
-    /// Replaces the hash of a user's password with another one of the same password. Its tokens stay valid.
+    /// Replaces the hash of a user's password with another one of the same password. Its tokens
+    /// stay valid.
     UserRehash {
         /// The user name.
         name: String,
@@ -88,7 +89,8 @@ pub enum AuthCommand {
     },
 }
 
-/// Describes the change for the log, without passwords and secrets. Names are escaped, so they cannot start a new line.
+/// Describes the change for the log, without passwords and secrets. Names are escaped, so they
+/// cannot start a new line.
 impl fmt::Display for AuthCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -96,8 +98,12 @@ impl fmt::Display for AuthCommand {
             AuthCommand::Disable => f.write_str("authentication disabled"),
             AuthCommand::UserAdd { name, .. } => write!(f, "user {name:?} added"),
             AuthCommand::UserDelete { name } => write!(f, "user {name:?} deleted"),
-            AuthCommand::UserChangePassword { name, .. } => write!(f, "password of user {name:?} changed"),
-            AuthCommand::UserGrantRole { user, role } => write!(f, "role {role:?} granted to user {user:?}"),
+            AuthCommand::UserChangePassword { name, .. } => {
+                write!(f, "password of user {name:?} changed")
+            }
+            AuthCommand::UserGrantRole { user, role } => {
+                write!(f, "role {role:?} granted to user {user:?}")
+            }
             AuthCommand::UserRevokeRole { user, role } => {
                 write!(f, "role {role:?} revoked from user {user:?}")
             }
@@ -110,7 +116,9 @@ impl fmt::Display for AuthCommand {
             AuthCommand::RoleRevoke { role, range } => {
                 write!(f, "permission for {range} revoked from role {role:?}")
             }
-            AuthCommand::UserRehash { name, .. } => write!(f, "password of user {name:?} hashed again"),
+            AuthCommand::UserRehash { name, .. } => {
+                write!(f, "password of user {name:?} hashed again")
+            }
         }
     }
 }

@@ -11,7 +11,8 @@ pub enum AuthError {
     /// Authentication cannot be enabled, because the user `root` does not have the role `root`.
     #[error("etcdserver: root user does not have root role")]
     RootRoleMissing,
-    /// The change would lock out the administrators, grant a permission for an empty range, or exceed a limit.
+    /// The change would lock out the administrators, grant a permission for an empty range, or
+    /// exceed a limit.
     #[error("etcdserver: invalid auth management")]
     InvalidManagement,
     /// The new user has no name, or an anonymous client made a request that requires a user.
@@ -53,7 +54,8 @@ pub enum AuthError {
     /// There is no such user, or the password is wrong.
     #[error("etcdserver: authentication failed, invalid user ID or password")]
     Failed,
-    /// The token was not issued by this cluster, has expired, or is older than the user's current credentials.
+    /// The token was not issued by this cluster, has expired, or is older than the user's current
+    /// credentials.
     #[error("etcdserver: invalid auth token")]
     InvalidToken,
 }

@@ -82,8 +82,14 @@ impl Auth {
     pub(crate) fn metadata(&self) -> impl Iterator<Item = AuthMetadata> {
         let settings = (self.revision() != Auth::new().revision())
             .then(|| AuthMetadata::Settings(self.settings.clone()));
-        let users = self.users.iter().map(|(name, user)| user_metadata(name, user));
-        let roles = self.roles.iter().map(|(name, role)| role_metadata(name, role));
+        let users = self
+            .users
+            .iter()
+            .map(|(name, user)| user_metadata(name, user));
+        let roles = self
+            .roles
+            .iter()
+            .map(|(name, role)| role_metadata(name, role));
         settings.into_iter().chain(users).chain(roles)
     }
 

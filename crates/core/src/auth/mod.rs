@@ -1,16 +1,17 @@
 //! Users, roles and permissions, against which `permissions` checks requests.
 //!
-//! The rules are etcd's: users have roles, roles have permissions for ranges of keys, and the role `root` has
-//! all permissions. All of it is replicated state, which only [`AuthCommand`]s in the log change. So every
-//! node applies a change at the same point: earlier commands are checked against the old rules, and later
-//! ones against the new rules.
+//! The rules are etcd's: users have roles, roles have permissions for ranges of keys, and the role
+//! `root` has all permissions. All of it is replicated state, which only [`AuthCommand`]s in the
+//! log change. So every node applies a change at the same point: earlier commands are checked
+//! against the old rules, and later ones against the new rules.
 //!
-//! A command contains its [`Caller`], and [`crate::State::apply`] calls [`Auth::check`] before it executes
-//! the command. For a read, the node that serves it calls the same function, on the state that it reads.
+//! A command contains its [`Caller`], and [`crate::State::apply`] calls [`Auth::check`] before it
+//! executes the command. For a read, the node that serves it calls the same function, on the state
+//! that it reads.
 //!
-//! A transaction cannot do anything that its operations would not be allowed to do on their own. The caller
-//! of this crate checks passwords and tokens; the state only contains what is needed for that
-//! ([`PasswordHash`], [`Secret`]).
+//! A transaction cannot do anything that its operations would not be allowed to do on their own.
+//! The caller of this crate checks passwords and tokens; the state only contains what is needed for
+//! that ([`PasswordHash`], [`Secret`]).
 
 mod caller;
 mod command;

@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use crate::KeyRange;
 
-/// The keys from `start` (inclusive) to `end` (exclusive); without an end, all keys from `start` on.
+/// The keys from `start` (inclusive) to `end` (exclusive); without an end, all keys from `start`
+/// on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Interval {
     start: Bytes,
@@ -51,8 +52,8 @@ fn compare_ends(a: Option<&Bytes>, b: Option<&Bytes>) -> Ordering {
 pub(crate) struct Ranges(Vec<Interval>);
 
 impl Ranges {
-    /// The union of ranges. Ranges that overlap or touch are merged, so that several permissions together can
-    /// cover a request, as in etcd.
+    /// The union of ranges. Ranges that overlap or touch are merged, so that several permissions
+    /// together can cover a request, as in etcd.
     pub(crate) fn union<'a>(ranges: impl IntoIterator<Item = KeyRange<'a>>) -> Ranges {
         let mut intervals: Vec<Interval> = ranges.into_iter().filter_map(Interval::of).collect();
         intervals.sort_by(|a, b| a.start.cmp(&b.start));
@@ -88,7 +89,9 @@ impl Ranges {
 
     /// The interval that contains the key.
     fn around(&self, key: &[u8]) -> Option<&Interval> {
-        let after = self.0.partition_point(|interval| &interval.start[..] <= key);
+        let after = self
+            .0
+            .partition_point(|interval| &interval.start[..] <= key);
         let interval = &self.0[after.checked_sub(1)?];
         interval
             .end
@@ -106,7 +109,8 @@ mod tests {
 
     use super::*;
 
-    /// Short keys over a small alphabet, including the zero byte, which has a special meaning in range ends.
+    /// Short keys over a small alphabet, including the zero byte, which has a special meaning in
+    /// range ends.
     fn key() -> impl Strategy<Value = Vec<u8>> {
         prop::collection::vec(prop::sample::select(vec![0, b'a', b'b']), 0..3)
     }
@@ -115,7 +119,8 @@ mod tests {
         (key(), prop_oneof![Just(Vec::new()), Just(vec![0]), key()])
     }
 
-    /// All keys at which membership can change. Between two consecutive ones, it is the same as at the first.
+    /// All keys at which membership can change. Between two consecutive ones, it is the same as at
+    /// the first.
     fn places<'a>(ranges: impl IntoIterator<Item = &'a (Vec<u8>, Vec<u8>)>) -> BTreeSet<Vec<u8>> {
         let mut places = BTreeSet::new();
         for (key, end) in ranges {

@@ -10,8 +10,8 @@ use super::{AuthCommand, AuthError, Caller, PasswordHash, Permission, Permission
 /// The name of the user that must exist, and of the role that has all permissions.
 pub(super) const ROOT: &str = "root";
 
-/// Maximum length of the name of a user or role. etcd has none of these limits. Requests that exceed them get
-/// the error `invalid auth management`.
+/// Maximum length of the name of a user or role. etcd has none of these limits. Requests that
+/// exceed them get the error `invalid auth management`.
 const NAME_BYTES_MAX: usize = 1024;
 /// Maximum number of roles of a user.
 const USER_ROLES_MAX: usize = 4096;
@@ -165,7 +165,8 @@ impl Auth {
     /// The caller for a user that authenticated at the given auth revision.
     ///
     /// # Errors
-    /// [`AuthError::InvalidToken`] if the user does not exist, or if its credentials have changed since.
+    /// [`AuthError::InvalidToken`] if the user does not exist, or if its credentials have changed
+    /// since.
     pub fn caller(&self, name: &str, revision: u64) -> Result<Caller, AuthError> {
         let user = self.users.get(name).ok_or(AuthError::InvalidToken)?;
         if revision < self.known_from(user) {
@@ -177,7 +178,8 @@ impl Auth {
         })
     }
 
-    /// The earliest auth revision at which the user can have authenticated with its current credentials.
+    /// The earliest auth revision at which the user can have authenticated with its current
+    /// credentials.
     pub(crate) fn known_from(&self, user: &User) -> u64 {
         user.credentials_revision.max(self.settings.valid_from)
     }
@@ -269,7 +271,8 @@ impl Auth {
         Ok(self.changed_user(name))
     }
 
-    /// As in etcd, a user created with `no_password` stays without one, although the request succeeds.
+    /// As in etcd, a user created with `no_password` stays without one, although the request
+    /// succeeds.
     fn change_password(
         &mut self,
         name: &str,
@@ -347,8 +350,13 @@ impl Auth {
         Ok(changed)
     }
 
-    /// Rejects an empty range, and the empty key, which no request can contain, as etcd has done since 3.5.3.
-    fn grant(&mut self, role: &str, permission: Option<&Permission>) -> Result<Vec<Changed>, AuthError> {
+    /// Rejects an empty range, and the empty key, which no request can contain, as etcd has done
+    /// since 3.5.3.
+    fn grant(
+        &mut self,
+        role: &str,
+        permission: Option<&Permission>,
+    ) -> Result<Vec<Changed>, AuthError> {
         let Permission { kind, range } = permission.ok_or(AuthError::PermissionNotGiven)?;
         if range.key.is_empty() || range.keys() == crate::KeyRange::Nothing {
             return Err(AuthError::InvalidManagement);
@@ -356,7 +364,8 @@ impl Auth {
         let permissions = self.role_mut(role)?;
         let bytes = |range: &PermissionRange| range.key.len() + range.range_end.len();
         let held: usize = permissions.keys().map(bytes).sum();
-        let full = held + bytes(range) > ROLE_BYTES_MAX || permissions.len() >= ROLE_PERMISSIONS_MAX;
+        let full =
+            held + bytes(range) > ROLE_BYTES_MAX || permissions.len() >= ROLE_PERMISSIONS_MAX;
         if full && !permissions.contains_key(range) {
             return Err(AuthError::InvalidManagement);
         }
@@ -379,7 +388,10 @@ impl Auth {
     }
 
     fn users_with(&self, role: &str) -> Vec<String> {
-        let having = self.users.iter().filter(|(_, user)| user.roles.contains(role));
+        let having = self
+            .users
+            .iter()
+            .filter(|(_, user)| user.roles.contains(role));
         having.map(|(name, _)| name.clone()).collect()
     }
 
@@ -389,7 +401,9 @@ impl Auth {
     }
 
     fn changed_role(&mut self, name: &str) -> Vec<Changed> {
-        self.users_with(name).iter().for_each(|user| self.refresh(user));
+        self.users_with(name)
+            .iter()
+            .for_each(|user| self.refresh(user));
         vec![Changed::Role(name.to_owned())]
     }
 

@@ -42,7 +42,10 @@ impl<V> Builder<V> {
     }
 
     /// The next level, which has an entry for each page of this one.
-    fn parents<L, S: Summary<L>>(mut self, entries: fn(Page<V>) -> Entries<L, S>) -> Builder<Node<L, S>> {
+    fn parents<L, S: Summary<L>>(
+        mut self,
+        entries: fn(Page<V>) -> Entries<L, S>,
+    ) -> Builder<Node<L, S>> {
         if !self.open.values.is_empty() {
             self.full.push(self.open.take_from(0));
         }

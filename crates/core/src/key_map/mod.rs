@@ -1,19 +1,22 @@
 //! An ordered map with compressed keys.
 //!
-//! The map is a B+ tree. Neighbouring keys usually share a prefix, as in `/registry/pods/default/web-1`, so a page stores that
-//! prefix once, followed by the suffix of each key:
+//! The map is a B+ tree. Neighbouring keys usually share a prefix, as in
+//! `/registry/pods/default/web-1`, so a page stores that prefix once, followed by the suffix of
+//! each key:
 //!
 //! ```text
 //! /registry/pods/default/web- │ 1 │ 2 │ 3
 //! ```
 //!
-//! A lookup searches a few hundred neighbouring bytes in each of two to four pages. A B-tree of whole keys, such as the
-//! standard library's, reads some twenty keys instead, each from another place in memory, and needs three times as much
-//! of it.
+//! A lookup searches a few hundred neighbouring bytes in each of two to four pages. A B-tree of
+//! whole keys, such as the standard library's, reads some twenty keys instead, each from another
+//! place in memory, and needs three times as much of it.
 //!
-//! Every node has a [`Summary`] of the values below it, so that counting and searching can pass over whole subtrees.
+//! Every node has a [`Summary`] of the values below it, so that counting and searching can pass
+//! over whole subtrees.
 //!
-//! The index is the largest part of a node's memory, and no maintained library offers compressed keys with ordered ranges.
+//! The index is the largest part of a node's memory, and no maintained library offers compressed
+//! keys with ordered ranges.
 
 mod build;
 mod node;
@@ -106,8 +109,8 @@ impl<V, S: Summary<V>> KeyMap<V, S> {
         self.root.update(range, &mut update);
     }
 
-    /// Calls `visit` for each entry of a range, in order, until it returns false. Passes over subtrees for which `enter`
-    /// returns false.
+    /// Calls `visit` for each entry of a range, in order, until it returns false. Passes over
+    /// subtrees for which `enter` returns false.
     pub(crate) fn visit<'a>(
         &'a self,
         range: KeyRange<'_>,
@@ -117,8 +120,8 @@ impl<V, S: Summary<V>> KeyMap<V, S> {
         self.root.visit(range, &enter, &mut visit);
     }
 
-    /// Like [`KeyMap::visit`], for changes after which the summaries are still true, but no longer tight. They are then
-    /// tightened, see [`Summary::tighten`].
+    /// Like [`KeyMap::visit`], for changes after which the summaries are still true, but no longer
+    /// tight. They are then tightened, see [`Summary::tighten`].
     pub(crate) fn tidy(
         &mut self,
         range: KeyRange<'_>,
@@ -128,8 +131,8 @@ impl<V, S: Summary<V>> KeyMap<V, S> {
         self.root.tidy(range, &enter, &mut visit);
     }
 
-    /// The number of values in a range for which `counts` holds. `known` returns that number for a subtree, if its summary
-    /// has it.
+    /// The number of values in a range for which `counts` holds. `known` returns that number for a
+    /// subtree, if its summary has it.
     pub(crate) fn count(
         &self,
         range: KeyRange<'_>,

@@ -39,8 +39,14 @@ impl<V, S: Summary<V>> Entries<V, S> {
     pub(super) fn summary(&self) -> S {
         let mut summary = S::default();
         match self {
-            Entries::Leaf(page) => page.values.iter().for_each(|value| summary.add(&S::of(value))),
-            Entries::Inner(page) => page.values.iter().for_each(|node| summary.add(&node.summary)),
+            Entries::Leaf(page) => page
+                .values
+                .iter()
+                .for_each(|value| summary.add(&S::of(value))),
+            Entries::Inner(page) => page
+                .values
+                .iter()
+                .for_each(|node| summary.add(&node.summary)),
         }
         summary
     }
@@ -66,7 +72,12 @@ impl<V, S: Summary<V>> Node<V, S> {
     }
 
     /// Adds a key. If the node was full, returns its upper half, with the lower bound.
-    pub(super) fn insert(&mut self, key: &[u8], value: V, change: S::Change) -> Option<(Vec<u8>, Self)> {
+    pub(super) fn insert(
+        &mut self,
+        key: &[u8],
+        value: V,
+        change: S::Change,
+    ) -> Option<(Vec<u8>, Self)> {
         let upper = match &mut self.entries {
             Entries::Leaf(page) => page
                 .add(key, value)
@@ -210,7 +221,8 @@ impl<V, S: Summary<V>> Node<V, S> {
         match &self.entries {
             Entries::Leaf(page) => {
                 let place = |key| page.find(key).unwrap_or_else(|place| place);
-                let values = &page.values[first.map_or(0, place)..end.map_or(page.values.len(), place)];
+                let values =
+                    &page.values[first.map_or(0, place)..end.map_or(page.values.len(), place)];
                 values.iter().filter(|value| counts(value)).count()
             }
             Entries::Inner(page) => {

@@ -1,4 +1,5 @@
-//! A page of the tree: neighbouring keys, of which the common prefix is stored once, and their values.
+//! A page of the tree: neighbouring keys, of which the common prefix is stored once, and their
+//! values.
 
 use std::{cmp::Ordering, ops::Range};
 
@@ -8,8 +9,8 @@ use crate::KeyRange;
 pub(super) const ENTRIES_MAX: usize = 64;
 /// A page with fewer entries is merged with its neighbour, if that leaves room for more.
 pub(super) const ENTRIES_MIN: usize = ENTRIES_MAX / 4;
-/// A page with more bytes of keys than this is split before it gets another entry, unless it has few entries: otherwise the tree
-/// would become as high as there are large keys.
+/// A page with more bytes of keys than this is split before it gets another entry, unless it has
+/// few entries: otherwise the tree would become as high as there are large keys.
 const BYTES_MAX: usize = 64 << 10;
 
 /// A key in two parts.
@@ -96,7 +97,11 @@ impl<V> Page<V> {
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let Some(rest) = key.strip_prefix(self.prefix()) else {
             // All keys of the page are on the same side of it as their prefix.
-            return Err(if key < self.prefix() { 0 } else { self.values.len() });
+            return Err(if key < self.prefix() {
+                0
+            } else {
+                self.values.len()
+            });
         };
         let mut from = 0;
         let mut to = self.values.len();
@@ -122,9 +127,11 @@ impl<V> Page<V> {
         }
     }
 
-    /// In an inner page, the place of the node for a key; the first one if the key belongs in an earlier page.
+    /// In an inner page, the place of the node for a key; the first one if the key belongs in an
+    /// earlier page.
     pub(super) fn child(&self, key: &[u8]) -> usize {
-        self.find(key).unwrap_or_else(|place| place.saturating_sub(1))
+        self.find(key)
+            .unwrap_or_else(|place| place.saturating_sub(1))
     }
 
     /// In an inner page, the places of the nodes that can have keys of a range.
@@ -195,7 +202,8 @@ impl<V> Page<V> {
         value
     }
 
-    /// Moves the entries from `place` on to another page. Both are left with at least one, and without spare capacity.
+    /// Moves the entries from `place` on to another page. Both are left with at least one, and
+    /// without spare capacity.
     fn split(&mut self, place: usize) -> Page<V> {
         let upper = self.take_from(place);
         let mut values = std::mem::take(&mut self.values);
@@ -255,7 +263,10 @@ impl<V> Page<V> {
         let rests = self.start(places.end) - self.start(places.start);
         let whole = rests + places.len() * self.prefix as usize;
         let mut bytes = Vec::with_capacity(whole - (places.len() - 1) * prefix);
-        self.key(places.start).split_at(prefix).0.append_to(&mut bytes);
+        self.key(places.start)
+            .split_at(prefix)
+            .0
+            .append_to(&mut bytes);
         let ends = places.map(|place| {
             self.key(place).split_at(prefix).1.append_to(&mut bytes);
             offset(bytes.len())
@@ -295,14 +306,16 @@ pub(crate) fn shared(a: &[u8], b: &[u8]) -> usize {
         .count()
 }
 
-/// Frees spare capacity, which the quota does not count: a page can lose most of its keys without being merged.
+/// Frees spare capacity, which the quota does not count: a page can lose most of its keys without
+/// being merged.
 fn trim<T>(items: &mut Vec<T>) {
     if items.capacity() > items.len() + items.len() / 4 + 1 {
         items.shrink_to_fit();
     }
 }
 
-/// Grows in small steps. If the capacity doubled, a quarter of the memory of a large map would be empty.
+/// Grows in small steps. If the capacity doubled, a quarter of the memory of a large map would be
+/// empty.
 fn make_room<T>(items: &mut Vec<T>, more: usize) {
     if items.capacity() - items.len() < more {
         items.reserve_exact(more + items.len() / 8);

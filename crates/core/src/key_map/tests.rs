@@ -48,13 +48,22 @@ fn remove(map: &mut Map, key: &[u8]) {
 
 fn built(model: &BTreeMap<Vec<u8>, usize>) -> Map {
     let mut builder = Builder::default();
-    model.iter().for_each(|(key, value)| builder.push(key, *value));
+    model
+        .iter()
+        .for_each(|(key, value)| builder.push(key, *value));
     builder.into()
 }
 
 /// Keys with common beginnings of all lengths, some of which begin other keys.
 fn key() -> impl Strategy<Value = Vec<u8>> {
-    let part = prop::sample::select(vec!["", "a", "b", "aaaaaaaaaaaaaaaaaaaaaaaa", "/", "\u{ff}"]);
+    let part = prop::sample::select(vec![
+        "",
+        "a",
+        "b",
+        "aaaaaaaaaaaaaaaaaaaaaaaa",
+        "/",
+        "\u{ff}",
+    ]);
     prop::collection::vec(part, 0..5).prop_map(|parts| parts.concat().into_bytes())
 }
 
@@ -139,7 +148,9 @@ fn a_built_map_has_room_in_its_leaves_and_can_be_emptied() {
     let key = |number: usize| format!("{number:05}").into_bytes();
     // The last inner page has a single leaf.
     let count = build::ENTRIES * build::ENTRIES + 1;
-    let mut model: BTreeMap<_, _> = (0..count).map(|number| (key(number * 10), number)).collect();
+    let mut model: BTreeMap<_, _> = (0..count)
+        .map(|number| (key(number * 10), number))
+        .collect();
     let mut map = built(&model);
     let leaves = check(&map.root, &[]);
     for number in (0..count).step_by(10) {
@@ -154,19 +165,32 @@ fn a_built_map_has_room_in_its_leaves_and_can_be_emptied() {
 
 #[test]
 fn keys_in_order_fill_the_leaves() {
-    let keys = (0..10_000).map(|number| format!("/registry/pods/default/web-{number:05}").into_bytes());
+    let keys =
+        (0..10_000).map(|number| format!("/registry/pods/default/web-{number:05}").into_bytes());
     let (map, _) = filled(keys);
-    assert_eq!(check(&map.root, &[]), 10_000_usize.div_ceil(ENTRIES_MAX - 1));
+    assert_eq!(
+        check(&map.root, &[]),
+        10_000_usize.div_ceil(ENTRIES_MAX - 1)
+    );
 }
 
 #[test]
 fn few_leaves_are_left_after_most_keys_are_removed() {
     let (mut map, model) = filled((0..10_000).map(|number| format!("{number}").into_bytes()));
-    for (_, key) in model.keys().enumerate().filter(|(place, _)| place % 50 != 0) {
+    for (_, key) in model
+        .keys()
+        .enumerate()
+        .filter(|(place, _)| place % 50 != 0)
+    {
         remove(&mut map, key);
     }
     let left = model.iter().step_by(50);
-    assert!(map.entries().iter().map(|(key, value)| (key, *value)).eq(left));
+    assert!(
+        map.entries()
+            .iter()
+            .map(|(key, value)| (key, *value))
+            .eq(left)
+    );
     let leaves = check(&map.root, &[]);
     assert!(leaves <= 200 / (ENTRIES_MIN / 2), "{leaves}");
 }

@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use kv_core::{
-    Auth, AuthCommand, AuthError, Caller, Command, Compare, CompareResult, CompareTarget, DeleteRange, Error,
-    KeyRange, LeaseKeys, Op, Outcome, PasswordHash, Permission, PermissionKind, PermissionRange, Put, Range,
-    Request, Secret, State, Txn,
+    Auth, AuthCommand, AuthError, Caller, Command, Compare, CompareResult, CompareTarget,
+    DeleteRange, Error, KeyRange, LeaseKeys, Op, Outcome, PasswordHash, Permission, PermissionKind,
+    PermissionRange, Put, Range, Request, Secret, State, Txn,
 };
 use proptest::prelude::*;
 
@@ -40,13 +40,21 @@ impl World {
     /// The caller for a user that has just logged in.
     fn user(&self, name: &str) -> Caller {
         let revision = self.state.auth().revision();
-        self.state.auth().caller(name, revision).expect("the user exists")
+        self.state
+            .auth()
+            .caller(name, revision)
+            .expect("the user exists")
     }
 
-    /// A state with the user `root`, the user `alice` with the role `r`, and authentication enabled.
+    /// A state with the user `root`, the user `alice` with the role `r`, and authentication
+    /// enabled.
     fn enabled(granted: &[Permission]) -> World {
         let mut world = World::new();
-        let mut commands = vec![user_add("root"), grant_role("root", "root"), user_add("alice")];
+        let mut commands = vec![
+            user_add("root"),
+            grant_role("root", "root"),
+            user_add("alice"),
+        ];
         commands.extend([role_add("r"), grant_role("alice", "r")]);
         commands.extend(granted.iter().map(|permission| AuthCommand::RoleGrant {
             role: "r".into(),
@@ -143,8 +151,9 @@ fn revoke(role: &str, range: PermissionRange) -> AuthCommand {
     }
 }
 
-/// Changes in order, each with the response of etcd 3.5.1 and the auth revision after it. They were recorded
-/// by hand. Only the responses to the two grants of invalid ranges are those of etcd since 3.5.3.
+/// Changes in order, each with the response of etcd 3.5.1 and the auth revision after it. They were
+/// recorded by hand. Only the responses to the two grants of invalid ranges are those of etcd since
+/// 3.5.3.
 #[test]
 fn changes_have_the_same_results_as_in_etcd() {
     use PermissionKind::{Read, Write};
@@ -158,14 +167,23 @@ fn changes_have_the_same_results_as_in_etcd() {
         (enable(), "etcdserver: root user does not have root role"),
         (grant_role("root", "root"), "ok 4"),
         (grant_role("root", "root"), "ok 4"),
-        (grant_role("nobody", "root"), "etcdserver: user name not found"),
+        (
+            grant_role("nobody", "root"),
+            "etcdserver: user name not found",
+        ),
         (grant_role("u", "none"), "etcdserver: role name not found"),
-        (grant_role("nobody", "none"), "etcdserver: user name not found"),
+        (
+            grant_role("nobody", "none"),
+            "etcdserver: user name not found",
+        ),
         (
             revoke_role("u", "none"),
             "etcdserver: role is not granted to the user",
         ),
-        (revoke_role("nobody", "none"), "etcdserver: user name not found"),
+        (
+            revoke_role("nobody", "none"),
+            "etcdserver: user name not found",
+        ),
         (change_password("nobody"), "etcdserver: user name not found"),
         (change_password("u"), "ok 5"),
         (role_add(""), "etcdserver: role name is empty"),
@@ -202,7 +220,10 @@ fn changes_have_the_same_results_as_in_etcd() {
         (user_delete("root"), "etcdserver: invalid auth management"),
         (role_add("root"), "ok 10"),
         (role_delete("root"), "etcdserver: invalid auth management"),
-        (revoke_role("root", "root"), "etcdserver: invalid auth management"),
+        (
+            revoke_role("root", "root"),
+            "etcdserver: invalid auth management",
+        ),
         (grant_role("u", "r"), "ok 11"),
         (role_delete("r"), "ok 12"),
         (
@@ -255,7 +276,10 @@ fn only_administrators_change_users_and_roles() {
         world.apply(nobody, Command::Auth(AuthCommand::Disable)),
         refused(AuthError::PermissionDenied)
     );
-    assert_eq!(world.apply(root, Command::Auth(AuthCommand::Disable)), Ok(()));
+    assert_eq!(
+        world.apply(root, Command::Auth(AuthCommand::Disable)),
+        Ok(())
+    );
     assert_eq!(
         world.apply(Caller::Anonymous, add()),
         refused(AuthError::UserExists)
@@ -351,7 +375,8 @@ fn leases() -> Leases {
 }
 
 fn key() -> impl Strategy<Value = Bytes> {
-    prop::collection::vec(prop::sample::select(vec![0, b'a', b'b', b'c']), 1..3).prop_map(Bytes::from)
+    prop::collection::vec(prop::sample::select(vec![0, b'a', b'b', b'c']), 1..3)
+        .prop_map(Bytes::from)
 }
 
 fn end() -> impl Strategy<Value = Bytes> {
@@ -359,14 +384,17 @@ fn end() -> impl Strategy<Value = Bytes> {
 }
 
 fn put() -> impl Strategy<Value = Put> {
-    (key(), any::<bool>(), prop_oneof![3 => Just(0_i64), 1 => 1..4_i64]).prop_map(|(key, prev_kv, lease)| {
-        Put {
+    (
+        key(),
+        any::<bool>(),
+        prop_oneof![3 => Just(0_i64), 1 => 1..4_i64],
+    )
+        .prop_map(|(key, prev_kv, lease)| Put {
             key,
             prev_kv,
             lease,
             ..Put::default()
-        }
-    })
+        })
 }
 
 fn op() -> impl Strategy<Value = Op> {
@@ -377,11 +405,13 @@ fn op() -> impl Strategy<Value = Op> {
             range_end,
             ..Range::default()
         })),
-        (key(), end(), any::<bool>()).prop_map(|(key, range_end, prev_kv)| Op::DeleteRange(DeleteRange {
-            key,
-            range_end,
-            prev_kv
-        })),
+        (key(), end(), any::<bool>()).prop_map(|(key, range_end, prev_kv)| Op::DeleteRange(
+            DeleteRange {
+                key,
+                range_end,
+                prev_kv
+            }
+        )),
     ];
     leaf.prop_recursive(3, 12, 3, |inner| {
         let ops = || prop::collection::vec(inner.clone(), 0..3);
@@ -446,8 +476,8 @@ fn touched(op: &Op, leases: &Leases, all: &mut Vec<(bool, Bytes, Bytes)>) {
     }
 }
 
-/// Whether each key of a range is allowed by some permission, checked key by key. The result can change only
-/// at the ends of ranges and right after a key, so these keys represent all others.
+/// Whether each key of a range is allowed by some permission, checked key by key. The result can
+/// change only at the ends of ranges and right after a key, so these keys represent all others.
 fn naive(granted: &[Permission], writes: bool, key: &Bytes, range_end: &Bytes) -> bool {
     let asked = KeyRange::new(key, range_end);
     let mut places: Vec<Vec<u8>> = Vec::new();
@@ -461,7 +491,8 @@ fn naive(granted: &[Permission], writes: bool, key: &Bytes, range_end: &Bytes) -
     let allows = |place: &[u8]| {
         granted.iter().any(|permission| {
             let kind = permission.kind;
-            (if writes { kind.writes() } else { kind.reads() }) && permission.range.keys().contains(place)
+            (if writes { kind.writes() } else { kind.reads() })
+                && permission.range.keys().contains(place)
         })
     };
     asked != KeyRange::Nothing
@@ -471,7 +502,8 @@ fn naive(granted: &[Permission], writes: bool, key: &Bytes, range_end: &Bytes) -
             .all(|place| allows(place))
 }
 
-/// A state in which `alice` has these permissions. Removes those that cannot be granted from the list.
+/// A state in which `alice` has these permissions. Removes those that cannot be granted from the
+/// list.
 fn auth(granted: &mut Vec<Permission>) -> (Auth, Caller) {
     granted.retain(|permission| permission.range.keys() != KeyRange::Nothing);
     // A role has only one permission for each range: the last one.
@@ -514,7 +546,8 @@ fn change() -> impl Strategy<Value = AuthCommand> {
 }
 
 proptest! {
-    /// After every change, the state can be restored from the metadata. Rejected changes have no effect.
+    /// After every change, the state can be restored from the metadata. Rejected changes have no
+    /// effect.
     #[test]
     fn users_and_roles_are_restored(changes in prop::collection::vec(change(), 0..40)) {
         let mut world = World::new();

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_core::{
-    Command, Effects, KeyValue, MetadataChange, MetadataEntry, Outcome, Record, Restorer, Revision, State,
-    Swept, Values,
+    Command, Effects, KeyValue, MetadataChange, MetadataEntry, Outcome, Record, Restorer, Revision,
+    State, Swept, Values,
 };
 
 /// Records and metadata. Reads can be made to fail.
@@ -42,7 +42,9 @@ impl Disk {
     /// Applies a command and stores its effects.
     pub(crate) fn apply(&mut self, state: &mut State, command: &Command) -> Outcome {
         let mut effects = Effects::default();
-        let outcome = state.apply(self, command, &mut effects).expect("no read fails");
+        let outcome = state
+            .apply(self, command, &mut effects)
+            .expect("no read fails");
         for (at, record) in effects.records {
             assert!(
                 self.records.insert(at, record).is_none(),
@@ -91,14 +93,20 @@ impl Disk {
         let mut restorer = Restorer::new();
         for slice in slices {
             let keep = |at| self.records.contains_key(&at);
-            restorer.push_saved(slice, keep).expect("the slices are valid");
+            restorer
+                .push_saved(slice, keep)
+                .expect("the slices are valid");
         }
         for (at, record) in self.records.iter().filter(|(at, _)| at.main > through) {
-            restorer.push(*at, record.head()).expect("the records are valid");
+            restorer
+                .push(*at, record.head())
+                .expect("the records are valid");
         }
         for (key, value) in &self.metadata {
             let entry = MetadataEntry::from_bytes(key, value).expect("the metadata is valid");
-            restorer.push_metadata(entry).expect("entries come in order");
+            restorer
+                .push_metadata(entry)
+                .expect("entries come in order");
         }
         restorer
             .finish(state.revision(), state.compacted())

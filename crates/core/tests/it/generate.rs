@@ -14,8 +14,8 @@ pub(crate) enum Step {
     Read(Range),
     /// One slice of a sweep, with the maximum number of keys.
     Sweep(usize),
-    /// One slice of a sweep, with the maximum number of keys, and the number of records that the disk deletes
-    /// before a restart interrupts it.
+    /// One slice of a sweep, with the maximum number of keys, and the number of records that the
+    /// disk deletes before a restart interrupts it.
     CutOff(usize, usize),
     /// The state is discarded and restored from the records.
     Restart,
@@ -109,30 +109,50 @@ pub(crate) fn range() -> impl Strategy<Value = Range> {
         SortTarget::Mod,
         SortTarget::Value,
     ];
-    let target = prop_oneof![1 => Just(SortTarget::Key), 1 => prop::sample::select(targets.to_vec())];
+    let target =
+        prop_oneof![1 => Just(SortTarget::Key), 1 => prop::sample::select(targets.to_vec())];
     let flag = || prop::bool::weighted(0.15);
     let filter = || prop_oneof![6 => Just(0), 1 => 1..20i64];
     let end = prop_oneof![1 => range_end(), 1 => Just(Bytes::from_static(b"\0"))];
     let at = prop_oneof![1 => Just(0), 1 => revision()];
     let filters = (filter(), filter(), filter(), filter());
-    (key(), end, -1..6i64, at, order, target, (flag(), flag()), filters).prop_map(
-        |(key, range_end, limit, revision, sort_order, sort_target, (keys_only, count_only), filters)| {
-            Range {
+    (
+        key(),
+        end,
+        -1..6i64,
+        at,
+        order,
+        target,
+        (flag(), flag()),
+        filters,
+    )
+        .prop_map(
+            |(
                 key,
                 range_end,
                 limit,
                 revision,
                 sort_order,
                 sort_target,
-                keys_only,
-                count_only,
-                min_mod_revision: filters.0,
-                max_mod_revision: filters.1,
-                min_create_revision: filters.2,
-                max_create_revision: filters.3,
-            }
-        },
-    )
+                (keys_only, count_only),
+                filters,
+            )| {
+                Range {
+                    key,
+                    range_end,
+                    limit,
+                    revision,
+                    sort_order,
+                    sort_target,
+                    keys_only,
+                    count_only,
+                    min_mod_revision: filters.0,
+                    max_mod_revision: filters.1,
+                    min_create_revision: filters.2,
+                    max_create_revision: filters.3,
+                }
+            },
+        )
 }
 
 fn compare() -> impl Strategy<Value = Compare> {
@@ -165,18 +185,22 @@ pub(crate) fn txn() -> impl Strategy<Value = Txn> {
     ];
     let ops = leaf.prop_recursive(3, 12, 3, |op| {
         let list = || prop::collection::vec(op.clone(), 0..3);
-        (prop::collection::vec(compare(), 0..2), list(), list()).prop_map(|(compare, success, failure)| {
-            Op::Txn(Txn {
-                compare,
-                success,
-                failure,
-            })
-        })
+        (prop::collection::vec(compare(), 0..2), list(), list()).prop_map(
+            |(compare, success, failure)| {
+                Op::Txn(Txn {
+                    compare,
+                    success,
+                    failure,
+                })
+            },
+        )
     });
     let list = || prop::collection::vec(ops.clone(), 0..4);
-    (prop::collection::vec(compare(), 0..3), list(), list()).prop_map(|(compare, success, failure)| Txn {
-        compare,
-        success,
-        failure,
-    })
+    (prop::collection::vec(compare(), 0..3), list(), list()).prop_map(
+        |(compare, success, failure)| Txn {
+            compare,
+            success,
+            failure,
+        },
+    )
 }

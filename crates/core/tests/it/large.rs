@@ -1,10 +1,12 @@
-//! States with enough keys for a tree of three levels, where counts and sweeps rely on the summaries of subtrees.
+//! States with enough keys for a tree of three levels, where counts and sweeps rely on the
+//! summaries of subtrees.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_core::{
-    Command, Compact, DeleteRange, Effects, KeyValue, LeaseGrant, Op, Put, Range, Record, State, Txn,
+    Command, Compact, DeleteRange, Effects, KeyValue, LeaseGrant, Op, Put, Range, Record, State,
+    Txn,
 };
 use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestRng};
@@ -81,9 +83,18 @@ impl World {
 
     /// Compares pages at a revision with what the records say.
     fn check_pages(&mut self, revision: i64) {
-        let records = self.disk.records.iter().take_while(|(at, _)| at.main <= revision);
+        let records = self
+            .disk
+            .records
+            .iter()
+            .take_while(|(at, _)| at.main <= revision);
         let last: BTreeMap<_, _> = records
-            .map(|(at, record)| (record.key().clone(), (*at, matches!(record, Record::Put(_)))))
+            .map(|(at, record)| {
+                (
+                    record.key().clone(),
+                    (*at, matches!(record, Record::Put(_))),
+                )
+            })
             .collect();
         for _ in 0..10 {
             let first = self.below(KEYS);
@@ -100,9 +111,16 @@ impl World {
                 limit: 50,
                 ..Range::default()
             };
-            let plan = self.state.plan(&range).expect("the revision is not compacted");
+            let plan = self
+                .state
+                .plan(&range)
+                .expect("the revision is not compacted");
             assert_eq!(plan.count(), expected.len() as i64, "{range:?}");
-            assert_eq!(plan.revisions(), &expected[..expected.len().min(50)], "{range:?}");
+            assert_eq!(
+                plan.revisions(),
+                &expected[..expected.len().min(50)],
+                "{range:?}"
+            );
         }
     }
 
@@ -153,11 +171,15 @@ fn pages_and_sweeps_agree_with_the_records() {
 fn a_sweep_passes_over_keys_without_garbage() {
     let mut world = world();
     for number in (0..KEYS).chain(0..KEYS) {
-        world.disk.apply(&mut world.state, &Command::Put(put(number)));
+        world
+            .disk
+            .apply(&mut world.state, &Command::Put(put(number)));
     }
     assert_eq!(world.compact(world.state.revision()), KEYS as usize / 200);
     for number in [5, KEYS - 5] {
-        world.disk.apply(&mut world.state, &Command::Put(put(number)));
+        world
+            .disk
+            .apply(&mut world.state, &Command::Put(put(number)));
     }
     assert_eq!(world.compact(world.state.revision()), 1);
 }
@@ -165,7 +187,9 @@ fn a_sweep_passes_over_keys_without_garbage() {
 #[test]
 fn a_read_of_keys_only_fetches_those_that_were_written_again() {
     let World {
-        mut state, mut disk, ..
+        mut state,
+        mut disk,
+        ..
     } = world();
     disk.apply(
         &mut state,
@@ -196,7 +220,10 @@ fn a_read_of_keys_only_fetches_those_that_were_written_again() {
     };
     let mut plan = state.plan(&range).unwrap();
     let expected = plan.clone().finish(&disk).unwrap().kvs;
-    assert_eq!(plan.memory_bytes(), 2900 * (key(0).len() + size_of::<KeyValue>()));
+    assert_eq!(
+        plan.memory_bytes(),
+        2900 * (key(0).len() + size_of::<KeyValue>())
+    );
 
     disk.reads_left.set(Some(0));
     let mut found = plan

@@ -1,5 +1,5 @@
-//! Random histories: the state machine and the reference model must return the same results, regardless of
-//! sweeps and restarts.
+//! Random histories: the state machine and the reference model must return the same results,
+//! regardless of sweeps and restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,8 @@ use crate::model::Model;
 fn round_trip<T: Serialize + DeserializeOwned>(value: &T) -> T {
     let options = bincode::options().with_limit(64 << 20);
     let bytes = options.serialize(value).expect("values can be encoded");
-    T::deserialize(&mut bincode::Deserializer::from_slice(&bytes, options)).expect("values can be decoded")
+    T::deserialize(&mut bincode::Deserializer::from_slice(&bytes, options))
+        .expect("values can be decoded")
 }
 
 struct World {
@@ -75,7 +76,10 @@ impl World {
         let outcome = self.disk.apply(&mut self.state, command);
         prop_assert_eq!(&outcome, &self.model.apply(command));
         let written = self.disk.records.iter().filter(|(at, _)| Some(**at) > last);
-        self.check_writes(before, written.map(|(at, record)| (at.main, record)).collect())?;
+        self.check_writes(
+            before,
+            written.map(|(at, record)| (at.main, record)).collect(),
+        )?;
         prop_assert_eq!(round_trip(&outcome), outcome);
         prop_assert_eq!(&round_trip(command), command);
         Ok(())
@@ -89,7 +93,8 @@ impl World {
     ) -> TestCaseResult {
         let mut last = None;
         for (main, record) in written {
-            // Only a command that ends several leases has several revisions, and these contain only deletions.
+            // Only a command that ends several leases has several revisions, and these contain only
+            // deletions.
             prop_assert!(main <= self.model.revision());
             if let (Some(last), Record::Put(_)) = (last, record) {
                 prop_assert_eq!(main, last);
@@ -182,22 +187,33 @@ impl World {
         for (&id, &(ttl_s, end)) in &model.leases {
             let term = state.lease(id).expect("the lease exists");
             prop_assert_eq!((term.ttl_s, term.expires_at_ms), (ttl_s, end));
-            prop_assert_eq!(state.lease_keys(id).collect::<Vec<_>>(), model.lease_keys(id));
+            prop_assert_eq!(
+                state.lease_keys(id).collect::<Vec<_>>(),
+                model.lease_keys(id)
+            );
             ends.push((end, id));
         }
         ends.sort_unstable();
         prop_assert_eq!(state.lease_ends().collect::<Vec<_>>(), ends);
         let leased = model.now().values().filter(|kv| kv.lease != 0);
-        prop_assert!(leased.into_iter().all(|kv| model.leases.contains_key(&kv.lease)));
+        prop_assert!(
+            leased
+                .into_iter()
+                .all(|kv| model.leases.contains_key(&kv.lease))
+        );
         let listed = state
             .metadata()
             .map(|entry: MetadataEntry| (entry.key().to_bytes(), entry.to_bytes()));
-        prop_assert_eq!(listed.collect::<BTreeMap<_, _>>(), self.disk.metadata.clone());
+        prop_assert_eq!(
+            listed.collect::<BTreeMap<_, _>>(),
+            self.disk.metadata.clone()
+        );
         Ok(())
     }
 
-    /// Every revision that is not compacted must be readable. A complete sweep must leave exactly the records
-    /// that [`State::kept`] reports. Previous values must be those of the previous revision.
+    /// Every revision that is not compacted must be readable. A complete sweep must leave exactly
+    /// the records that [`State::kept`] reports. Previous values must be those of the previous
+    /// revision.
     fn check_all(&mut self) -> TestCaseResult {
         for revision in self.model.compacted.max(1)..=self.model.revision() {
             self.read(&Range {
@@ -252,7 +268,9 @@ impl World {
             .range(at..)
             .skip(1)
             .take_while(|(next, _)| next.main == at.main);
-        later.into_iter().any(|(_, next)| next.key() == record.key())
+        later
+            .into_iter()
+            .any(|(_, next)| next.key() == record.key())
     }
 
     fn check_previous(&self) -> TestCaseResult {

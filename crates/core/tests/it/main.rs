@@ -1,4 +1,5 @@
-//! Tests the state machine through its API: against a reference model, against transcripts of etcd, and for its errors.
+//! Tests the state machine through its API: against a reference model, against transcripts of etcd,
+//! and for its errors.
 
 mod auth;
 mod disk;

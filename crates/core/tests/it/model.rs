@@ -1,14 +1,14 @@
 //! A reference model: the whole content of the store at every revision.
 //!
-//! The model is slow but simple, without indexes, sweeps or rollbacks: a transaction works on a copy, which
-//! is discarded if the transaction fails.
+//! The model is slow but simple, without indexes, sweeps or rollbacks: a transaction works on a
+//! copy, which is discarded if the transaction fails.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_core::{
-    Command, Compare, CompareResult, CompareTarget, DeleteRange, Error, KeyValue, Op, Outcome, Put, Range,
-    RangeResult, Response, SortOrder, SortTarget, Txn,
+    Command, Compare, CompareResult, CompareTarget, DeleteRange, Error, KeyValue, Op, Outcome, Put,
+    Range, RangeResult, Response, SortOrder, SortTarget, Txn,
 };
 
 pub(crate) type Content = BTreeMap<Bytes, KeyValue>;
@@ -42,7 +42,11 @@ struct Draft {
 
 impl Draft {
     fn visible(&self) -> i64 {
-        if self.changed { self.next } else { self.next - 1 }
+        if self.changed {
+            self.next
+        } else {
+            self.next - 1
+        }
     }
 }
 
@@ -61,7 +65,9 @@ impl Model {
     }
 
     pub(crate) fn now(&self) -> &Content {
-        self.contents.last().expect("there is always a first revision")
+        self.contents
+            .last()
+            .expect("there is always a first revision")
     }
 
     pub(crate) fn apply(&mut self, command: &Command) -> Outcome {
@@ -86,8 +92,12 @@ impl Model {
                 .check(txn, true)
                 .and_then(|()| self.check(txn, false))
                 .and_then(|()| self.txn(&mut draft, txn)),
-            Command::Auth(_) | Command::As { .. } => unreachable!("not part of this model, see auth.rs"),
-            Command::LeaseGrant(grant) if self.leases.contains_key(&grant.id) => Err(Error::LeaseExists),
+            Command::Auth(_) | Command::As { .. } => {
+                unreachable!("not part of this model, see auth.rs")
+            }
+            Command::LeaseGrant(grant) if self.leases.contains_key(&grant.id) => {
+                Err(Error::LeaseExists)
+            }
             Command::LeaseGrant(grant) => {
                 let id = grant.id;
                 let ttl_s = grant.ttl_s.max(2);
@@ -122,7 +132,9 @@ impl Model {
                 }
                 Ok(Response::LeaseExpire { expired })
             }
-            Command::Alarm(_) | Command::Standby(_) => unreachable!("these have tests of their own"),
+            Command::Alarm(_) | Command::Standby(_) => {
+                unreachable!("these have tests of their own")
+            }
         };
         if result.is_ok() && draft.changed {
             self.contents.push(draft.content);
@@ -177,7 +189,11 @@ impl Model {
             create_revision: old.create_revision,
             mod_revision: draft.next,
             version: old.version + 1,
-            lease: if put.ignore_lease { old.lease } else { put.lease },
+            lease: if put.ignore_lease {
+                old.lease
+            } else {
+                put.lease
+            },
         };
         draft.content.insert(put.key.clone(), kv);
         draft.changed = true;
@@ -219,7 +235,8 @@ impl Model {
             match op {
                 Op::Txn(inner) => self.check(inner, puts)?,
                 Op::Put(put) if puts => {
-                    if (put.ignore_value || put.ignore_lease) && !self.now().contains_key(&put.key) {
+                    if (put.ignore_value || put.ignore_lease) && !self.now().contains_key(&put.key)
+                    {
                         return Err(Error::KeyNotFound);
                     }
                     if !self.lease_is_fine(put) {
@@ -229,7 +246,9 @@ impl Model {
                 Op::Range(range) if !puts && range.revision > self.revision() => {
                     return Err(Error::FutureRevision);
                 }
-                Op::Range(range) if !puts && range.revision != 0 && range.revision < self.compacted => {
+                Op::Range(range)
+                    if !puts && range.revision != 0 && range.revision < self.compacted =>
+                {
                     return Err(Error::Compacted);
                 }
                 _ => {}
@@ -262,7 +281,10 @@ impl Model {
             };
             responses.push((revision, response));
         }
-        Ok(Response::Txn { succeeded, responses })
+        Ok(Response::Txn {
+            succeeded,
+            responses,
+        })
     }
 
     fn holds(&self, compare: &Compare) -> bool {
@@ -287,7 +309,8 @@ impl Model {
             .filter(|kv| means(&compare.key, &compare.range_end, &kv.key))
             .collect();
         if kvs.is_empty() {
-            return !matches!(compare.target, CompareTarget::Value(_)) && ordered(&KeyValue::default());
+            return !matches!(compare.target, CompareTarget::Value(_))
+                && ordered(&KeyValue::default());
         }
         kvs.into_iter().all(ordered)
     }
@@ -335,8 +358,12 @@ fn select(content: &Content, range: &Range) -> RangeResult {
     }
     kvs.retain(|kv| range.min_mod_revision == 0 || kv.mod_revision >= range.min_mod_revision);
     kvs.retain(|kv| range.max_mod_revision == 0 || kv.mod_revision <= range.max_mod_revision);
-    kvs.retain(|kv| range.min_create_revision == 0 || kv.create_revision >= range.min_create_revision);
-    kvs.retain(|kv| range.max_create_revision == 0 || kv.create_revision <= range.max_create_revision);
+    kvs.retain(|kv| {
+        range.min_create_revision == 0 || kv.create_revision >= range.min_create_revision
+    });
+    kvs.retain(|kv| {
+        range.max_create_revision == 0 || kv.create_revision <= range.max_create_revision
+    });
     kvs.sort_by(|a, b| {
         let ordering = match range.sort_target {
             SortTarget::Key => a.key.cmp(&b.key),

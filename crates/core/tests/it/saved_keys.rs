@@ -74,8 +74,15 @@ fn slices_come_once_and_before_the_records() {
         Err(SavedKeysError::OutOfOrder)
     );
     let deletion = RecordHead::Delete { key: b"ab" };
-    assert!(restorer.push(Revision { main: 5, sub: 0 }, deletion).is_err());
-    assert_eq!(restorer.push(Revision { main: 6, sub: 0 }, deletion), Ok(()));
+    assert!(
+        restorer
+            .push(Revision { main: 5, sub: 0 }, deletion)
+            .is_err()
+    );
+    assert_eq!(
+        restorer.push(Revision { main: 6, sub: 0 }, deletion),
+        Ok(())
+    );
     assert_eq!(
         restorer.push_saved(&[], |_| true),
         Err(SavedKeysError::OutOfOrder)
@@ -87,7 +94,10 @@ fn large_keys_end_a_slice_early() {
     let mut state = State::new();
     let mut disk = Disk::default();
     for letter in ["a", "b", "c", "d"] {
-        disk.apply(&mut state, &Command::Put(put(&letter.repeat(100_000), 0, 0)));
+        disk.apply(
+            &mut state,
+            &Command::Put(put(&letter.repeat(100_000), 0, 0)),
+        );
     }
     let slices = save(&mut state, 5, usize::MAX, |_| {});
     assert_eq!(slices.len(), 2);

@@ -1,17 +1,17 @@
 //! Runs the transcripts in `tests/scripts`: requests, followed by the expected responses.
 //!
-//! All transcripts except `sweep` and `lease_clock` were replayed against etcd 3.5.1, which returned the same
-//! responses. After an intended change, review the diff of
+//! All transcripts except `sweep` and `lease_clock` were replayed against etcd 3.5.1, which
+//! returned the same responses. After an intended change, review the diff of
 //! `UPDATE_GOLDENFILES=1 cargo test -p kv-core --test it`.
 //!
-//! Requests: `put KEY VALUE`, `delete KEY [END]`, `range KEY [END]`, `compact REVISION`, each with options as
-//! `name=value`; `grant LEASE [TTL]`, `revoke LEASE`; `txn`, then `if KEY ATTRIBUTE is VALUE`, `then`,
-//! operations, `else`, operations, `end`. Transactions can be nested. Responses start with the revision of
-//! their header.
+//! Requests: `put KEY VALUE`, `delete KEY [END]`, `range KEY [END]`, `compact REVISION`, each with
+//! options as `name=value`; `grant LEASE [TTL]`, `revoke LEASE`; `txn`, then
+//! `if KEY ATTRIBUTE is VALUE`, `then`, operations, `else`, operations, `end`. Transactions can be
+//! nested. Responses start with the revision of their header.
 //!
-//! These requests were not replayed against etcd: `sweep KEYS` (one slice), `restart`, `records` (lists the
-//! content of the store), `now MS` (sets the timestamp of later commands), `renew LEASES`, `expire LEASES`,
-//! and `leases`.
+//! These requests were not replayed against etcd: `sweep KEYS` (one slice), `restart`, `records`
+//! (lists the content of the store), `now MS` (sets the timestamp of later commands),
+//! `renew LEASES`, `expire LEASES`, and `leases`.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -19,9 +19,9 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use goldenscript::ArgumentConsumer;
 use kv_core::{
-    Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, KeyValue, LeaseExpire, LeaseGrant,
-    LeaseRenew, LeaseRevoke, Limits, Op, Outcome, Put, Range, RangeResult, Record, Response, SortOrder,
-    SortTarget, State, Txn,
+    Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, KeyValue, LeaseExpire,
+    LeaseGrant, LeaseRenew, LeaseRevoke, Limits, Op, Outcome, Put, Range, RangeResult, Record,
+    Response, SortOrder, SortTarget, State, Txn,
 };
 
 use crate::disk::Disk;
@@ -30,9 +30,10 @@ type Fallible<T> = Result<T, Box<dyn Error>>;
 
 #[test]
 fn scripts_answer_as_etcd() -> std::io::Result<()> {
-    let mut scripts: Vec<_> = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts"))?
-        .map(|entry| entry.map(|entry| entry.path()))
-        .collect::<Result<_, _>>()?;
+    let mut scripts: Vec<_> =
+        std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts"))?
+            .map(|entry| entry.map(|entry| entry.path()))
+            .collect::<Result<_, _>>()?;
     scripts.sort();
     assert!(!scripts.is_empty(), "there are no scripts");
     for script in scripts {
@@ -64,7 +65,11 @@ struct Open {
 impl goldenscript::Runner for Runner {
     type Command = goldenscript::Command;
 
-    fn run(&mut self, command: &goldenscript::Command, _context: &goldenscript::Context) -> Fallible<String> {
+    fn run(
+        &mut self,
+        command: &goldenscript::Command,
+        _context: &goldenscript::Context,
+    ) -> Fallible<String> {
         let mut args = command.consume_args();
         let answer = self.request(&command.name, &mut args)?;
         args.reject_next()?;
@@ -82,7 +87,9 @@ impl Runner {
                 revision: position(args)?.parse()?,
             })),
             "txn" | "if" | "then" | "else" | "end" => self.txn_word(name, args),
-            "grant" | "revoke" | "renew" | "expire" | "now" | "leases" => self.lease_word(name, args),
+            "grant" | "revoke" | "renew" | "expire" | "now" | "leases" => {
+                self.lease_word(name, args)
+            }
             "sweep" => self.sweep(position(args)?.parse()?),
             "restart" => {
                 self.state = self.disk.restore(&self.state);
@@ -113,7 +120,9 @@ impl Runner {
                 Err(error) => Ok(format!("error: {error}\n")),
                 Ok(plan) => {
                     let revision = plan.header_revision;
-                    let result = plan.finish(&self.disk).map_err(|fault| format!("{fault:?}"))?;
+                    let result = plan
+                        .finish(&self.disk)
+                        .map_err(|fault| format!("{fault:?}"))?;
                     Ok(response(revision, &Response::Range(result), ""))
                 }
             },
@@ -213,7 +222,9 @@ impl Runner {
                 " (to be swept)"
             };
             match record {
-                Record::Put(kv) => writeln!(text, "{}.{} put {}{garbage}", at.main, at.sub, pair(kv))?,
+                Record::Put(kv) => {
+                    writeln!(text, "{}.{} put {}{garbage}", at.main, at.sub, pair(kv))?
+                }
                 Record::Delete { key } => {
                     writeln!(
                         text,
@@ -236,7 +247,8 @@ impl Runner {
 }
 
 fn position<'a>(args: &mut ArgumentConsumer<'a>) -> Fallible<&'a str> {
-    args.next_pos().ok_or_else(|| "an argument is missing".into())
+    args.next_pos()
+        .ok_or_else(|| "an argument is missing".into())
 }
 
 fn ids(args: &mut ArgumentConsumer<'_>) -> Fallible<Vec<i64>> {
@@ -393,7 +405,10 @@ fn response(revision: i64, answer: &Response, indent: &str) -> String {
             text += &format!("count={count}{}\n", if *more { " more" } else { "" });
             text += &pairs(kvs);
         }
-        Response::Txn { succeeded, responses } => {
+        Response::Txn {
+            succeeded,
+            responses,
+        } => {
             text += if *succeeded { "success\n" } else { "failure\n" };
             text.extend(
                 responses

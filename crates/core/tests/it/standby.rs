@@ -1,4 +1,5 @@
-//! A standby: after it has copied another cluster and was promoted, clients cannot tell the two apart.
+//! A standby: after it has copied another cluster and was promoted, clients cannot tell the two
+//! apart.
 
 // A panic fails the test, also in helper functions.
 #![allow(clippy::unwrap_used)]
@@ -6,9 +7,9 @@
 use std::collections::BTreeMap;
 
 use kv_core::{
-    AuthMetadata, Caller, Changes, Command, Compact, Copied, Effects, Error, LeaseExpire, LeaseGrant,
-    LeaseRevoke, MetadataStep, Position, Put, Range, Record, Response, Revision, Secret, Settings,
-    SharedMetadata, Source, StandbyChange, StandbyError, State, User,
+    AuthMetadata, Caller, Changes, Command, Compact, Copied, Effects, Error, LeaseExpire,
+    LeaseGrant, LeaseRevoke, MetadataStep, Position, Put, Range, Record, Response, Revision,
+    Secret, Settings, SharedMetadata, Source, StandbyChange, StandbyError, State, User,
 };
 use proptest::prelude::*;
 
@@ -44,7 +45,8 @@ impl Cluster {
         }
     }
 
-    /// Copies everything that a standby lacks, a few revisions at a time, and restarts it in between.
+    /// Copies everything that a standby lacks, a few revisions at a time, and restarts it in
+    /// between.
     fn copy_to(&self, standby: &mut Cluster, revisions: usize) {
         let from = standby.state.revision();
         let compacted = self.state.compacted();
@@ -128,7 +130,12 @@ impl Cluster {
             (id, self.state.lease(id).unwrap().ttl_s, keys)
         };
         let leases: Vec<_> = self.state.leases().map(lease).collect();
-        (self.state.revision(), self.state.compacted(), contents, leases)
+        (
+            self.state.revision(),
+            self.state.compacted(),
+            contents,
+            leases,
+        )
     }
 }
 
@@ -205,7 +212,10 @@ fn a_lease_that_begins_and_ends_within_one_copy_is_gone() {
         Command::LeaseRevoke(LeaseRevoke { id: 5 }),
     ];
     source.stream_to(&mut standby, &commands);
-    assert_eq!((standby.state.revision(), standby.state.leases().len()), (3, 0));
+    assert_eq!(
+        (standby.state.revision(), standby.state.leases().len()),
+        (3, 0)
+    );
 }
 
 fn put() -> Command {
@@ -226,7 +236,10 @@ fn a_standby_accepts_nothing_but_copies() {
     });
     let expire = Command::LeaseExpire(LeaseExpire::default());
     for command in [put(), grant, expire, put().by(Caller::Node)] {
-        assert_eq!(standby.apply(command), Err(StandbyError::NotPromoted.into()));
+        assert_eq!(
+            standby.apply(command),
+            Err(StandbyError::NotPromoted.into())
+        );
     }
     assert_eq!(
         standby.apply(Command::Compact(Compact { revision: 1 })),
@@ -240,7 +253,10 @@ fn seeing_the_successor_take_over_stops_no_primary_and_ends_no_cutover() {
     let mut cluster = Cluster::default();
     let seen = StandbyChange::redirect(Source::succeeded(7));
     cluster.apply(put()).unwrap();
-    assert_eq!(cluster.change(seen.clone()), Err(StandbyError::NotStandby.into()));
+    assert_eq!(
+        cluster.change(seen.clone()),
+        Err(StandbyError::NotStandby.into())
+    );
     for token in [0, u32::MAX] {
         cluster
             .change(StandbyChange::redirect(Source::fenced(7, token)))
@@ -267,11 +283,15 @@ fn only_an_empty_cluster_becomes_a_standby() {
         used.change(StandbyChange::Copy(copied)),
         Err(StandbyError::NotStandby.into())
     );
-    let promote = StandbyChange::Promote { id: ID, revision: 2 };
+    let promote = StandbyChange::Promote {
+        id: ID,
+        revision: 2,
+    };
     assert_eq!(used.change(promote), Err(StandbyError::NotStandby.into()));
 }
 
-/// Abandoning a cutover first ensures that the standby stays one. Only then may the source accept writes again.
+/// Abandoning a cutover first ensures that the standby stays one. Only then may the source accept
+/// writes again.
 #[test]
 fn only_the_last_cutover_can_promote_or_be_abandoned() {
     let mut standby = Cluster::default();
@@ -330,7 +350,11 @@ fn copied_users_survive_a_restart() {
                 ..Copied::default()
             };
             standby.change(StandbyChange::Copy(copied)).unwrap();
-            assert_eq!(standby.disk.restore(&standby.state), standby.state, "{auth:?}");
+            assert_eq!(
+                standby.disk.restore(&standby.state),
+                standby.state,
+                "{auth:?}"
+            );
         }
     }
 }
@@ -398,7 +422,10 @@ fn keys_whose_lease_is_gone_never_expire() {
     };
     standby.change(StandbyChange::Copy(copied)).unwrap();
     standby.change(StandbyChange::Cutover { id: ID }).unwrap();
-    let promote = StandbyChange::Promote { id: ID, revision: 2 };
+    let promote = StandbyChange::Promote {
+        id: ID,
+        revision: 2,
+    };
     standby.change(promote).unwrap();
     let a_year_later = LeaseExpire {
         ids: vec![7],

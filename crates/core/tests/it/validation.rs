@@ -1,9 +1,9 @@
-//! Requests that are rejected before they are proposed. etcd 3.5.1 returns the same errors, except for
-//! invalid sort options, which only later releases check.
+//! Requests that are rejected before they are proposed. etcd 3.5.1 returns the same errors, except
+//! for invalid sort options, which only later releases check.
 
 use kv_core::{
-    Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, Error, Limits, Op, Put, Range,
-    SortOrder, SortTarget, Txn,
+    Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, Error, Limits, Op, Put,
+    Range, SortOrder, SortTarget, Txn,
 };
 
 #[test]
@@ -30,7 +30,10 @@ fn errors_have_etcds_text() {
             Error::FutureRevision,
             "etcdserver: mvcc: required revision is a future revision",
         ),
-        (Error::LeaseNotFound, "etcdserver: requested lease not found"),
+        (
+            Error::LeaseNotFound,
+            "etcdserver: requested lease not found",
+        ),
     ];
     for (error, text) in texts {
         assert_eq!(error.to_string(), text);
@@ -116,8 +119,14 @@ fn a_key_is_needed_everywhere() {
         check(Command::Txn(txn(vec![compare("")], vec![], vec![]))),
         Err(Error::EmptyKey)
     );
-    assert_eq!(then(vec![Op::Range(Range::default())]), Err(Error::EmptyKey));
-    assert_eq!(then(vec![inner(vec![], vec![put("")])]), Err(Error::EmptyKey));
+    assert_eq!(
+        then(vec![Op::Range(Range::default())]),
+        Err(Error::EmptyKey)
+    );
+    assert_eq!(
+        then(vec![inner(vec![], vec![put("")])]),
+        Err(Error::EmptyKey)
+    );
     assert_eq!(check(Command::Txn(Txn::default())), Ok(()));
     assert_eq!(check(Command::Compact(Compact { revision: -1 })), Ok(()));
 }
@@ -130,14 +139,20 @@ fn ignore_excludes_what_it_ignores() {
         ignore_value: true,
         ..Put::default()
     };
-    assert_eq!(check(Command::Put(value.clone())), Err(Error::ValueProvided));
+    assert_eq!(
+        check(Command::Put(value.clone())),
+        Err(Error::ValueProvided)
+    );
     let lease = Put {
         key: "a".into(),
         lease: 1,
         ignore_lease: true,
         ..Put::default()
     };
-    assert_eq!(check(Command::Put(lease.clone())), Err(Error::LeaseProvided));
+    assert_eq!(
+        check(Command::Put(lease.clone())),
+        Err(Error::LeaseProvided)
+    );
     let both = Put {
         lease: 1,
         ignore_lease: true,
@@ -182,7 +197,10 @@ fn operations_are_counted_by_the_longest_list_of_each_level() {
         assert_eq!(check(Command::Txn(long)), Err(Error::TooManyOps));
     }
     assert_eq!(then(vec![inner(reads(127), vec![])]), Ok(()));
-    assert_eq!(then(vec![inner(reads(128), vec![])]), Err(Error::TooManyOps));
+    assert_eq!(
+        then(vec![inner(reads(128), vec![])]),
+        Err(Error::TooManyOps)
+    );
     // The longest list counts, not the one that contains the nested transaction, and not their sum.
     assert_eq!(
         check(Command::Txn(txn(
@@ -252,11 +270,20 @@ fn a_key_is_written_once() {
 #[test]
 fn a_key_is_written_once_over_all_levels() {
     let duplicate = Err(Error::DuplicateKey);
-    assert_eq!(then(vec![put("a"), inner(vec![put("a")], vec![])]), duplicate);
-    assert_eq!(then(vec![put("a"), inner(vec![], vec![put("a")])]), duplicate);
+    assert_eq!(
+        then(vec![put("a"), inner(vec![put("a")], vec![])]),
+        duplicate
+    );
+    assert_eq!(
+        then(vec![put("a"), inner(vec![], vec![put("a")])]),
+        duplicate
+    );
     assert_eq!(then(vec![inner(vec![put("a")], vec![put("a")])]), Ok(()));
     assert_eq!(
-        then(vec![inner(vec![put("a")], vec![]), inner(vec![], vec![put("a")])]),
+        then(vec![
+            inner(vec![put("a")], vec![]),
+            inner(vec![], vec![put("a")])
+        ]),
         duplicate
     );
     assert_eq!(
@@ -267,7 +294,10 @@ fn a_key_is_written_once_over_all_levels() {
         then(vec![put("b"), inner(vec![], vec![delete("a", "c")])]),
         duplicate
     );
-    assert_eq!(then(vec![inner(vec![delete("a", "c")], vec![put("b")])]), Ok(()));
+    assert_eq!(
+        then(vec![inner(vec![delete("a", "c")], vec![put("b")])]),
+        Ok(())
+    );
     // For nested transactions, the order matters.
     assert_eq!(
         then(vec![

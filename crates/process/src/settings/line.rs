@@ -1,4 +1,5 @@
-//! Finds the subcommand and the flags in a command line. What is not understood stays as it is, for clap to report.
+//! Finds the subcommand and the flags in a command line. What is not understood stays as it is, for
+//! clap to report.
 
 use std::{ffi::OsString, iter::Peekable, slice::Iter};
 
@@ -68,8 +69,9 @@ impl<'a> Line<'a> {
             .get_arguments()
             .filter(|arg| !arg.is_positional())
             .collect();
-        self.flags
-            .retain(|arg| arg.is_global_set() && own.iter().all(|other| other.get_id() != arg.get_id()));
+        self.flags.retain(|arg| {
+            arg.is_global_set() && own.iter().all(|other| other.get_id() != arg.get_id())
+        });
         self.flags.extend(own);
         self.flags_at = self.words.len();
     }
@@ -89,7 +91,8 @@ impl<'a> Line<'a> {
         };
         let name = flag.trim_start_matches("--");
         let is_named = |arg: &&Arg| {
-            arg.get_long() == Some(name) || arg.get_all_aliases().unwrap_or_default().contains(&name)
+            arg.get_long() == Some(name)
+                || arg.get_all_aliases().unwrap_or_default().contains(&name)
         };
         let Some(arg) = self.flags.iter().copied().find(is_named) else {
             self.words.push(word.clone());
@@ -104,7 +107,9 @@ impl<'a> Line<'a> {
             }
         };
         match attached {
-            Some(value) if word.to_str().is_some() => self.words.extend(written(arg, name, &meant(value)?)),
+            Some(value) if word.to_str().is_some() => {
+                self.words.extend(written(arg, name, &meant(value)?))
+            }
             Some(_) => self.words.push(word.clone()),
             None => {
                 self.words.push(flag.into());
@@ -124,7 +129,10 @@ impl<'a> Line<'a> {
         while let Some(letter) = letters.next() {
             let is_named = |arg: &&Arg| {
                 arg.get_short() == Some(letter)
-                    || arg.get_all_short_aliases().unwrap_or_default().contains(&letter)
+                    || arg
+                        .get_all_short_aliases()
+                        .unwrap_or_default()
+                        .contains(&letter)
             };
             let Some(arg) = self.flags.iter().copied().find(is_named) else {
                 return;
@@ -143,8 +151,9 @@ impl<'a> Line<'a> {
 /// The next word, if it is the value of this flag.
 fn next_value<'w>(arg: &Arg, rest: &mut Rest<'w>) -> Option<&'w OsString> {
     let takes_next = arg.get_action().takes_values() && !arg.is_require_equals_set();
-    let is_value =
-        |word: &OsString| arg.is_allow_hyphen_values_set() || !word.as_encoded_bytes().starts_with(b"--");
+    let is_value = |word: &OsString| {
+        arg.is_allow_hyphen_values_set() || !word.as_encoded_bytes().starts_with(b"--")
+    };
     rest.next_if(|word| takes_next && is_value(word))
 }
 

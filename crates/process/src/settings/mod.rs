@@ -1,8 +1,8 @@
 //! Normalizes flags and environment variables that come from scripts, env files and templates.
 //!
-//! Values are brought into the form that clap expects before it parses them, so that no flag has to care.
-//! clap reads variables itself, and a process cannot safely change its own, so a variable that needs a change
-//! is passed as a flag instead.
+//! Values are brought into the form that clap expects before it parses them, so that no flag has to
+//! care. clap reads variables itself, and a process cannot safely change its own, so a variable
+//! that needs a change is passed as a flag instead.
 
 mod line;
 mod names;
@@ -18,8 +18,8 @@ pub use value::{ValueError, boolean, clean, doubts, has_contents, integer, is_bl
 
 /// Parses `arguments`, the first of which is the program, and the variables of this process.
 ///
-/// `is_setting` selects the flags whose values are cleaned. Positional arguments and passwords stay as they are. `warn` is told what is
-/// used although it looks like a mistake.
+/// `is_setting` selects the flags whose values are cleaned. Positional arguments and passwords stay
+/// as they are. `warn` is told what is used although it looks like a mistake.
 ///
 /// # Errors
 /// If the command line is invalid or ambiguous, or asks for help.
@@ -55,7 +55,8 @@ fn prepare(
     let mut line = Line::read(&command, arguments, is_setting, warn)?;
     let mut replaced = Vec::new();
     for arg in line.flags.clone() {
-        let Some((name, written)) = arg.get_env().and_then(|name| Some((name, variable(name)?))) else {
+        let Some((name, written)) = arg.get_env().and_then(|name| Some((name, variable(name)?)))
+        else {
             continue;
         };
         if line.given.contains(&arg.get_id()) || written.is_empty() {
@@ -136,7 +137,8 @@ mod tests {
     /// The words of `line` are separated by `|`.
     fn prepared(line: &str, variables: &[(&str, &str)]) -> Result<(String, Vec<String>), String> {
         let words: Vec<_> = format!("p|{line}").split('|').map(OsString::from).collect();
-        let variable = |name: &OsStr| Some(variables.iter().find(|(known, _)| name == *known)?.1.into());
+        let variable =
+            |name: &OsStr| Some(variables.iter().find(|(known, _)| name == *known)?.1.into());
         let mut warnings = Vec::new();
         let mut warn = |warning| warnings.push(warning);
         let (command, words) = prepare(Cli::command(), &words, &|_| true, &variable, &mut warn)
@@ -153,7 +155,10 @@ mod tests {
     #[test]
     fn variables_that_need_a_change_become_flags() {
         for written in ["a,b\r", " a, b ", "\"a,b\"\r", "'a','b'", "a,,b,", "“a,b”"] {
-            assert_eq!(words("serve", &[("TEST_SEED", written)]), "serve|--seed=a,b");
+            assert_eq!(
+                words("serve", &[("TEST_SEED", written)]),
+                "serve|--seed=a,b"
+            );
         }
         for (name, written, expected) in [
             ("TEST_ROUTES", "1", "--routes|"),
@@ -170,7 +175,11 @@ mod tests {
 
     #[test]
     fn a_flag_counts_before_its_variable() {
-        let variables = [("TEST_SEED", "b,"), ("TEST_ROUTES", "1"), ("TEST_FORMAT", "JSON")];
+        let variables = [
+            ("TEST_SEED", "b,"),
+            ("TEST_ROUTES", "1"),
+            ("TEST_FORMAT", "JSON"),
+        ];
         assert_eq!(
             words("-ftable|serve|--seed|a, |--routes=off", &variables),
             "-ftable|serve|--seed|a"
@@ -187,7 +196,8 @@ mod tests {
         ] {
             assert_eq!(words(line, &[]), line);
         }
-        let (line, warnings) = prepared("serve|--seed=a", &[("TEST_PASSWORD", "secret\r")]).unwrap();
+        let (line, warnings) =
+            prepared("serve|--seed=a", &[("TEST_PASSWORD", "secret\r")]).unwrap();
         assert_eq!(line, "serve|--seed=a");
         assert!(
             matches!(&warnings[..], [one] if one.starts_with("TEST_PASSWORD") && !one.contains("secret"))

@@ -25,18 +25,22 @@ pub fn similar<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
         .map(|(_, known)| known)
 }
 
-/// Like [`similar`], for variables. Their prefix, such as `QUORATE_`, does not count, because it would make all short names alike. Of
-/// two that differ only in it, the earlier one is suggested.
+/// Like [`similar`], for variables. Their prefix, such as `QUORATE_`, does not count, because it
+/// would make all short names alike. Of two that differ only in it, the earlier one is suggested.
 #[must_use]
 pub fn similar_variable<'a>(name: &str, known: &'a [String]) -> Option<&'a str> {
     fn stem(name: &str) -> &str {
         name.split_once('_').map_or(name, |(_, stem)| stem.trim())
     }
     let found = similar(stem(name), known.iter().map(|name| stem(name)))?;
-    known.iter().map(String::as_str).find(|name| stem(name) == found)
+    known
+        .iter()
+        .map(String::as_str)
+        .find(|name| stem(name) == found)
 }
 
-/// The names of this process's variables that have a value and this prefix, in any letter case and also after a byte order mark.
+/// The names of this process's variables that have a value and this prefix, in any letter case and
+/// also after a byte order mark.
 #[must_use]
 pub fn variable_names(prefix: &str) -> Vec<String> {
     let names = std::env::vars_os().filter(|(_, value)| !value.is_empty());
@@ -54,7 +58,13 @@ mod tests {
 
     #[test]
     fn slips_get_a_suggestion_and_other_names_none() {
-        let known = ["QUORATE_NAME", "QUORATE_DATA_DIR", "QUORATE_CORS", "ETCD_NAME"].map(String::from);
+        let known = [
+            "QUORATE_NAME",
+            "QUORATE_DATA_DIR",
+            "QUORATE_CORS",
+            "ETCD_NAME",
+        ]
+        .map(String::from);
         for (name, expected) in [
             ("QUORATE_NMAE", Some("QUORATE_NAME")),
             ("QUORATE_DATADIR", Some("QUORATE_DATA_DIR")),

@@ -24,19 +24,22 @@ impl fmt::Display for ValueError {
 
 impl std::error::Error for ValueError {}
 
-/// A value without the spaces, line ends and quotes around it, and without a comment after the quotes.
+/// A value without the spaces, line ends and quotes around it, and without a comment after the
+/// quotes.
 #[must_use]
 pub fn clean(written: &str) -> &str {
     kv_input::clean(written)
 }
 
-/// Whether a value counts as missing: it is empty once it is clean, and no directory with data has it as its name.
+/// Whether a value counts as missing: it is empty once it is clean, and no directory with data has
+/// it as its name.
 #[must_use]
 pub fn is_blank(written: &str) -> bool {
     clean(written).is_empty() && !has_contents(Path::new(written))
 }
 
-/// A warning if a value seems to include what follows it in an env file. It cannot be removed, because a name or path may contain it.
+/// A warning if a value seems to include what follows it in an env file. It cannot be removed,
+/// because a name or path may contain it.
 #[must_use]
 pub fn doubts(source: &str, written: &str) -> Option<String> {
     let value = clean(written);
@@ -62,7 +65,8 @@ pub fn boolean(written: &str) -> Option<bool> {
     }
 }
 
-/// A whole number such as `10000`, `10_000` or `0x2710`. Unlike in Go, a leading zero does not make it octal.
+/// A whole number such as `10000`, `10_000` or `0x2710`. Unlike in Go, a leading zero does not make
+/// it octal.
 #[must_use]
 pub fn integer(written: &str) -> Option<i128> {
     let digits = clean(written).replace('_', "").to_ascii_lowercase();
@@ -87,8 +91,8 @@ fn has_contents_besides(path: &Path, other: &Path) -> bool {
     }
 }
 
-/// Chooses between a path as it was `written` in the flag or variable `source`, and its `clean` form. Earlier releases did not clean
-/// paths, so the data may be under either name.
+/// Chooses between a path as it was `written` in the flag or variable `source`, and its `clean`
+/// form. Earlier releases did not clean paths, so the data may be under either name.
 ///
 /// # Errors
 /// If both are directories with contents.
@@ -102,7 +106,9 @@ pub fn path<'a>(
         return Ok(clean);
     }
     let is_same = || fs::canonicalize(written).ok() == fs::canonicalize(clean).ok();
-    if Path::new(written).is_dir() && has_contents_besides(Path::new(clean), Path::new(written)) && !is_same()
+    if Path::new(written).is_dir()
+        && has_contents_besides(Path::new(clean), Path::new(written))
+        && !is_same()
     {
         return Err(ValueError(format!(
             "{source} has stray spaces, line ends or quotes, and both {written:?} and {clean:?} contain files: correct the value, \
@@ -132,7 +138,11 @@ pub(super) fn meant(
         return Ok(secret(source, written, warn).to_owned());
     }
     // A command keeps its quotes, which are for the shell that runs it.
-    if arg.get_value_names().is_some_and(|names| names == ["COMMAND"]) && !clean(written).is_empty() {
+    if arg
+        .get_value_names()
+        .is_some_and(|names| names == ["COMMAND"])
+        && !clean(written).is_empty()
+    {
         return Ok(written.trim().to_owned());
     }
     doubts(source, written).into_iter().for_each(&mut *warn);
@@ -148,9 +158,12 @@ pub(super) fn meant(
     let items = clean(written).split(delimiter).map(clean);
     let items: Vec<_> = items.filter(|text| !text.is_empty()).collect();
     if items.len() > ITEMS_MAX {
-        return Err(ValueError(format!("{source} has more than {ITEMS_MAX} items")));
+        return Err(ValueError(format!(
+            "{source} has more than {ITEMS_MAX} items"
+        )));
     }
-    // Nothing but commas is left where a template has lost all items. That must not become the default.
+    // Nothing but commas is left where a template has lost all items. That must not become the
+    // default.
     if items.is_empty() {
         return Ok(clean(written).to_owned());
     }
@@ -180,9 +193,12 @@ fn item(arg: &Arg, text: &str) -> String {
         TypeId::of::<u64>(),
         TypeId::of::<usize>(),
     ];
-    let meant = if is_plain_switch(arg) || choices.iter().any(|choice| choice.get_name() == "true") {
+    let meant = if is_plain_switch(arg) || choices.iter().any(|choice| choice.get_name() == "true")
+    {
         boolean(text).map(|is_on| is_on.to_string())
-    } else if integers.iter().any(|kind| parser.type_id() == *kind) && text.contains(['_', 'x', 'X']) {
+    } else if integers.iter().any(|kind| parser.type_id() == *kind)
+        && text.contains(['_', 'x', 'X'])
+    {
         integer(text).map(|number| number.to_string())
     } else {
         let choice = choices.iter().find(|choice| choice.matches(text, true));

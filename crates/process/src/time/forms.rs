@@ -66,7 +66,8 @@ pub(super) enum Day {
     Tomorrow,
     /// The last day before today with this weekday.
     Last(i8),
-    /// Today, which must be this weekday. On other days, the name could mean the last one or the next one.
+    /// Today, which must be this weekday. On other days, the name could mean the last one or the
+    /// next one.
     Weekday(i8),
     /// Without a year, it is the current one. Weekdays count from 0 for Monday.
     Date {
@@ -84,9 +85,12 @@ impl Day {
             Day::Today => Some(today),
             Day::Yesterday => today.yesterday().ok(),
             Day::Tomorrow => today.tomorrow().ok(),
-            Day::Weekday(weekday) => (today.weekday().to_monday_zero_offset() == weekday).then_some(today),
+            Day::Weekday(weekday) => {
+                (today.weekday().to_monday_zero_offset() == weekday).then_some(today)
+            }
             Day::Last(weekday) => {
-                let mut earlier = std::iter::successors(today.yesterday().ok(), |date| date.yesterday().ok());
+                let mut earlier =
+                    std::iter::successors(today.yesterday().ok(), |date| date.yesterday().ok());
                 earlier.find(|date| date.weekday().to_monday_zero_offset() == weekday)
             }
             Day::Date {
@@ -117,13 +121,15 @@ pub(super) struct Parts<'a> {
     pub(super) time: Option<Time>,
     pub(super) shift: Shift,
     pub(super) zone: Option<&'a str>,
-    /// What follows the zone to describe it, as in `+0100 CET` or `GMT+0100 (Central European Standard Time)`.
+    /// What follows the zone to describe it, as in `+0100 CET` or
+    /// `GMT+0100 (Central European Standard Time)`.
     pub(super) zone_remark: Option<&'a str>,
 }
 
 /// Splits a text into its parts, which may come in any order. Each may occur once.
 pub(super) fn split(text: &str) -> Result<Parts<'_>, Mismatch> {
-    let (text, in_parentheses) = match text.strip_suffix(')').and_then(|text| text.split_once('(')) {
+    let (text, in_parentheses) = match text.strip_suffix(')').and_then(|text| text.split_once('('))
+    {
         Some((text, inner)) => (text, Some(inner.trim())),
         None => (text, None),
     };
@@ -134,7 +140,8 @@ pub(super) fn split(text: &str) -> Result<Parts<'_>, Mismatch> {
         .collect();
     let shift = Shift::take(&mut words);
     let time = take_time(&mut words).or_else(|| take_time_without_colon(&mut words));
-    let (mut zones, date): (Vec<&str>, Vec<&str>) = words.into_iter().partition(|word| is_zone(word));
+    let (mut zones, date): (Vec<&str>, Vec<&str>) =
+        words.into_iter().partition(|word| is_zone(word));
     // In `UTC +1`, the name only introduces the offset.
     if matches!(zones[..], [name, offset] if is_utc(name) && offset.starts_with(['+', '-'])) {
         zones.remove(0);
@@ -158,7 +165,8 @@ fn without_tz(word: &str) -> &str {
         .map_or(word, |zone| zone.trim_matches('"'))
 }
 
-/// Removes `1430` or `14` after a date such as `2026-03-01`. Anywhere else, it could be a year or a day.
+/// Removes `1430` or `14` after a date such as `2026-03-01`. Anywhere else, it could be a year or a
+/// day.
 fn take_time_without_colon(words: &mut Vec<&str>) -> Option<Time> {
     let [date, digits, ..] = words[..] else {
         return None;
@@ -176,7 +184,10 @@ fn take_time_without_colon(words: &mut Vec<&str>) -> Option<Time> {
 /// Separates the fields of `01Mar2026`.
 fn split_at_month(field: &str) -> Vec<&str> {
     let name = field.trim_matches(is_digit);
-    match field.split_once(name).filter(|_| month_named(name).is_some()) {
+    match field
+        .split_once(name)
+        .filter(|_| month_named(name).is_some())
+    {
         Some((day, year)) => vec![day, name, year],
         None => vec![field],
     }
@@ -185,12 +196,15 @@ fn split_at_month(field: &str) -> Vec<&str> {
 /// Separates the date and the time of ISO 8601.
 fn split_at_t(word: &str) -> Vec<&str> {
     match word.split_once(['T', 't']) {
-        Some((date, time)) if date.ends_with(is_digit) && time.starts_with(is_digit) => vec![date, time],
+        Some((date, time)) if date.ends_with(is_digit) && time.starts_with(is_digit) => {
+            vec![date, time]
+        }
         _ => vec![word],
     }
 }
 
-/// Removes `14:30`, `14:30:15.5`, `2:30 pm` or `2pm`. A zone that is attached to it stays as a word.
+/// Removes `14:30`, `14:30:15.5`, `2:30 pm` or `2pm`. A zone that is attached to it stays as a
+/// word.
 fn take_time(words: &mut Vec<&str>) -> Option<Time> {
     for at in 0..words.len() {
         let word = words[at];
@@ -241,12 +255,21 @@ fn time_of_day(text: &str, half: Option<i8>) -> Option<Time> {
         .then(|| format!("{fraction:0<9.9}"))?
         .parse()
         .ok()?;
-    Time::new(hour, small_number(minute)?, small_number(second)?, nanoseconds).ok()
+    Time::new(
+        hour,
+        small_number(minute)?,
+        small_number(second)?,
+        nanoseconds,
+    )
+    .ok()
 }
 
-/// A date begins with its year or names its month, because `01/03/2026` is in January for some and in March for others.
+/// A date begins with its year or names its month, because `01/03/2026` is in January for some and
+/// in March for others.
 fn day(words: &[&str]) -> Result<Day, Mismatch> {
-    let pieces = words.iter().flat_map(|word| word.split(['-', '/', '.', ',']));
+    let pieces = words
+        .iter()
+        .flat_map(|word| word.split(['-', '/', '.', ',']));
     let mut fields: Vec<&str> = pieces
         .flat_map(split_at_month)
         .filter(|field| !field.is_empty())
@@ -255,30 +278,51 @@ fn day(words: &[&str]) -> Result<Day, Mismatch> {
     if weekday.is_some() {
         fields.remove(0);
     }
-    // Spreadsheets and old HTTP headers write a year with two digits. Unless the weekday confirms it, an early one is more likely a day.
-    let is_short_year =
-        |text: &str| small_number(text).is_some_and(|year| weekday.is_some() || (20..69).contains(&year));
+    // Spreadsheets and old HTTP headers write a year with two digits. Unless the weekday confirms
+    // it, an early one is more likely a day.
+    let is_short_year = |text: &str| {
+        small_number(text).is_some_and(|year| weekday.is_some() || (20..69).contains(&year))
+    };
     let (year, month, day) = match fields[..] {
         [] if words.is_empty() => return Ok(Day::Today),
         [] => return weekday.map(Day::Weekday).ok_or(Mismatch::Unknown),
-        [word] if weekday.is_none() && word.eq_ignore_ascii_case("tomorrow") => return Ok(Day::Tomorrow),
-        [word] if weekday.is_none() && word.eq_ignore_ascii_case("today") => return Ok(Day::Today),
-        [word] if weekday.is_none() && word.eq_ignore_ascii_case("yesterday") => return Ok(Day::Yesterday),
-        [last, name] if weekday.is_none() && last.eq_ignore_ascii_case("last") => {
-            return position(&WEEKDAYS, name).map(Day::Last).ok_or(Mismatch::Unknown);
+        [word] if weekday.is_none() && word.eq_ignore_ascii_case("tomorrow") => {
+            return Ok(Day::Tomorrow);
         }
-        [all] if all.len() == 8 && is_number(all) => (Some(&all[..4]), small_number(&all[4..6]), &all[6..]),
-        [year, month, day] if is_year(year) => (Some(year), small_number(month).or(month_named(month)), day),
-        [_, _, _] if fields.iter().all(|field| is_number(field)) => return Err(Mismatch::OrderOfDate),
-        [day, month, year] if is_number(day) && is_year(year) => (Some(year), month_named(month), day),
-        [day, month, year] if is_number(day) && is_short_year(year) => (Some(year), month_named(month), day),
-        [month, day, year] if is_year(year) || is_short_year(year) => (Some(year), month_named(month), day),
+        [word] if weekday.is_none() && word.eq_ignore_ascii_case("today") => return Ok(Day::Today),
+        [word] if weekday.is_none() && word.eq_ignore_ascii_case("yesterday") => {
+            return Ok(Day::Yesterday);
+        }
+        [last, name] if weekday.is_none() && last.eq_ignore_ascii_case("last") => {
+            return position(&WEEKDAYS, name)
+                .map(Day::Last)
+                .ok_or(Mismatch::Unknown);
+        }
+        [all] if all.len() == 8 && is_number(all) => {
+            (Some(&all[..4]), small_number(&all[4..6]), &all[6..])
+        }
+        [year, month, day] if is_year(year) => {
+            (Some(year), small_number(month).or(month_named(month)), day)
+        }
+        [_, _, _] if fields.iter().all(|field| is_number(field)) => {
+            return Err(Mismatch::OrderOfDate);
+        }
+        [day, month, year] if is_number(day) && is_year(year) => {
+            (Some(year), month_named(month), day)
+        }
+        [day, month, year] if is_number(day) && is_short_year(year) => {
+            (Some(year), month_named(month), day)
+        }
+        [month, day, year] if is_year(year) || is_short_year(year) => {
+            (Some(year), month_named(month), day)
+        }
         [day, month] if is_number(day) => (None, month_named(month), day),
         [month, day] => (None, month_named(month), day),
         _ => return Err(Mismatch::Unknown),
     };
     let (month, day) = month.zip(small_number(day)).ok_or(Mismatch::Unknown)?;
-    let year = year.and_then(|year| Some(year.parse::<i16>().ok()? + if is_year(year) { 0 } else { 2000 }));
+    let year = year
+        .and_then(|year| Some(year.parse::<i16>().ok()? + if is_year(year) { 0 } else { 2000 }));
     Ok(Day::Date {
         year,
         month,
@@ -302,7 +346,8 @@ fn position(names: &[&str], word: &str) -> Option<i8> {
 
 /// Whether a word can only be meant as a zone, even if it is not a known one.
 fn is_zone(word: &str) -> bool {
-    let is_of_date = month_named(word).is_some() || position(&WEEKDAYS, word).is_some() || word == "TODAY";
+    let is_of_date =
+        month_named(word).is_some() || position(&WEEKDAYS, word).is_some() || word == "TODAY";
     offset(word).is_some()
         || abbreviation(word).is_some()
         || word.starts_with(['+', '-'])
@@ -323,7 +368,9 @@ pub(super) fn is_abbreviation(word: &str) -> bool {
 }
 
 fn is_utc(word: &str) -> bool {
-    NAMES_OF_UTC.iter().any(|name| name.eq_ignore_ascii_case(word))
+    NAMES_OF_UTC
+        .iter()
+        .any(|name| name.eq_ignore_ascii_case(word))
 }
 
 /// Reads `UTC`, `Z`, `+01`, `+0100`, `+01:00` or `GMT+1`.
@@ -348,7 +395,9 @@ pub(super) fn offset(word: &str) -> Option<Offset> {
 /// The offset of a listed abbreviation.
 pub(super) fn abbreviation(word: &str) -> Option<Offset> {
     let is_listed = |names: &str| names.split(' ').any(|name| name.eq_ignore_ascii_case(word));
-    let (minutes, _) = ABBREVIATIONS.into_iter().find(|&(_, names)| is_listed(names))?;
+    let (minutes, _) = ABBREVIATIONS
+        .into_iter()
+        .find(|&(_, names)| is_listed(names))?;
     Offset::from_seconds(minutes * 60).ok()
 }
 
@@ -366,5 +415,7 @@ fn is_year(text: &str) -> bool {
 
 /// One or two digits.
 fn small_number(text: &str) -> Option<i8> {
-    text.parse().ok().filter(|_| text.len() <= 2 && is_number(text))
+    text.parse()
+        .ok()
+        .filter(|_| text.len() <= 2 && is_number(text))
 }

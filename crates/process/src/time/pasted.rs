@@ -1,7 +1,7 @@
 //! Parses times in the formats of other programs and in natural language.
 //!
-//! A wrong guess, such as which zone `CST` is, would revert keys to the wrong hour. Only the forms in [`forms`] are therefore read, and
-//! only if they name a single moment.
+//! A wrong guess, such as which zone `CST` is, would revert keys to the wrong hour. Only the forms
+//! in [`forms`] are therefore read, and only if they name a single moment.
 
 use std::fmt;
 
@@ -102,7 +102,8 @@ pub(super) fn needs_local_zone(text: &str, now: Timestamp) -> bool {
     }
 }
 
-/// Removes what has no meaning: the brackets of logs, special spaces, and the comma or "at" before the time of day.
+/// Removes what has no meaning: the brackets of logs, special spaces, and the comma or "at" before
+/// the time of day.
 fn tidied(text: &str) -> String {
     let words = text.trim_matches(['[', ']']).split_whitespace();
     let mut words: Vec<&str> = words
@@ -127,7 +128,10 @@ fn ago(text: &str) -> Option<When> {
         _ if span.contains(':') => return None,
         _ => span.to_owned(),
     };
-    let span: Span = Some(span).filter(|span| !span.starts_with('+'))?.parse().ok()?;
+    let span: Span = Some(span)
+        .filter(|span| !span.starts_with('+'))?
+        .parse()
+        .ok()?;
     let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
     Some(When::Ago(duration.unsigned_abs()))
 }
@@ -150,7 +154,11 @@ fn absolute(text: &str, now: Timestamp, local: Option<&TimeZone>) -> Result<Time
     })?;
     let date_here = |time: Timestamp| local.unwrap_or(&TimeZone::UTC).to_datetime(time).date();
     let zone = parts.zone.and_then(time_zone);
-    let on_clock = zone.as_ref().or(local).unwrap_or(&TimeZone::UTC).to_datetime(now);
+    let on_clock = zone
+        .as_ref()
+        .or(local)
+        .unwrap_or(&TimeZone::UTC)
+        .to_datetime(now);
     let today = on_clock.date();
     // As for GNU `date`, `yesterday` alone is this time of day, and a date alone is its midnight.
     let is_relative = matches!(parts.day, Day::Today | Day::Yesterday | Day::Tomorrow);
@@ -171,8 +179,12 @@ fn absolute(text: &str, now: Timestamp, local: Option<&TimeZone>) -> Result<Time
     let is_other_day = is_relative && (parts.day != Day::Today || parts.shift.changes_date());
     match parts.day {
         _ if is_other_day && today != date_here(now) => Err(Refusal::AmbiguousDay),
-        // On an evening in America, UTC has reached the next day, but `23:30 UTC` is still a time of today.
-        Day::Today if today != date_here(now) && time.as_second() > now.as_second() + AHEAD_SECONDS_MAX => {
+        // On an evening in America, UTC has reached the next day, but `23:30 UTC` is still a time
+        // of today.
+        Day::Today
+            if today != date_here(now)
+                && time.as_second() > now.as_second() + AHEAD_SECONDS_MAX =>
+        {
             let earlier = on(Day::Yesterday).ok();
             Ok(earlier
                 .filter(|earlier| date_here(*earlier) == date_here(now))
@@ -182,13 +194,21 @@ fn absolute(text: &str, now: Timestamp, local: Option<&TimeZone>) -> Result<Time
     }
 }
 
-/// The moment at which a clock in the zone of a text shows this time. A remark on the zone must not contradict it.
-fn moment(parts: &Parts<'_>, on_clock: DateTime, local: Option<&TimeZone>) -> Result<Timestamp, Refusal> {
+/// The moment at which a clock in the zone of a text shows this time. A remark on the zone must not
+/// contradict it.
+fn moment(
+    parts: &Parts<'_>,
+    on_clock: DateTime,
+    local: Option<&TimeZone>,
+) -> Result<Timestamp, Refusal> {
     let Some(zone) = parts.zone else {
         return unambiguous(local.ok_or(Refusal::NoZone)?, on_clock);
     };
     let time = in_zone(zone, on_clock, local)?;
-    match parts.zone_remark.map(|remark| in_zone(remark, on_clock, local)) {
+    match parts
+        .zone_remark
+        .map(|remark| in_zone(remark, on_clock, local))
+    {
         Some(Ok(other)) if other != time => Err(Refusal::Unknown),
         // After a numeric offset, programs print the zone's name in any language.
         Some(Err(why)) if !zone.contains(['+', '-']) => Err(why),
@@ -230,7 +250,8 @@ fn unambiguous(zone: &TimeZone, on_clock: DateTime) -> Result<Timestamp, Refusal
     }
 }
 
-/// The time at which a zone has shown this time under this name. That also tells the two hours apart when summer time ends.
+/// The time at which a zone has shown this time under this name. That also tells the two hours
+/// apart when summer time ends.
 fn named(zone: &TimeZone, on_clock: DateTime, name: &str) -> Option<Timestamp> {
     let time = zone.to_ambiguous_timestamp(on_clock);
     let mut both = [time.earlier(), time.later()].into_iter().flatten();
@@ -252,7 +273,10 @@ mod tests {
 
     fn at(time: &str) -> Result<When, Refusal> {
         Ok(When::At(
-            time.parse::<Timestamp>().unwrap().as_millisecond().unsigned_abs(),
+            time.parse::<Timestamp>()
+                .unwrap()
+                .as_millisecond()
+                .unsigned_abs(),
         ))
     }
 
@@ -328,7 +352,11 @@ mod tests {
             "2026/03/01 14:30:00",
             "Mar  1 14:30:00",
         ] {
-            assert_eq!(read_in(Some(BERLIN), text), at("2026-03-01T13:30:00Z"), "{text}");
+            assert_eq!(
+                read_in(Some(BERLIN), text),
+                at("2026-03-01T13:30:00Z"),
+                "{text}"
+            );
             assert_eq!(read_in(None, text), Err(Refusal::NoZone), "{text}");
         }
         assert_eq!(
@@ -340,7 +368,13 @@ mod tests {
     #[test]
     fn a_time_of_day_in_a_zone_that_has_reached_the_next_day() {
         let new_york = TimeZone::posix("EST5").unwrap();
-        let evening = |text| read(text, "2026-03-02T01:00:00Z".parse().unwrap(), Some(&new_york));
+        let evening = |text| {
+            read(
+                text,
+                "2026-03-02T01:00:00Z".parse().unwrap(),
+                Some(&new_york),
+            )
+        };
         assert_eq!(evening("00:30 UTC"), at("2026-03-02T00:30:00Z"));
         assert_eq!(evening("23:30 UTC"), at("2026-03-01T23:30:00Z"));
         // The time stays in the future, where the node rejects it.
@@ -409,7 +443,11 @@ mod tests {
         assert_eq!(berlin("2025-10-26 02:30 +02"), at("2025-10-26T00:30:00Z"));
         assert_eq!(berlin("2025-10-26 02:30 CET"), at("2025-10-26T01:30:00Z"));
         assert_eq!(berlin("2025-03-30 02:30"), Err(Refusal::Skipped));
-        for text in ["01/03/2026 14:30", "14:30 01/02/2025", "Sat 01/02/2025 14:30:00"] {
+        for text in [
+            "01/03/2026 14:30",
+            "14:30 01/02/2025",
+            "Sat 01/02/2025 14:30:00",
+        ] {
             assert_eq!(berlin(text), Err(Refusal::OrderOfDate), "{text}");
         }
         assert_eq!(
@@ -424,7 +462,10 @@ mod tests {
             assert_eq!(berlin(text), Err(Refusal::Seconds), "{text}");
         }
         let in_china = "Sun Mar  1 21:30:00 CST 2026";
-        assert_eq!(berlin(in_china), Err(Refusal::AmbiguousZone("CST".to_owned())));
+        assert_eq!(
+            berlin(in_china),
+            Err(Refusal::AmbiguousZone("CST".to_owned()))
+        );
         assert_eq!(read_in(Some("CST-8"), in_china), at("2026-03-01T13:30:00Z"));
         for text in [
             "",

@@ -14,7 +14,8 @@ const UNITS: [(&str, i64, i64, i64); 8] = [
     ("second sec", 0, 0, 1),
 ];
 
-/// What a text adds to its date and time. Days are calendar days, so they keep the time of day when summer time begins or ends.
+/// What a text adds to its date and time. Days are calendar days, so they keep the time of day when
+/// summer time begins or ends.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Shift {
     months: i64,
@@ -23,7 +24,8 @@ pub(super) struct Shift {
 }
 
 impl Shift {
-    /// Removes terms such as `-2 days`, `-2days`, `- 2 days` and `last week`, and returns their sum.
+    /// Removes terms such as `-2 days`, `-2days`, `- 2 days` and `last week`, and returns their
+    /// sum.
     pub(super) fn take(words: &mut Vec<&str>) -> Shift {
         let mut sum = Shift::default();
         let mut at = 0;
@@ -45,10 +47,15 @@ impl Shift {
         self.months != 0 || self.days != 0
     }
 
-    /// Returns `None` if the other month lacks this day, because programs disagree on what is a month before 31 March.
+    /// Returns `None` if the other month lacks this day, because programs disagree on what is a
+    /// month before 31 March.
     pub(super) fn of_date(self, date: Date) -> Option<Date> {
-        let in_month = date.checked_add(Span::new().try_months(self.months).ok()?).ok()?;
-        let shifted = in_month.checked_add(Span::new().try_days(self.days).ok()?).ok()?;
+        let in_month = date
+            .checked_add(Span::new().try_months(self.months).ok()?)
+            .ok()?;
+        let shifted = in_month
+            .checked_add(Span::new().try_days(self.days).ok()?)
+            .ok()?;
         (in_month.day() == date.day()).then_some(shifted)
     }
 

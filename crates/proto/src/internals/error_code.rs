@@ -82,12 +82,24 @@ const ERRORS: &[(ErrorCode, &str, &str)] = &[
         "too_many_changes",
         messages::TOO_MANY_CHANGES,
     ),
-    (ErrorCode::NotUpgraded, "not_upgraded", messages::NOT_UPGRADED),
+    (
+        ErrorCode::NotUpgraded,
+        "not_upgraded",
+        messages::NOT_UPGRADED,
+    ),
     (ErrorCode::FutureTime, "future_time", messages::FUTURE_TIME),
-    (ErrorCode::TimeUnknown, "time_unknown", messages::TIME_UNKNOWN),
+    (
+        ErrorCode::TimeUnknown,
+        "time_unknown",
+        messages::TIME_UNKNOWN,
+    ),
     (ErrorCode::NoLeader, "no_leader", messages::NO_LEADER),
     (ErrorCode::NotLeader, "not_leader", messages::NOT_LEADER),
-    (ErrorCode::NoConnection, "no_connection", messages::NO_CONNECTION),
+    (
+        ErrorCode::NoConnection,
+        "no_connection",
+        messages::NO_CONNECTION,
+    ),
     (ErrorCode::CatchingUp, "catching_up", messages::CATCHING_UP),
     (
         ErrorCode::TooManyRequests,
@@ -103,8 +115,16 @@ const ERRORS: &[(ErrorCode, &str, &str)] = &[
     (ErrorCode::Corrupt, "corrupt", messages::CORRUPT),
     (ErrorCode::NoSpace, "no_space", messages::NO_SPACE),
     (ErrorCode::DiskFull, "disk_full", messages::DISK_FULL),
-    (ErrorCode::SnapshotRead, "snapshot_read", messages::SNAPSHOT_READ),
-    (ErrorCode::NotPromoted, "not_promoted", messages::NOT_PROMOTED),
+    (
+        ErrorCode::SnapshotRead,
+        "snapshot_read",
+        messages::SNAPSHOT_READ,
+    ),
+    (
+        ErrorCode::NotPromoted,
+        "not_promoted",
+        messages::NOT_PROMOTED,
+    ),
     (ErrorCode::EmptyKey, "empty_key", messages::EMPTY_KEY),
     (
         ErrorCode::RequestTooLarge,
@@ -116,8 +136,16 @@ const ERRORS: &[(ErrorCode, &str, &str)] = &[
         "too_many_operations",
         messages::TOO_MANY_OPERATIONS,
     ),
-    (ErrorCode::DuplicateKey, "duplicate_key", messages::DUPLICATE_KEY),
-    (ErrorCode::SortedStream, "sorted_stream", messages::SORTED_STREAM),
+    (
+        ErrorCode::DuplicateKey,
+        "duplicate_key",
+        messages::DUPLICATE_KEY,
+    ),
+    (
+        ErrorCode::SortedStream,
+        "sorted_stream",
+        messages::SORTED_STREAM,
+    ),
     (ErrorCode::Compacted, "compacted", messages::COMPACTED),
     (
         ErrorCode::FutureRevision,
@@ -187,8 +215,14 @@ const ERRORS: &[(ErrorCode, &str, &str)] = &[
 
 /// The cases of the REST API's `changed` and `bad_query`, which only their messages distinguish.
 const REST_CASES: &[(ErrorCode, &str)] = &[
-    (ErrorCode::ChangedSinceUndone, messages::CHANGED_SINCE_UNDONE),
-    (ErrorCode::ChangedSincePreview, messages::CHANGED_SINCE_PREVIEW),
+    (
+        ErrorCode::ChangedSinceUndone,
+        messages::CHANGED_SINCE_UNDONE,
+    ),
+    (
+        ErrorCode::ChangedSincePreview,
+        messages::CHANGED_SINCE_PREVIEW,
+    ),
     (ErrorCode::PartlyUndone, messages::PARTLY_UNDONE),
     (ErrorCode::AlreadyUndone, messages::ALREADY_UNDONE),
     (ErrorCode::KeepsChanging, messages::KEEPS_CHANGING),

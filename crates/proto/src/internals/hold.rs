@@ -30,7 +30,8 @@ pub const TIMEOUT_HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
 const GO_CLIENT_HEADER: HeaderName = HeaderName::from_static("client-api-version");
 /// The header of etcd's `WithRequireLeader`, in gRPC and in the JSON gateway.
 const REQUIRE_LEADER_HEADER: HeaderName = HeaderName::from_static("hasleader");
-const GATEWAY_REQUIRE_LEADER_HEADER: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
+const GATEWAY_REQUIRE_LEADER_HEADER: HeaderName =
+    HeaderName::from_static("grpc-metadata-hasleader");
 
 /// The HTTP/2 connection window of Quorate's client and balancer in all releases, which is the
 /// largest possible. A starting node recognizes them by it before they can send a header.
@@ -83,7 +84,8 @@ impl HoldPolicy {
     #[must_use]
     pub fn new(method: Option<Method>, headers: &HeaderMap) -> HoldPolicy {
         let content_type = headers.get(CONTENT_TYPE);
-        let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
+        let is_grpc =
+            content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
 
         let client = match is_grpc {
             _ if headers.contains_key(CLIENT_HEADER) => Client::Quorate,
@@ -116,7 +118,9 @@ impl HoldPolicy {
     /// Whether the client or a balancer will send the call again after a refusal.
     #[must_use]
     pub fn is_repeated(self) -> bool {
-        self.client == Client::Quorate || self.is_repeated_by_balancer || self.go_retry() != GoRetry::Never
+        self.client == Client::Quorate
+            || self.is_repeated_by_balancer
+            || self.go_retry() != GoRetry::Never
     }
 
     /// Whether the client repeats the call even if it breaks off with an unknown outcome.
@@ -153,7 +157,8 @@ impl HoldPolicy {
     /// How long to hold a call that will be repeated, and that another member may serve.
     #[must_use]
     pub fn brief_hold(self) -> Duration {
-        self.timeout.map_or(BRIEF_HOLD, |left| BRIEF_HOLD.min(left / 4))
+        self.timeout
+            .map_or(BRIEF_HOLD, |left| BRIEF_HOLD.min(left / 4))
     }
 
     /// The policy once a running node has accepted the call.
@@ -163,7 +168,8 @@ impl HoldPolicy {
         if self.method.is_some_and(is_open_ended) {
             self.is_repeated_by_balancer = false;
         }
-        if self.client == Client::EtcdGo && self.timeout.is_some_and(|left| left < ATTEMPT_TIME_MIN) {
+        if self.client == Client::EtcdGo && self.timeout.is_some_and(|left| left < ATTEMPT_TIME_MIN)
+        {
             self.client = Client::Etcd;
         }
         self
@@ -237,7 +243,11 @@ mod tests {
             ("/grpc.health.v1.Health/Check", &[GRPC, AGENT], None, 0),
         ] {
             let hold = policy(path, headers, timeout_ms.map(Duration::from_millis)).hold();
-            assert_eq!(hold.as_millis(), hold_ms, "{path} {headers:?} {timeout_ms:?}");
+            assert_eq!(
+                hold.as_millis(),
+                hold_ms,
+                "{path} {headers:?} {timeout_ms:?}"
+            );
         }
     }
 

@@ -14,8 +14,10 @@ pub const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 pub const CORRUPT: &str = "etcdserver: corrupt cluster";
 pub const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 pub const DISK_FULL: &str = "quorate: no space left on the disk of this node";
-pub const SNAPSHOT_READ: &str = "quorate: not all space is free yet: a backup or snapshot is being read";
-pub const NOT_PROMOTED: &str = "quorate: this cluster is a standby: it can be used once it has been promoted";
+pub const SNAPSHOT_READ: &str =
+    "quorate: not all space is free yet: a backup or snapshot is being read";
+pub const NOT_PROMOTED: &str =
+    "quorate: this cluster is a standby: it can be used once it has been promoted";
 pub const EMPTY_KEY: &str = "etcdserver: key is not provided";
 pub const REQUEST_TOO_LARGE: &str = "etcdserver: request is too large";
 pub const TOO_MANY_OPERATIONS: &str = "etcdserver: too many operations in txn request";
@@ -25,7 +27,8 @@ pub const COMPACTED: &str = "etcdserver: mvcc: required revision has been compac
 pub const FUTURE_REVISION: &str = "etcdserver: mvcc: required revision is a future revision";
 pub const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
 pub const USER_EMPTY: &str = "etcdserver: user name is empty";
-pub const AUTHENTICATION_FAILED: &str = "etcdserver: authentication failed, invalid user ID or password";
+pub const AUTHENTICATION_FAILED: &str =
+    "etcdserver: authentication failed, invalid user ID or password";
 pub const INVALID_AUTH_TOKEN: &str = "etcdserver: invalid auth token";
 pub const OLD_AUTH_REVISION: &str = "etcdserver: revision of auth store is old";
 pub const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";

@@ -30,19 +30,18 @@ pub const fn retry_rule(method: Method) -> RetryRule {
     use Method::*;
 
     let (is_safe_to_repeat, go) = match method {
-        Range | LeaseTimeToLive | LeaseLeases | MemberList | Status | Hash | HashKV | Snapshot | UserGet
-        | UserList | RoleGet | RoleList => (true, GoRetry::Unavailable),
+        Range | LeaseTimeToLive | LeaseLeases | MemberList | Status | Hash | HashKV | Snapshot
+        | UserGet | UserList | RoleGet | RoleList => (true, GoRetry::Unavailable),
         Authenticate | AuthStatus | Leader => (true, GoRetry::NoConnection),
         Watch | LeaseKeepAlive => (true, GoRetry::Reconnect),
         RangeStream | Observe => (true, GoRetry::Never),
 
         LeaseGrant | LeaseRevoke | Alarm | MoveLeader => (false, GoRetry::Unavailable),
-        Put | DeleteRange | Txn | Compact | MemberAdd | MemberRemove | MemberUpdate | MemberPromote
-        | Defragment | Downgrade | AuthEnable | AuthDisable | UserAdd | UserDelete | UserChangePassword
-        | UserGrantRole | UserRevokeRole | RoleAdd | RoleDelete | RoleGrantPermission
-        | RoleRevokePermission | Lock | Unlock | Campaign | Proclaim | Resign => {
-            (false, GoRetry::NoConnection)
-        }
+        Put | DeleteRange | Txn | Compact | MemberAdd | MemberRemove | MemberUpdate
+        | MemberPromote | Defragment | Downgrade | AuthEnable | AuthDisable | UserAdd
+        | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole | RoleAdd
+        | RoleDelete | RoleGrantPermission | RoleRevokePermission | Lock | Unlock | Campaign
+        | Proclaim | Resign => (false, GoRetry::NoConnection),
     };
     RetryRule {
         is_safe_to_repeat,

@@ -1,12 +1,16 @@
-//! Finds and replaces an invalid `:authority` in the frames that a client sends (RFC 9113, 4.1 and 6.2; RFC 7541, 5 and 6).
+//! Finds and replaces an invalid `:authority` in the frames that a client sends (RFC 9113, 4.1 and
+//! 6.2; RFC 7541, 5 and 6).
 //!
-//! Header blocks are skimmed and not decoded, so this needs no copy of HPACK's dynamic table. A client spells an authority out
-//! when it first uses it, and later refers to the entry in the table, which then holds the replacement. That entry is smaller
-//! than the client assumes, so the server evicts nothing that the client can still refer to. (It is one byte larger if the
-//! authority is empty. At worst, h2 then misses the oldest entry of a full table and closes the connection.)
+//! Header blocks are skimmed and not decoded, so this needs no copy of HPACK's dynamic table. A
+//! client spells an authority out when it first uses it, and later refers to the entry in the
+//! table, which then holds the replacement. That entry is smaller than the client assumes, so the
+//! server evicts nothing that the client can still refer to. (It is one byte larger if the
+//! authority is empty. At worst, h2 then misses the oldest entry of a full table and closes the
+//! connection.)
 //!
-//! Whatever is malformed stays as it is, for h2 to reject. So does an authority that is not within the first frame of its block,
-//! or whose name refers to the dynamic table instead of the static one.
+//! Whatever is malformed stays as it is, for h2 to reject. So does an authority that is not within
+//! the first frame of its block, or whose name refers to the dynamic table instead of the static
+//! one.
 
 use std::ops::Range;
 
@@ -58,8 +62,8 @@ impl Frames {
         }
     }
 
-    /// Advances over the bytes that can be passed on as they are, and returns their number. The rest begins with a frame that is
-    /// incomplete or needs a repair.
+    /// Advances over the bytes that can be passed on as they are, and returns their number. The
+    /// rest begins with a frame that is incomplete or needs a repair.
     pub(super) fn pass(&mut self, data: &[u8]) -> usize {
         self.scan(data).0
     }

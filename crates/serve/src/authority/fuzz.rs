@@ -1,4 +1,5 @@
-//! Checks the rewriting of `:authority`, for the fuzz target and its ordinary test. h2, which decodes what the rewriting only skims, is the judge.
+//! Checks the rewriting of `:authority`, for the fuzz target and its ordinary test. h2, which
+//! decodes what the rewriting only skims, is the judge.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,8 @@ const AFTER: &[u8] = b"\x40\x02te\x08trailers";
 /// An authority of this length fits into a frame in any code.
 const AUTHORITY_BYTES_MAX: usize = 300;
 
-/// Sends the input after the preface, first unchanged, then as frames with correct lengths, and then as an authority.
+/// Sends the input after the preface, first unchanged, then as frames with correct lengths, and
+/// then as an authority.
 ///
 /// Each part of the input is the type, the flags and the payload of a frame.
 ///
@@ -33,7 +35,12 @@ pub fn authority(input: &[u8]) {
     let frames = pieces(input).into_iter().filter_map(|part| {
         let (&[kind, flags], payload) = part.split_first_chunk()?;
         requests += u32::from(kind == HEADERS);
-        Some(frame(kind, flags, (2 * requests).saturating_sub(1), payload))
+        Some(frame(
+            kind,
+            flags,
+            (2 * requests).saturating_sub(1),
+            payload,
+        ))
     });
     check_frames(&frames.collect::<Vec<_>>());
     check_authority(&input[..input.len().min(AUTHORITY_BYTES_MAX)]);
@@ -48,10 +55,21 @@ pub fn seeds() -> Vec<Vec<u8>> {
             let value = text(authority.as_bytes(), is_coded);
             let indexed = [&[0x41], &value[..]].concat();
             let spelled = [&[0x10], &text(b":authority", is_coded)[..], &value].concat();
-            seeds.push(join([request(&indexed), request(b"\xbf"), request(&spelled)]));
-            // Padding, a priority and a size of the table; then a continuation, and data that looks like a request.
             seeds.push(join([
-                [b"\x01\x28\x02\0\0\0\0\x81\x3f\xe1\x1f", BEFORE, &indexed, b"\0\0"].concat(),
+                request(&indexed),
+                request(b"\xbf"),
+                request(&spelled),
+            ]));
+            // Padding, a priority and a size of the table; then a continuation, and data that looks
+            // like a request.
+            seeds.push(join([
+                [
+                    b"\x01\x28\x02\0\0\0\0\x81\x3f\xe1\x1f",
+                    BEFORE,
+                    &indexed,
+                    b"\0\0",
+                ]
+                .concat(),
                 [b"\x09\x04", AFTER].concat(),
                 [b"\x00\x01", &frame(HEADERS, COMPLETE, 1, b"\x81")[..]].concat(),
             ]));
@@ -70,13 +88,18 @@ fn check_frames(sent: &[Vec<u8>]) {
     let alone = requests(sent);
     let helped = requests(&passed);
     for (stream, request) in &alone {
-        let is_first = |frame: &Vec<u8>| frame[3] == HEADERS && frame[5..HEAD_BYTES] == stream.to_be_bytes();
+        let is_first =
+            |frame: &Vec<u8>| frame[3] == HEADERS && frame[5..HEAD_BYTES] == stream.to_be_bytes();
         let place = sent
             .iter()
             .position(is_first)
             .expect("a request begins with headers");
-        assert_eq!(sent[place], passed[place], "what h2 accepts is not rewritten");
-        // The request can be missing, because h2 overlooks errors in the rest of a request that it has refused.
+        assert_eq!(
+            sent[place], passed[place],
+            "what h2 accepts is not rewritten"
+        );
+        // The request can be missing, because h2 overlooks errors in the rest of a request that it
+        // has refused.
         assert!(
             helped.get(stream).is_none_or(|same| same == request),
             "the table is intact"
@@ -125,7 +148,8 @@ fn read(sent: &[u8], buffer_bytes: usize) -> Vec<u8> {
         .to_vec()
 }
 
-/// The requests that h2 accepts, by stream. It gets one frame at a time, because an error discards those that are waiting.
+/// The requests that h2 accepts, by stream. It gets one frame at a time, because an error discards
+/// those that are waiting.
 fn requests(frames: &[Vec<u8>]) -> BTreeMap<u32, (Method, Uri, HeaderMap)> {
     let (mut client, server) = tokio::io::duplex(usize::MAX);
     at_once(client.write_all(&[&PREFACE[..], &frame(SETTINGS, 0, 0, &[])].concat()));
@@ -160,7 +184,12 @@ fn split(mut bytes: &[u8]) -> Vec<Vec<u8>> {
     let mut frames = Vec::new();
     while !bytes.is_empty() {
         let length = HEAD_BYTES + u32::from_be_bytes([0, bytes[0], bytes[1], bytes[2]]) as usize;
-        frames.push(bytes.split_off(..length).expect("frames stay complete").to_vec());
+        frames.push(
+            bytes
+                .split_off(..length)
+                .expect("frames stay complete")
+                .to_vec(),
+        );
     }
     frames
 }

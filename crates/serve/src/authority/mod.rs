@@ -1,10 +1,12 @@
 //! Lets HTTP/2 clients send any `:authority`, as gRPC for Go does, and therefore etcd.
 //!
-//! Some of etcd's clients send a URL or a list of addresses. h2 rejects such requests before a service sees them, and has no option
-//! for it. So an invalid authority is replaced on its way to h2. Other data is only looked at, and not copied, unless a read ends
-//! inside the head of a frame or inside a frame with headers.
+//! Some of etcd's clients send a URL or a list of addresses. h2 rejects such requests before a
+//! service sees them, and has no option for it. So an invalid authority is replaced on its way to
+//! h2. Other data is only looked at, and not copied, unless a read ends inside the head of a frame
+//! or inside a frame with headers.
 //!
-//! Header blocks are only skimmed, because decoding and encoding them again would slow down every request.
+//! Header blocks are only skimmed, because decoding and encoding them again would slow down every
+//! request.
 
 mod frames;
 #[cfg(any(test, feature = "fuzzing"))]

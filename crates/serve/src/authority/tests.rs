@@ -71,7 +71,8 @@ impl Spelling {
         if self.has_priority {
             payload.extend([0, 0, 0, 0, 0x81]);
         }
-        // A size of the table, the method, the scheme, and a path that looks like an empty authority.
+        // A size of the table, the method, the scheme, and a path that looks like an empty
+        // authority.
         payload.extend(b"\x3f\xe1\x1f\x83\x86\x44\x02/\x81");
         payload.push(self.kind | u8::from(!self.spells_name));
         if self.spells_name {
@@ -111,13 +112,21 @@ fn authority() -> impl Strategy<Value = Vec<u8>> {
 
 /// Frames of any content, most of them with headers, and bytes that are no frames.
 fn noise() -> impl Strategy<Value = Vec<u8>> {
-    let byte = prop_oneof![any::<u8>(), select(vec![0, 1, 2, 0x41, 0x7f, 0x81, 0x82, 0xff])];
+    let byte = prop_oneof![
+        any::<u8>(),
+        select(vec![0, 1, 2, 0x41, 0x7f, 0x81, 0x82, 0xff])
+    ];
     let kind = select(vec![0, 1, 1, 1, 9]);
     let framed = (kind, any::<u8>(), vec(byte.clone(), 0..40))
         .prop_map(|(kind, flags, payload)| frame(kind, flags, 1, &payload));
-    let coded = (spelling(), vec(any::<u8>(), 0..20))
-        .prop_map(|(spelling, code)| spelling.request(&[&[0x80 | code.len() as u8], &code[..]].concat()));
-    vec(prop_oneof![8 => framed, 4 => coded, 1 => vec(byte, 0..12)], 0..8).prop_map(|parts| parts.concat())
+    let coded = (spelling(), vec(any::<u8>(), 0..20)).prop_map(|(spelling, code)| {
+        spelling.request(&[&[0x80 | code.len() as u8], &code[..]].concat())
+    });
+    vec(
+        prop_oneof![8 => framed, 4 => coded, 1 => vec(byte, 0..12)],
+        0..8,
+    )
+    .prop_map(|parts| parts.concat())
 }
 
 proptest! {
@@ -156,7 +165,8 @@ fn a_frame_that_is_too_large_is_not_held_back() {
     assert_eq!(passed_on(&large[..100], 10, 10), large[..100]);
 }
 
-/// The client refers to every entry that is left in its table, while new authorities evict old ones.
+/// The client refers to every entry that is left in its table, while new authorities evict old
+/// ones.
 #[tokio::test]
 async fn h2_accepts_all_and_finds_them_in_its_table() {
     let mut sent = [&PREFACE[..], &frame(4, 0, 0, &[])].concat();
@@ -190,7 +200,9 @@ async fn h2_accepts_all_and_finds_them_in_its_table() {
     }
     let (mut client, server) = tokio::io::duplex(1 << 20);
     client.write_all(&sent).await.unwrap();
-    let mut server = h2::server::handshake(AnyAuthority::new(server)).await.unwrap();
+    let mut server = h2::server::handshake(AnyAuthority::new(server))
+        .await
+        .unwrap();
     let mut open = Vec::new();
     for expected in expected {
         let (request, response) = server.accept().await.unwrap().unwrap();

@@ -15,8 +15,8 @@ use crate::{
     record,
 };
 
-/// Maximum size of a frame before compression. A larger record gets its own. Each read of a value that is not cached decompresses
-/// a whole frame.
+/// Maximum size of a frame before compression. A larger record gets its own. Each read of a value
+/// that is not cached decompresses a whole frame.
 const FRAME_BYTES_MAX: usize = 4 << 10;
 
 /// Turns records, in order of revision, into blocks.
@@ -31,7 +31,11 @@ pub(crate) struct Builder {
 }
 
 impl Builder {
-    pub(crate) fn new(format: Format, dictionaries: Arc<Dictionaries>, sample_bytes: usize) -> Builder {
+    pub(crate) fn new(
+        format: Format,
+        dictionaries: Arc<Dictionaries>,
+        sample_bytes: usize,
+    ) -> Builder {
         Builder {
             format,
             compressor: Compressor::new(dictionaries, sample_bytes),
@@ -65,11 +69,17 @@ impl Builder {
     pub(crate) fn push_encoded(&mut self, at: Revision, encoded: &[u8]) -> Option<Draft> {
         let crowded = self.entries.len() + encoded.len() > FRAME_BYTES_MAX;
         let full = if crowded { self.end_frame() } else { None };
-        put_entry(*self.first.get_or_insert(at), at, encoded, &mut self.entries);
+        put_entry(
+            *self.first.get_or_insert(at),
+            at,
+            encoded,
+            &mut self.entries,
+        );
         full
     }
 
-    /// Adds a frame that is already compressed, which needs [`Layout::Frames`]. Returns the blocks that are full.
+    /// Adds a frame that is already compressed, which needs [`Layout::Frames`]. Returns the blocks
+    /// that are full.
     pub(crate) fn push_frame(&mut self, frame: Frame) -> impl Iterator<Item = Draft> + use<> {
         [self.end_frame(), self.add(frame, Layout::Frames)]
             .into_iter()

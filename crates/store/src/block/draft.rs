@@ -9,10 +9,11 @@ use crate::{
     compression::{Coding, Compressor, Dictionaries},
 };
 
-/// Maximum size of a block as it is stored, unless it has one frame. Each read of a value that is not cached reads a whole block, and
-/// each removal writes one.
+/// Maximum size of a block as it is stored, unless it has one frame. Each read of a value that is
+/// not cached reads a whole block, and each removal writes one.
 const STORED_BYTES_MAX: usize = 8 << 10;
-/// Maximum size of a block before compression, unless it has one frame. Scans decompress a block at a time.
+/// Maximum size of a block before compression, unless it has one frame. Scans decompress a block at
+/// a time.
 const PLAIN_BYTES_MAX: usize = 64 << 10;
 
 /// The frames of a block.
@@ -34,7 +35,10 @@ impl Draft {
 
     fn bytes(&self) -> (usize, usize) {
         let sum = |of: fn(&Frame) -> usize| self.frames.iter().map(of).sum();
-        (sum(|frame| frame.stored.len()), sum(|frame| frame.plain_bytes))
+        (
+            sum(|frame| frame.stored.len()),
+            sum(|frame| frame.plain_bytes),
+        )
     }
 
     /// Whether it is less than half full.
@@ -64,7 +68,8 @@ impl Draft {
         }
     }
 
-    /// Removes the records of the first revisions in `dropped`, which is sorted, as long as they are in this block. Returns their number.
+    /// Removes the records of the first revisions in `dropped`, which is sorted, as long as they
+    /// are in this block. Returns their number.
     pub(crate) fn remove(
         &mut self,
         dropped: &[Revision],
@@ -79,13 +84,15 @@ impl Draft {
             } else if frame.is_single {
                 rest = &rest[1..];
             } else {
-                self.frames.extend(self.without(frame, &mut rest, compressor)?);
+                self.frames
+                    .extend(self.without(frame, &mut rest, compressor)?);
             }
         }
         Ok(dropped.len() - rest.len())
     }
 
-    /// What is left of a frame without the records at the front of `dropped`, which are taken from it.
+    /// What is left of a frame without the records at the front of `dropped`, which are taken from
+    /// it.
     fn without(
         &self,
         frame: Frame,
@@ -115,7 +122,9 @@ impl Draft {
     pub(crate) fn seal(&self) -> (Bytes, Bytes) {
         let key = Key::Block(self.first).to_bytes();
         let value = match (self.layout, &self.frames[..]) {
-            (Layout::Plain, [frame]) if frame.coding == Coding::Plain && frame.first == self.first => {
+            (Layout::Plain, [frame])
+                if frame.coding == Coding::Plain && frame.first == self.first =>
+            {
                 codec::seal(&key, &frame.stored)
             }
             (Layout::Plain, _) => unreachable!("a block of format 3 is one plain frame"),

@@ -20,7 +20,8 @@ use crate::{
 pub(crate) struct Frame {
     /// No record is before it, and no record of the previous frame is at or after it.
     pub(crate) first: Revision,
-    /// Set only if the one record is that at `first`. A sweep then need not decompress the frame to remove it.
+    /// Set only if the one record is that at `first`. A sweep then need not decompress the frame to
+    /// remove it.
     pub(super) is_single: bool,
     pub(crate) coding: Coding,
     pub(super) plain_bytes: usize,
@@ -59,7 +60,8 @@ impl<'a> FrameView<'a> {
             first,
             is_single: kind & 1 == 1,
             coding: Coding::from_number(kind >> 1)?,
-            plain_bytes: u32::try_from(plain_bytes).map_err(|_| Damage("a frame beyond 4 GiB"))? as usize,
+            plain_bytes: u32::try_from(plain_bytes).map_err(|_| Damage("a frame beyond 4 GiB"))?
+                as usize,
             stored: take_bytes(input, length)?,
         })
     }
@@ -78,9 +80,14 @@ impl<'a> FrameView<'a> {
 
 impl Frame {
     /// A frame of entries; without a compressor, one that format 3 can hold.
-    pub(super) fn new(first: Revision, entries: &[u8], compressor: Option<&mut Compressor>) -> Frame {
+    pub(super) fn new(
+        first: Revision,
+        entries: &[u8],
+        compressor: Option<&mut Compressor>,
+    ) -> Frame {
         let mut rest = entries;
-        let is_single = take_entry(first, &mut rest).is_ok_and(|(at, _)| at == first && rest.is_empty());
+        let is_single =
+            take_entry(first, &mut rest).is_ok_and(|(at, _)| at == first && rest.is_empty());
         let (coding, stored) = match compressor {
             Some(compressor) => compressor.compress_records(entries),
             None => (Coding::Plain, Bytes::copy_from_slice(entries)),
@@ -97,7 +104,10 @@ impl Frame {
     /// Appends the frame to the payload of the block at `block`.
     pub(super) fn put(&self, block: Revision, payload: &mut Vec<u8>) {
         put_revision(block, self.first, payload);
-        put_varint(payload, self.coding.to_number() << 1 | u64::from(self.is_single));
+        put_varint(
+            payload,
+            self.coding.to_number() << 1 | u64::from(self.is_single),
+        );
         put_varint(payload, self.plain_bytes as u64);
         put_varint(payload, self.stored.len() as u64);
         payload.extend_from_slice(&self.stored);
@@ -157,7 +167,10 @@ pub(super) fn put_entry(first: Revision, at: Revision, encoded: &[u8], entries: 
     entries.extend_from_slice(encoded);
 }
 
-pub(super) fn take_entry<'a>(first: Revision, input: &mut &'a [u8]) -> Result<(Revision, &'a [u8]), Damage> {
+pub(super) fn take_entry<'a>(
+    first: Revision,
+    input: &mut &'a [u8],
+) -> Result<(Revision, &'a [u8]), Damage> {
     let at = take_revision(first, input)?;
     let length = take_varint(input)?;
     Ok((at, take_bytes(input, length)?))

@@ -29,7 +29,8 @@ type Records = Vec<(Revision, Vec<u8>)>;
 pub fn block(input: &[u8]) {
     let key = Key::Block(FIRST).to_bytes();
     let payload = input.get(codec::ENVELOPE_BYTES..).unwrap_or_default();
-    let sealed = [Layout::Plain, Layout::Frames].map(|layout| codec::seal_as(layout, &key, payload));
+    let sealed =
+        [Layout::Plain, Layout::Frames].map(|layout| codec::seal_as(layout, &key, payload));
     let unchanged = Bytes::copy_from_slice(input);
     assert_eq!(
         Block::decode(&key, &unchanged).is_ok(),
@@ -52,7 +53,8 @@ pub fn block(input: &[u8]) {
     }
 }
 
-/// A block of format 3, and blocks with frames that are plain, compressed, and compressed with a dictionary.
+/// A block of format 3, and blocks with frames that are plain, compressed, and compressed with a
+/// dictionary.
 pub fn block_seeds() -> Vec<Vec<u8>> {
     let seed = |is_current, dictionaries, value: &[u8]| {
         let mut builder = Builder::new(Format::new(is_current), dictionaries, usize::MAX);
@@ -103,8 +105,12 @@ fn scan(block: &Block, dictionaries: &Dictionaries) -> Result<Records, Damage> {
     let mut last = Revision::default();
     let unpacked = block.verify(&mut last, dictionaries)?;
     assert_eq!(unpacked.bytes(), block.plain_bytes());
-    let records = unpacked.records().map(|entry| entry.expect("it was verified"));
-    let records: Records = records.map(|(at, encoded)| (at, encoded.to_vec())).collect();
+    let records = unpacked
+        .records()
+        .map(|entry| entry.expect("it was verified"));
+    let records: Records = records
+        .map(|(at, encoded)| (at, encoded.to_vec()))
+        .collect();
     assert!(records.is_sorted_by(|one, next| one.0 < next.0));
     assert_eq!(records.last().map(|(at, _)| *at), Some(last));
     Ok(records)
@@ -114,7 +120,10 @@ fn check_search(block: &Block, records: &Records, dictionaries: &Dictionaries) {
     for (at, encoded) in records {
         let expected = RecordView::decode(encoded).map(|record| record.to_key_value(*at));
         assert_eq!(block.value(*at, dictionaries), expected);
-        assert_eq!(block.values(&[*at], dictionaries), expected.map(Vec::from_iter));
+        assert_eq!(
+            block.values(&[*at], dictionaries),
+            expected.map(Vec::from_iter)
+        );
         let neighbour = Revision {
             sub: at.sub ^ 1,
             ..*at
@@ -125,10 +134,14 @@ fn check_search(block: &Block, records: &Records, dictionaries: &Dictionaries) {
     }
 }
 
-/// In either format, a sweep removes just what it is told to, and new blocks have just what they were given.
+/// In either format, a sweep removes just what it is told to, and new blocks have just what they
+/// were given.
 fn check_rewriting(block: &Block, records: &Records, dictionaries: &Arc<Dictionaries>) {
     let read = |drafts: &[Draft]| -> Records {
-        let pairs = drafts.iter().filter(|draft| !draft.is_empty()).map(Draft::seal);
+        let pairs = drafts
+            .iter()
+            .filter(|draft| !draft.is_empty())
+            .map(Draft::seal);
         let scans = pairs.map(|(key, value)| scan(&Block::decode(&key, &value)?, dictionaries));
         scans
             .flat_map(|records| records.expect("what was written can be read"))
@@ -139,7 +152,10 @@ fn check_rewriting(block: &Block, records: &Records, dictionaries: &Arc<Dictiona
     for is_current in [false, true] {
         let mut builder = Builder::new(Format::new(is_current), dictionaries.clone(), usize::MAX);
         let mut draft = block.to_draft(builder.layout()).expect("it was verified");
-        assert_eq!(draft.remove(&dropped, &mut builder.compressor), Ok(dropped.len()));
+        assert_eq!(
+            draft.remove(&dropped, &mut builder.compressor),
+            Ok(dropped.len())
+        );
         assert_eq!(read(&[draft]), kept);
 
         let full = records

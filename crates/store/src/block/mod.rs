@@ -1,11 +1,13 @@
 //! Blocks: neighbouring records stored under one engine key.
 //!
-//! In sled a key costs about 20 µs, and its bytes cost little. So records that are written together share a block, whose key is the revision
-//! of the first one. The record of a revision, if it exists, is in the last block at or before that revision. A sweep removes records
-//! from a block without changing its key, and adds what is left of a small block to the previous one.
+//! In sled a key costs about 20 µs, and its bytes cost little. So records that are written together
+//! share a block, whose key is the revision of the first one. The record of a revision, if it
+//! exists, is in the last block at or before that revision. A sweep removes records from a block
+//! without changing its key, and adds what is left of a small block to the previous one.
 //!
-//! A block consists of frames, which are compressed separately, so that reading a value decompresses little else. In format 3, a block is the
-//! plain entries of one frame. Both kinds can be in one store.
+//! A block consists of frames, which are compressed separately, so that reading a value
+//! decompresses little else. In format 3, a block is the plain entries of one frame. Both kinds can
+//! be in one store.
 
 mod builder;
 mod draft;
@@ -64,7 +66,10 @@ impl Block {
     }
 
     /// The last block up to a bound.
-    pub(crate) fn last(engine: &dyn Engine, to: Bound<Revision>) -> Result<Option<Block>, StoreFault> {
+    pub(crate) fn last(
+        engine: &dyn Engine,
+        to: Bound<Revision>,
+    ) -> Result<Option<Block>, StoreFault> {
         let from = Key::block_bytes(Revision::default());
         let to = to.map(Key::block_bytes);
         match engine.last((Bound::Included(&from), to.as_ref().map(|key| &key[..])))? {
@@ -133,14 +138,18 @@ impl Block {
         Ok(None)
     }
 
-    /// The puts at the first of these ascending revisions, as far as one frame has them without a gap.
+    /// The puts at the first of these ascending revisions, as far as one frame has them without a
+    /// gap.
     pub(crate) fn values(
         &self,
         wanted: &[Revision],
         dictionaries: &Dictionaries,
     ) -> Result<Vec<KeyValue>, Damage> {
         let mut found = Vec::new();
-        let frame = wanted.first().map(|first| self.frame_of(*first)).transpose()?;
+        let frame = wanted
+            .first()
+            .map(|first| self.frame_of(*first))
+            .transpose()?;
         let Some(frame) = frame.flatten() else {
             return Ok(found);
         };
@@ -155,24 +164,33 @@ impl Block {
 
     /// All its records.
     pub(crate) fn unpack(&self, dictionaries: &Dictionaries) -> Result<Unpacked, Damage> {
-        let entries = |frame: Result<FrameView<'_>, _>| frame?.within(&self.payload).decompress(dictionaries);
-        self.frames().map(entries).collect::<Result<_, _>>().map(Unpacked)
+        let entries =
+            |frame: Result<FrameView<'_>, _>| frame?.within(&self.payload).decompress(dictionaries);
+        self.frames()
+            .map(entries)
+            .collect::<Result<_, _>>()
+            .map(Unpacked)
     }
 
-    /// Like [`Block::unpack`], if every record is after `last` and where a search would look for it. Advances `last`.
+    /// Like [`Block::unpack`], if every record is after `last` and where a search would look for
+    /// it. Advances `last`.
     pub(crate) fn verify(
         &self,
         last: &mut Revision,
         dictionaries: &Dictionaries,
     ) -> Result<Unpacked, Damage> {
         if self.first <= *last {
-            return Err(Damage("a block that starts before the end of the previous one"));
+            return Err(Damage(
+                "a block that starts before the end of the previous one",
+            ));
         }
         let unpacked = self.unpack(dictionaries)?;
         for (frame, entries) in self.frames().zip(&unpacked.0) {
             let frame = frame?.within(&self.payload);
             if frame.first <= *last {
-                return Err(Damage("a frame that starts before the end of the previous one"));
+                return Err(Damage(
+                    "a frame that starts before the end of the previous one",
+                ));
             }
             let count = entries.iter().try_fold(0, |count, entry| {
                 let (at, _) = entry?;
@@ -212,7 +230,11 @@ pub(crate) struct Unpacked(Vec<Entries>);
 
 impl Unpacked {
     /// Reads a pair of the engine.
-    pub(crate) fn of(key: &[u8], value: &Bytes, dictionaries: &Dictionaries) -> Result<Unpacked, Damage> {
+    pub(crate) fn of(
+        key: &[u8],
+        value: &Bytes,
+        dictionaries: &Dictionaries,
+    ) -> Result<Unpacked, Damage> {
         Block::decode(key, value)?.unpack(dictionaries)
     }
 

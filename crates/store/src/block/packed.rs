@@ -1,5 +1,5 @@
-//! Blocks in a packed snapshot. Compressed frames travel as they are stored, so neither side compresses them again, and the network
-//! carries a fraction of the bytes.
+//! Blocks in a packed snapshot. Compressed frames travel as they are stored, so neither side
+//! compresses them again, and the network carries a fraction of the bytes.
 //!
 //! ```text
 //! item = 0, main varint, sub varint, length varint, record
@@ -34,12 +34,15 @@ pub(crate) enum Item<'a> {
 /// The items of a chunk. Ends at the first error.
 pub(crate) fn items<'a>(payload: &'a Bytes) -> impl Iterator<Item = Result<Item<'a>, Damage>> {
     take_all(payload, |rest: &mut &'a [u8]| match take_bytes(rest, 1)? {
-        [RECORD] => take_entry(Revision::default(), rest).map(|(at, encoded)| Item::Record(at, encoded)),
+        [RECORD] => {
+            take_entry(Revision::default(), rest).map(|(at, encoded)| Item::Record(at, encoded))
+        }
         [DICTIONARY] => {
             let length = take_varint(rest)?;
             take_bytes(rest, length).map(Item::Dictionary)
         }
-        [FRAME] => FrameView::take(Revision::default(), rest).map(|frame| Item::Frame(frame.within(payload))),
+        [FRAME] => FrameView::take(Revision::default(), rest)
+            .map(|frame| Item::Frame(frame.within(payload))),
         _ => Err(Damage("an item of an unknown kind")),
     })
 }
@@ -52,7 +55,8 @@ pub(crate) struct Packer {
 }
 
 impl Packer {
-    /// Appends the items of a block, and returns their number. With `through`, later revisions are left out.
+    /// Appends the items of a block, and returns their number. With `through`, later revisions are
+    /// left out.
     pub(crate) fn put_block(
         &mut self,
         block: &Block,
@@ -63,7 +67,8 @@ impl Packer {
         let mut count = 0;
         for frame in block.frames() {
             let mut frame = frame?.within(&block.payload);
-            // The receiver may be able to compress what is plain here, such as the values of format 3.
+            // The receiver may be able to compress what is plain here, such as the values of
+            // format 3.
             if through.is_some() || frame.coding == Coding::Plain {
                 for entry in frame.decompress(dictionaries)?.iter() {
                     let (at, encoded) = entry?;

@@ -24,9 +24,12 @@ impl Block {
         Ok(())
     }
 
-    /// The block without the retiring dictionaries; `None` if it uses none. It keeps its key and all its records, even if it grows, so
-    /// that no scan misses one.
-    pub(crate) fn recompressed(&self, compressor: &mut Compressor) -> Result<Option<Draft>, Damage> {
+    /// The block without the retiring dictionaries; `None` if it uses none. It keeps its key and
+    /// all its records, even if it grows, so that no scan misses one.
+    pub(crate) fn recompressed(
+        &self,
+        compressor: &mut Compressor,
+    ) -> Result<Option<Draft>, Damage> {
         let mut draft = self.to_draft(self.layout)?;
         let mut has_changed = false;
         for frame in &mut draft.frames {

@@ -55,7 +55,10 @@ fn records_of(blocks: &[Block]) -> Vec<(Revision, Record)> {
 }
 
 fn counts(blocks: &[Block]) -> Vec<usize> {
-    blocks.chunks(1).map(|block| records_of(block).len()).collect()
+    blocks
+        .chunks(1)
+        .map(|block| records_of(block).len())
+        .collect()
 }
 
 fn history() -> impl Strategy<Value = Vec<(Revision, Record)>> {
@@ -119,7 +122,10 @@ fn records_share_blocks_up_to_the_bounds() {
             .zip(0..)
             .map(|(bytes, sub)| put(30, sub, vec![b'v'; bytes])),
     );
-    assert_eq!(counts(&blocks(&mut builder(false), &records)), [18, 10, 1, 2]);
+    assert_eq!(
+        counts(&blocks(&mut builder(false), &records)),
+        [18, 10, 1, 2]
+    );
     assert_eq!(counts(&blocks(&mut builder(true), &records)), [31]);
     let large: Vec<_> = (2..9).map(|main| put(main, 0, vec![0; 20_000])).collect();
     assert_eq!(

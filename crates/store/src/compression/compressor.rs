@@ -30,7 +30,8 @@ pub(crate) struct Compressor {
     /// The dictionaries that no new frame may use.
     retiring: BTreeSet<u32>,
     training: Training,
-    /// Inputs in a row that did not shrink, and how many to skip because of that. Encrypted values thus cost almost nothing.
+    /// Inputs in a row that did not shrink, and how many to skip because of that. Encrypted values
+    /// thus cost almost nothing.
     failures: u32,
     skipping: u32,
     output: Vec<u8>,
@@ -80,7 +81,8 @@ impl Compressor {
     pub(crate) fn compress_records(&mut self, plain: &[u8]) -> (Coding, Bytes) {
         if plain.len() >= INPUT_BYTES_MIN {
             let compressed = self.compress_or_skip(plain);
-            // A small input that does not shrink alone may do so with a dictionary. For a large one, training would be wasted.
+            // A small input that does not shrink alone may do so with a dictionary. For a large
+            // one, training would be wasted.
             if compressed.is_some() || plain.len() <= DICTIONARY_BYTES_MAX {
                 self.training.note(plain);
             }
@@ -108,7 +110,8 @@ impl Compressor {
         compressed
     }
 
-    /// Like [`Compressor::compress_records`], for records that have shrunk before. They are never skipped.
+    /// Like [`Compressor::compress_records`], for records that have shrunk before. They are never
+    /// skipped.
     pub(crate) fn recompress_records(&mut self, plain: &[u8]) -> (Coding, Bytes) {
         self.training.note(plain);
         self.try_compress(plain, true)
@@ -131,7 +134,8 @@ impl Compressor {
         let (coding, length) = match self.newest.as_ref().filter(|_| with_dictionary) {
             Some((number, newest)) => (
                 Coding::Dictionary(*number),
-                self.context.compress_using_cdict(&mut self.output, plain, newest),
+                self.context
+                    .compress_using_cdict(&mut self.output, plain, newest),
             ),
             None => (
                 Coding::Zstd,
@@ -142,7 +146,8 @@ impl Compressor {
         is_worth_it.then(|| (coding, Bytes::copy_from_slice(&self.output)))
     }
 
-    /// Now and then learns a dictionary, which takes about a tenth of a second, and uses it if it is better than the last one.
+    /// Now and then learns a dictionary, which takes about a tenth of a second, and uses it if it
+    /// is better than the last one.
     pub(crate) fn learn(&mut self, engine: &dyn Engine) -> Result<(), StoreFault> {
         let newest = self.newest.as_ref().map(|(_, newest)| newest);
         if let Some(dictionary) = self.training.train(&mut self.context, newest) {
@@ -153,7 +158,11 @@ impl Compressor {
     }
 
     /// Makes a dictionary the newest of this store, and returns its number here.
-    pub(crate) fn adopt(&mut self, engine: &dyn Engine, dictionary: &Bytes) -> Result<u32, StoreFault> {
+    pub(crate) fn adopt(
+        &mut self,
+        engine: &dyn Engine,
+        dictionary: &Bytes,
+    ) -> Result<u32, StoreFault> {
         let number = self
             .dictionaries
             .store(engine, dictionary, self.staying().pop_last())?;
@@ -182,8 +191,13 @@ impl Compressor {
         matches!(coding, Coding::Dictionary(number) if self.retiring.contains(&number))
     }
 
-    /// Removes the retiring dictionaries, atomically with `batch`. All their frames must have been recompressed.
-    pub(crate) fn finish_retiring(&mut self, engine: &dyn Engine, batch: Batch) -> Result<(), StoreFault> {
+    /// Removes the retiring dictionaries, atomically with `batch`. All their frames must have been
+    /// recompressed.
+    pub(crate) fn finish_retiring(
+        &mut self,
+        engine: &dyn Engine,
+        batch: Batch,
+    ) -> Result<(), StoreFault> {
         self.dictionaries.retire(engine, &self.retiring, batch)?;
         self.retiring.clear();
         Ok(())
@@ -200,7 +214,10 @@ mod tests {
     fn noise(seed: u64, bytes: usize) -> Vec<u8> {
         let mut noise = vec![0; bytes];
         let mut hasher = blake3::Hasher::new();
-        hasher.update(&seed.to_le_bytes()).finalize_xof().fill(&mut noise);
+        hasher
+            .update(&seed.to_le_bytes())
+            .finalize_xof()
+            .fill(&mut noise);
         noise
     }
 
@@ -214,7 +231,11 @@ mod tests {
         .concat()
     }
 
-    fn feed(compressor: &mut Compressor, engine: &MemEngine, inputs: impl Iterator<Item = Vec<u8>>) {
+    fn feed(
+        compressor: &mut Compressor,
+        engine: &MemEngine,
+        inputs: impl Iterator<Item = Vec<u8>>,
+    ) {
         for input in inputs {
             compressor.compress_records(&input);
             compressor.learn(engine).unwrap();
@@ -242,7 +263,9 @@ mod tests {
         assert_eq!(dictionaries.numbers().len(), 2, "one for each kind");
         for (coding, bytes, plain) in &stored {
             assert_eq!(
-                dictionaries.decompress(*coding, bytes, plain.len()).unwrap(),
+                dictionaries
+                    .decompress(*coding, bytes, plain.len())
+                    .unwrap(),
                 plain
             );
         }
@@ -262,11 +285,23 @@ mod tests {
         let theirs = MemEngine::default();
         let engine = MemEngine::default();
         let mut source = Compressor::new(Arc::default(), SAMPLE_BYTES);
-        feed(&mut source, &theirs, (0..100).map(|number| object(2, number)));
+        feed(
+            &mut source,
+            &theirs,
+            (0..100).map(|number| object(2, number)),
+        );
         let mut compressor = Compressor::new(Arc::default(), SAMPLE_BYTES);
-        feed(&mut compressor, &engine, (0..58).map(|number| object(1, number)));
+        feed(
+            &mut compressor,
+            &engine,
+            (0..58).map(|number| object(1, number)),
+        );
         let adopted = compressor.adopt(&engine, &source.dictionaries.get(0).unwrap());
-        feed(&mut compressor, &engine, (0..10).map(|number| object(2, number)));
+        feed(
+            &mut compressor,
+            &engine,
+            (0..10).map(|number| object(2, number)),
+        );
         assert_eq!(
             (adopted.unwrap(), compressor.dictionaries.numbers().len()),
             (0, 1)
@@ -297,7 +332,11 @@ mod tests {
     fn noise_is_rarely_tried_and_text_after_it_is_compressed_again() {
         let engine = MemEngine::default();
         let mut compressor = Compressor::new(Arc::default(), SAMPLE_BYTES);
-        feed(&mut compressor, &engine, (0..2_000).map(|seed| noise(seed, 500)));
+        feed(
+            &mut compressor,
+            &engine,
+            (0..2_000).map(|seed| noise(seed, 500)),
+        );
         assert!(compressor.failures < 30, "{} attempts", compressor.failures);
         assert_eq!(compressor.dictionaries.numbers().len(), 0);
         let text = [b'a'; 500];

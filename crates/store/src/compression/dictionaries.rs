@@ -1,7 +1,8 @@
 //! The dictionaries of a store, and decompression.
 //!
-//! Release 0.1.2 needs a dictionary for every number up to the highest, and compresses with that one. So a retired dictionary leaves a
-//! placeholder until its number is used again, and the highest number is never a placeholder: no frame may depend on one.
+//! Release 0.1.2 needs a dictionary for every number up to the highest, and compresses with that
+//! one. So a retired dictionary leaves a placeholder until its number is used again, and the
+//! highest number is never a placeholder: no frame may depend on one.
 
 use std::{
     cell::RefCell,
@@ -22,8 +23,9 @@ use crate::{
 
 /// zstd accepts any text as a dictionary.
 const PLACEHOLDER: &[u8] = b"a retired dictionary";
-/// A reader may have fetched a block just before it was recompressed, so dictionaries stay in memory for this many retirements.
-/// Each takes a compaction and several syncs. A reader that slept through them all would get an error, not a wrong value.
+/// A reader may have fetched a block just before it was recompressed, so dictionaries stay in
+/// memory for this many retirements. Each takes a compaction and several syncs. A reader that slept
+/// through them all would get an error, not a wrong value.
 const RETIREMENTS_KEPT: usize = 8;
 const MISSING: Damage = Damage("a dictionary is missing");
 
@@ -121,13 +123,15 @@ impl Known {
             _ => None,
         };
         let retired = self.retired.iter().flatten();
-        let earlier = retired.filter_map(move |(had, prepared)| (*had == number).then_some(prepared));
+        let earlier =
+            retired.filter_map(move |(had, prepared)| (*had == number).then_some(prepared));
         current.into_iter().chain(earlier)
     }
 }
 
 impl Dictionaries {
-    /// Reads an engine's dictionaries without writing. A lost dictionary makes only its own frames unreadable.
+    /// Reads an engine's dictionaries without writing. A lost dictionary makes only its own frames
+    /// unreadable.
     pub(crate) fn load(engine: &dyn Engine) -> Result<Dictionaries, StoreFault> {
         let slots = (0..replicas::count(engine)?).map(|number| Slot::read(engine, number));
         let mut dictionaries = Dictionaries::default();
@@ -135,7 +139,8 @@ impl Dictionaries {
         Ok(dictionaries)
     }
 
-    /// Rewrites damaged or missing replicas, except those of a dictionary that is still lost. Must run on the writer's thread.
+    /// Rewrites damaged or missing replicas, except those of a dictionary that is still lost. Must
+    /// run on the writer's thread.
     pub(crate) fn repair(&self, engine: &dyn Engine, batch: &mut Batch) -> Result<(), StoreFault> {
         // The read error may have been transient.
         for number in self.numbers_where(|slot| matches!(slot, Slot::Lost)) {
@@ -196,8 +201,8 @@ impl Dictionaries {
         Ok(())
     }
 
-    /// Adds a dictionary under the first free number that follows `after`, and returns that number. It is written to the engine
-    /// first, so no crash keeps a block without it.
+    /// Adds a dictionary under the first free number that follows `after`, and returns that number.
+    /// It is written to the engine first, so no crash keeps a block without it.
     pub(super) fn store(
         &self,
         engine: &dyn Engine,
@@ -228,7 +233,9 @@ impl Dictionaries {
         numbers: &BTreeSet<u32>,
         mut batch: Batch,
     ) -> Result<(), StoreFault> {
-        let end = (&self.numbers() - numbers).last().map_or(0, |last| last + 1);
+        let end = (&self.numbers() - numbers)
+            .last()
+            .map_or(0, |last| last + 1);
         for &number in numbers.range(..end) {
             replicas::put(engine, number, PLACEHOLDER, &mut batch)?;
         }
@@ -239,7 +246,8 @@ impl Dictionaries {
         let mut known = self.known.write();
         let mut retired = Vec::new();
         for &number in numbers {
-            if let Slot::Used(_, prepared) = std::mem::replace(&mut known.slots[number as usize], Slot::Free)
+            if let Slot::Used(_, prepared) =
+                std::mem::replace(&mut known.slots[number as usize], Slot::Free)
             {
                 retired.push((number, prepared));
             }
@@ -252,7 +260,8 @@ impl Dictionaries {
         Ok(())
     }
 
-    /// The original of stored bytes, which had the given length. zstd notices if it is given the wrong dictionary.
+    /// The original of stored bytes, which had the given length. zstd notices if it is given the
+    /// wrong dictionary.
     pub(crate) fn decompress(
         &self,
         coding: Coding,
@@ -261,7 +270,9 @@ impl Dictionaries {
     ) -> Result<Bytes, Damage> {
         match coding {
             Coding::Plain => Ok(stored.clone()),
-            _ if plain_bytes > INPUT_BYTES_MAX => Err(Damage("compressed data of an impossible size")),
+            _ if plain_bytes > INPUT_BYTES_MAX => {
+                Err(Damage("compressed data of an impossible size"))
+            }
             Coding::Zstd => decompress_with(None, stored, plain_bytes),
             Coding::Dictionary(number) => {
                 let mut result = Err(MISSING);

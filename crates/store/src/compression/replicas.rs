@@ -1,7 +1,8 @@
-//! Stores each dictionary twice. With a single replica, one flipped bit would lose every value compressed with the dictionary.
+//! Stores each dictionary twice. With a single replica, one flipped bit would lose every value
+//! compressed with the dictionary.
 //!
-//! The first replica is one value in a value file. The second is that value and its checksum, split into pieces small enough for
-//! the engine to store them inline, in its index and its manifest.
+//! The first replica is one value in a value file. The second is that value and its checksum, split
+//! into pieces small enough for the engine to store them inline, in its index and its manifest.
 
 use std::ops::{Bound, RangeInclusive};
 
@@ -14,10 +15,12 @@ use crate::{
 };
 
 const PIECE_BYTES: usize = 256 - ENVELOPE_BYTES;
-/// Upper bound on dictionary numbers, far above real use. Keeps a damaged key from causing a large allocation.
+/// Upper bound on dictionary numbers, far above real use. Keeps a damaged key from causing a large
+/// allocation.
 const COUNT_MAX: u32 = 1 << 16;
 
-/// The engine keys and values of both replicas. A dictionary that fits into one piece needs only the first.
+/// The engine keys and values of both replicas. A dictionary that fits into one piece needs only
+/// the first.
 fn pairs(number: u32, dictionary: &[u8]) -> Vec<(Bytes, Bytes)> {
     let key = Key::Dictionary(number).to_bytes();
     let sealed = codec::seal(&key, dictionary);
@@ -40,7 +43,10 @@ pub(super) fn put(
 ) -> Result<(), StoreFault> {
     let pairs = pairs(number, dictionary);
     for key in keys(engine, pieces(number..=number))? {
-        if pairs.binary_search_by(|(wanted, _)| wanted.cmp(&key)).is_err() {
+        if pairs
+            .binary_search_by(|(wanted, _)| wanted.cmp(&key))
+            .is_err()
+        {
             batch.delete(key);
         }
     }
@@ -53,7 +59,11 @@ pub(super) fn put(
 }
 
 /// Removes both replicas.
-pub(super) fn delete(engine: &dyn Engine, number: u32, batch: &mut Batch) -> Result<(), StoreFault> {
+pub(super) fn delete(
+    engine: &dyn Engine,
+    number: u32,
+    batch: &mut Batch,
+) -> Result<(), StoreFault> {
     batch.delete(Key::Dictionary(number).to_bytes());
     for key in keys(engine, pieces(number..=number))? {
         batch.delete(key);
@@ -70,7 +80,9 @@ pub(super) fn count(engine: &dyn Engine) -> Result<u32, StoreFault> {
     ] {
         for key in keys(engine, range)? {
             match Key::from_bytes(&key)? {
-                Key::Dictionary(number) | Key::DictionaryPiece { number, .. } if number < COUNT_MAX => {
+                Key::Dictionary(number) | Key::DictionaryPiece { number, .. }
+                    if number < COUNT_MAX =>
+                {
                     count = count.max(number + 1);
                 }
                 _ => return Err(Damage("an invalid key of a dictionary").into()),
@@ -118,8 +130,11 @@ fn keys(engine: &dyn Engine, range: RangeInclusive<Key<'_>>) -> Result<Vec<Bytes
     let from = range.start().to_bytes();
     let to = range.end().to_bytes();
     let mut keys = Vec::new();
-    engine.lengths((Bound::Included(&from), Bound::Included(&to)), &mut |key, _| {
-        keys.push(Bytes::copy_from_slice(key));
-    })?;
+    engine.lengths(
+        (Bound::Included(&from), Bound::Included(&to)),
+        &mut |key, _| {
+            keys.push(Bytes::copy_from_slice(key));
+        },
+    )?;
     Ok(keys)
 }

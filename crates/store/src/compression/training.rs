@@ -1,8 +1,9 @@
 //! When to learn a dictionary, from what, and whether it is an improvement.
 //!
-//! Everything is measured in bytes written, not in time, so a quiet store does nothing. Failed attempts become rare. So do
-//! successful ones, because a dictionary stays until it is retired: with n of them in use, n² times the size of a sample has to be
-//! written, which allows about 150 dictionaries for a terabyte.
+//! Everything is measured in bytes written, not in time, so a quiet store does nothing. Failed
+//! attempts become rare. So do successful ones, because a dictionary stays until it is retired:
+//! with n of them in use, n² times the size of a sample has to be written, which allows about 150
+//! dictionaries for a terabyte.
 
 use bytes::Bytes;
 use zstd::zstd_safe::{CCtx, CDict, compress_bound, train_from_buffer};
@@ -59,7 +60,9 @@ impl Training {
     }
 
     fn wait(&mut self, backoff: u64) {
-        self.backoff = backoff.min(BACKOFF_MAX).max(u64::from(self.dictionaries).pow(2));
+        self.backoff = backoff
+            .min(BACKOFF_MAX)
+            .max(u64::from(self.dictionaries).pow(2));
         self.wait_bytes = self.backoff.saturating_mul(self.sample_bytes as u64);
     }
 
@@ -82,7 +85,11 @@ impl Training {
     }
 
     /// [`Sample::train`], if a sample is complete.
-    pub(super) fn train(&mut self, context: &mut CCtx<'_>, newest: Option<&CDict<'_>>) -> Option<Bytes> {
+    pub(super) fn train(
+        &mut self,
+        context: &mut CCtx<'_>,
+        newest: Option<&CDict<'_>>,
+    ) -> Option<Bytes> {
         if !self.is_ready() {
             return None;
         }
@@ -97,7 +104,8 @@ impl Sample {
     }
 
     pub(crate) fn add(&mut self, input: &[u8]) {
-        let is_trial = (self.lessons.lengths.len() + self.trials.lengths.len()).is_multiple_of(TRIAL_ONE_IN);
+        let is_trial =
+            (self.lessons.lengths.len() + self.trials.lengths.len()).is_multiple_of(TRIAL_ONE_IN);
         let inputs = if is_trial {
             &mut self.trials
         } else {
@@ -109,15 +117,21 @@ impl Sample {
     }
 
     /// A dictionary that saves at least a tenth more than the `newest`, if the sample yields one.
-    pub(super) fn train(&self, context: &mut CCtx<'_>, newest: Option<&CDict<'_>>) -> Option<Bytes> {
+    pub(super) fn train(
+        &self,
+        context: &mut CCtx<'_>,
+        newest: Option<&CDict<'_>>,
+    ) -> Option<Bytes> {
         let Sample { lessons, trials } = self;
-        // Much cheaper than training: if the inputs share little even when compressed together, no dictionary can help.
+        // Much cheaper than training: if the inputs share little even when compressed together, no
+        // dictionary can help.
         let before = trials.compressed_bytes(context, newest);
         let together = compressed_bytes(context, &trials.bytes, None);
         if newest.is_none() && together > before - before / 4 {
             return None;
         }
-        let mut dictionary = Vec::with_capacity(DICTIONARY_BYTES_MAX.min(self.bytes() / DICTIONARY_PART));
+        let mut dictionary =
+            Vec::with_capacity(DICTIONARY_BYTES_MAX.min(self.bytes() / DICTIONARY_PART));
         train_from_buffer(&mut dictionary, &lessons.bytes, &lessons.lengths).ok()?;
         set_id(&mut dictionary);
         let prepared = CDict::try_create(&dictionary, LEVEL)?;
@@ -128,8 +142,9 @@ impl Sample {
     }
 }
 
-/// A frame names the ID of its dictionary, which tells apart those that have had the same number. The ID that zstd chooses does not
-/// depend on the entropy tables, and similar samples can yield dictionaries that differ in nothing else.
+/// A frame names the ID of its dictionary, which tells apart those that have had the same number.
+/// The ID that zstd chooses does not depend on the entropy tables, and similar samples can yield
+/// dictionaries that differ in nothing else.
 fn set_id(dictionary: &mut [u8]) {
     // The format reserves the IDs below 2¹⁵ and from 2³¹.
     let id = crc32c::crc32c(dictionary) >> 2 | 1 << 30;
@@ -140,7 +155,10 @@ impl Inputs {
     /// The total size in bytes if each input is compressed separately.
     fn compressed_bytes(&self, context: &mut CCtx<'_>, dictionary: Option<&CDict<'_>>) -> usize {
         let mut rest = &self.bytes[..];
-        let inputs = self.lengths.iter().filter_map(|&length| rest.split_off(..length));
+        let inputs = self
+            .lengths
+            .iter()
+            .filter_map(|&length| rest.split_off(..length));
         inputs
             .map(|input| compressed_bytes(context, input, dictionary))
             .sum()

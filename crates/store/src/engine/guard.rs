@@ -1,9 +1,10 @@
 //! Turns sled's errors and panics into [`EngineError`]s.
 //!
-//! sled 0.34 panics on damaged data, both when it opens and when it loads a page later. A single flipped bit
-//! would then end the whole process, although the store can be rebuilt from the log or a peer. So every call
-//! into sled runs under `catch_unwind`. After a panic sled's memory may be inconsistent. The first panic
-//! therefore stops the engine for good: no later call reaches sled, which makes it safe to continue.
+//! sled 0.34 panics on damaged data, both when it opens and when it loads a page later. A single
+//! flipped bit would then end the whole process, although the store can be rebuilt from the log or
+//! a peer. So every call into sled runs under `catch_unwind`. After a panic sled's memory may be
+//! inconsistent. The first panic therefore stops the engine for good: no later call reaches sled,
+//! which makes it safe to continue.
 
 use std::{
     any::Any,
@@ -51,17 +52,24 @@ impl Guard {
             .map_or(Ok(()), |stopped| Err(stopped.clone()))
     }
 
-    /// Runs a write. Any failure stops further writes, because sled may have applied part of the batch in
-    /// memory. Reads continue: the records of such a batch are either correct or never read.
-    pub(super) fn write<T>(&self, call: impl FnOnce() -> sled::Result<T>) -> Result<T, EngineError> {
+    /// Runs a write. Any failure stops further writes, because sled may have applied part of the
+    /// batch in memory. Reads continue: the records of such a batch are either correct or never
+    /// read.
+    pub(super) fn write<T>(
+        &self,
+        call: impl FnOnce() -> sled::Result<T>,
+    ) -> Result<T, EngineError> {
         self.writable()?;
         let result = self.read(call);
         self.stop_writes_on_error(result)
     }
 
-    /// Returns the result unchanged; an error stops further writes. For our own system calls: after a failed
-    /// fsync the next one may succeed although pages were lost.
-    pub(super) fn stop_writes_on_error<T>(&self, result: Result<T, EngineError>) -> Result<T, EngineError> {
+    /// Returns the result unchanged; an error stops further writes. For our own system calls: after
+    /// a failed fsync the next one may succeed although pages were lost.
+    pub(super) fn stop_writes_on_error<T>(
+        &self,
+        result: Result<T, EngineError>,
+    ) -> Result<T, EngineError> {
         if let Err(error) = &result {
             let _ = self.writes_stopped.set(match error {
                 EngineError::SpaceRanOut(_) => error.clone(),
@@ -78,7 +86,9 @@ impl Guard {
 pub(super) struct Panicked(String);
 
 /// Runs `call`, and catches panics.
-pub(super) fn caught<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<Result<T, EngineError>, Panicked> {
+pub(super) fn caught<T>(
+    call: impl FnOnce() -> sled::Result<T>,
+) -> Result<Result<T, EngineError>, Panicked> {
     catch_unwind(AssertUnwindSafe(|| contain(call)))
         .map(|result| result.map_err(EngineError::from))
         .map_err(|panic| Panicked(panic_text(panic.as_ref())))
@@ -127,8 +137,8 @@ fn is_lock_held(error: &str) -> bool {
     error.starts_with("could not acquire lock") && error.contains("WouldBlock")
 }
 
-/// Notes an error of the disk for the node's status. Callers often recover with another copy, or at a later
-/// attempt.
+/// Notes an error of the disk for the node's status. Callers often recover with another copy, or at
+/// a later attempt.
 pub(crate) fn noted<T>(dir: &Path, result: Result<T, EngineError>) -> Result<T, EngineError> {
     if let Err(error @ EngineError::Io(_)) = &result {
         incidents::note(dir, error.to_string());
@@ -138,8 +148,8 @@ pub(crate) fn noted<T>(dir: &Path, result: Result<T, EngineError>) -> Result<T, 
 
 /// Converts the error of a sync.
 ///
-/// If the file system reports only during the sync that it is full, data was lost. As with sled, the engine
-/// must then be reopened.
+/// If the file system reports only during the sync that it is full, data was lost. As with sled,
+/// the engine must then be reopened.
 pub(super) fn failed_sync(error: impl Into<EngineError>) -> EngineError {
     match error.into() {
         error @ EngineError::NoSpace { .. } => EngineError::SpaceRanOut(error.to_string()),
@@ -159,11 +169,17 @@ mod tests {
     fn a_write_that_failed_on_a_full_disk_is_not_retried() {
         let guard = Guard::default();
         let first = guard.write(|| Err::<(), _>(full()));
-        assert!(matches!(first, Err(EngineError::SpaceRanOut(_))), "{first:?}");
+        assert!(
+            matches!(first, Err(EngineError::SpaceRanOut(_))),
+            "{first:?}"
+        );
         let read = guard.read(|| Err::<(), _>(full()));
         assert!(matches!(read, Err(EngineError::SpaceRanOut(_))), "{read:?}");
         let later = guard.write(|| -> sled::Result<()> { panic!("sled is called again") });
-        assert!(matches!(later, Err(EngineError::SpaceRanOut(_))), "{later:?}");
+        assert!(
+            matches!(later, Err(EngineError::SpaceRanOut(_))),
+            "{later:?}"
+        );
         assert_eq!(guard.read(|| Ok(7)).expect("reads continue"), 7);
     }
 
@@ -173,7 +189,10 @@ mod tests {
         let failed = guard.stop_writes_on_error(Err::<(), _>(EngineError::from(io::Error::from(
             io::ErrorKind::StorageFull,
         ))));
-        assert!(matches!(failed, Err(EngineError::NoSpace { .. })), "{failed:?}");
+        assert!(
+            matches!(failed, Err(EngineError::NoSpace { .. })),
+            "{failed:?}"
+        );
         let later = guard.write(|| Ok(()));
         assert!(matches!(later, Err(EngineError::Stopped(_))), "{later:?}");
     }

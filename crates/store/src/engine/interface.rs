@@ -7,8 +7,8 @@ use bytes::Bytes;
 /// An engine error.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum EngineError {
-    /// The file system is (nearly) full. Nothing was written, and the batch can be retried once there is
-    /// space.
+    /// The file system is (nearly) full. Nothing was written, and the batch can be retried once
+    /// there is space.
     #[error("no space left on the disk: {free_bytes} bytes free, {needed_bytes} needed")]
     NoSpace {
         /// Bytes that were available to this process.
@@ -25,12 +25,12 @@ pub enum EngineError {
     /// The data on disk is damaged.
     #[error("damaged: {0}")]
     Corrupt(String),
-    /// The operating system reported an error. The state of the files is then unknown, so the engine must be
-    /// reopened.
+    /// The operating system reported an error. The state of the files is then unknown, so the
+    /// engine must be reopened.
     #[error("input/output error: {0}")]
     Io(String),
-    /// The file system became full during a write of the engine, and has space again. The engine rejects
-    /// writes until it is reopened, and then continues with what it has stored.
+    /// The file system became full during a write of the engine, and has space again. The engine
+    /// rejects writes until it is reopened, and then continues with what it has stored.
     #[error("the disk became full during a write: {0}")]
     SpaceRanOut(String),
     /// The engine failed earlier, and must be reopened.
@@ -82,11 +82,12 @@ impl Batch {
 /// A range of raw keys.
 pub type KeyRange<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
-/// Pairs in key order. This is not a consistent view: a batch written during the scan may or may not be
-/// visible.
+/// Pairs in key order. This is not a consistent view: a batch written during the scan may or may
+/// not be visible.
 pub type Scan<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), EngineError>> + Send + 'a>;
 
-/// True if the bounds exclude every key. `BTreeMap` and sled panic on a lower bound above the upper one.
+/// True if the bounds exclude every key. `BTreeMap` and sled panic on a lower bound above the upper
+/// one.
 pub(super) fn is_empty(range: &KeyRange<'_>) -> bool {
     match range {
         (Bound::Included(from), Bound::Included(to)) => from > to,
@@ -107,12 +108,17 @@ pub trait Engine: Send + Sync + 'static {
     /// The pairs of a range in key order. Ends at its first error.
     fn scan(&self, range: KeyRange<'_>) -> Scan<'_>;
 
-    /// Calls `visit` with each key of a range, in order, and the length of its value. Unlike [`Engine::scan`], it should not read
-    /// the values: every start calls it for all blocks. `visit` must not call the engine, whose writes may wait meanwhile.
+    /// Calls `visit` with each key of a range, in order, and the length of its value. Unlike
+    /// [`Engine::scan`], it should not read the values: every start calls it for all blocks.
+    /// `visit` must not call the engine, whose writes may wait meanwhile.
     ///
     /// # Errors
     /// [`EngineError`] if the keys cannot be read.
-    fn lengths(&self, range: KeyRange<'_>, visit: &mut dyn FnMut(&[u8], u64)) -> Result<(), EngineError> {
+    fn lengths(
+        &self,
+        range: KeyRange<'_>,
+        visit: &mut dyn FnMut(&[u8], u64),
+    ) -> Result<(), EngineError> {
         self.scan(range)
             .try_for_each(|pair| pair.map(|(key, value)| visit(&key, value.len() as u64)))
     }
@@ -123,10 +129,12 @@ pub trait Engine: Send + Sync + 'static {
     /// [`EngineError`] if it cannot be read.
     fn last(&self, range: KeyRange<'_>) -> Result<Option<(Bytes, Bytes)>, EngineError>;
 
-    /// Applies a batch. After a crash, either all or none of its writes are recovered, and a lookup sees either all or none.
+    /// Applies a batch. After a crash, either all or none of its writes are recovered, and a lookup
+    /// sees either all or none.
     ///
     /// # Errors
-    /// After [`EngineError::NoSpace`] nothing has changed; after any other error the engine must be reopened.
+    /// After [`EngineError::NoSpace`] nothing has changed; after any other error the engine must be
+    /// reopened.
     fn batch(&self, batch: &Batch) -> Result<(), EngineError>;
 
     /// Returns once everything written before the call survives a power cut.
@@ -141,8 +149,8 @@ pub trait Engine: Send + Sync + 'static {
     /// [`EngineError`] if the files cannot be examined.
     fn size(&self) -> Result<Size, EngineError>;
 
-    /// Does a little background work, such as freeing disk space. Returns when to call it again; `None` means
-    /// after the next batch. Called by the writer.
+    /// Does a little background work, such as freeing disk space. Returns when to call it again;
+    /// `None` means after the next batch. Called by the writer.
     ///
     /// # Errors
     /// As [`Engine::batch`].
@@ -150,7 +158,8 @@ pub trait Engine: Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Frees all disk space that is not needed, so that no file has bytes of values that were removed before. Writes continue meanwhile.
+    /// Frees all disk space that is not needed, so that no file has bytes of values that were
+    /// removed before. Writes continue meanwhile.
     ///
     /// # Errors
     /// As [`Engine::batch`].
@@ -164,7 +173,8 @@ pub trait Engine: Send + Sync + 'static {
         Ok(())
     }
 
-    /// The last error of the disk that a second copy has made up for, once. Never blocks on the disk. Not public.
+    /// The last error of the disk that a second copy has made up for, once. Never blocks on the
+    /// disk. Not public.
     #[doc(hidden)]
     fn take_absorbed_error(&self) -> Option<EngineError> {
         None

@@ -7,7 +7,8 @@ use parking_lot::RwLock;
 
 use super::{Batch, Engine, EngineError, KeyRange, Scan, Size, is_empty};
 
-/// Number of pairs that a scan copies each time it takes the lock, so that a long scan does not block writers.
+/// Number of pairs that a scan copies each time it takes the lock, so that a long scan does not
+/// block writers.
 const SCAN_PAGE_PAIRS: usize = 256;
 
 /// An engine in memory.

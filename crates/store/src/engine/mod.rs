@@ -1,9 +1,9 @@
 //! The storage engine below the store: an ordered map of bytes that survives a crash.
 //!
-//! An engine knows nothing of the store's keys, revisions or Raft. It guarantees that a [`Batch`] is
-//! recovered completely or not at all, that scans are in key order, and that everything written before a
-//! successful [`Engine::sync`] survives a power cut. The caller must ensure that there is only one writer at
-//! a time, add checksums to values, and handle damage.
+//! An engine knows nothing of the store's keys, revisions or Raft. It guarantees that a [`Batch`]
+//! is recovered completely or not at all, that scans are in key order, and that everything written
+//! before a successful [`Engine::sync`] survives a power cut. The caller must ensure that there is
+//! only one writer at a time, add checksums to values, and handle damage.
 //!
 //! Tests and simulations use [`MemEngine`]. All engines pass the same golden tests.
 

@@ -1,5 +1,5 @@
-//! An engine in one tree of sled 0.34. It is the index of `ValueLog`, and was the whole engine in stores of
-//! format 2.
+//! An engine in one tree of sled 0.34. It is the index of `ValueLog`, and was the whole engine in
+//! stores of format 2.
 
 use std::{
     collections::BTreeSet,
@@ -24,38 +24,40 @@ use super::{
 };
 use crate::disk_space;
 
-/// Bytes that can wait in sled's write buffers. Once there are more, the next batch first flushes them to the
-/// kernel. sled itself has no limit, so a writer that is faster than the disk would fill the memory.
+/// Bytes that can wait in sled's write buffers. Once there are more, the next batch first flushes
+/// them to the kernel. sled itself has no limit, so a writer that is faster than the disk would
+/// fill the memory.
 const UNFLUSHED_BYTES_MAX: u64 = 4 << 20;
 
-/// Bytes of batches after which everything is synced automatically. Otherwise a sync after many writes could
-/// delay all other syncs on the disk for seconds, in particular those of the log.
+/// Bytes of batches after which everything is synced automatically. Otherwise a sync after many
+/// writes could delay all other syncs on the disk for seconds, in particular those of the log.
 const UNSYNCED_BYTES_MAX: u64 = 8 << 20;
 
 /// Directory where sled stores large pages as separate files.
 const BLOBS: &str = "blobs";
 
-/// Number of files that are synced together. They have about 150 KiB each. A small number lets syncs of the
-/// log run in between.
+/// Number of files that are synced together. They have about 150 KiB each. A small number lets
+/// syncs of the log run in between.
 const BLOBS_AT_ONCE: usize = 8;
 
-/// How long to wait for an earlier engine of this process to close. sled's threads keep its file locked for a
-/// moment after the last handle is dropped.
+/// How long to wait for an earlier engine of this process to close. sled's threads keep its file
+/// locked for a moment after the last handle is dropped.
 pub(crate) const CLOSING_WAIT_MAX: Duration = Duration::from_secs(5);
 pub(crate) const CLOSING_POLL: Duration = Duration::from_millis(5);
 
 /// Settings of sled.
 #[derive(Debug, Clone)]
 pub struct SledOptions {
-    /// Approximate bytes of pages that sled keeps in memory. sled counts a page only after 64 accesses to its
-    /// shard (one of 256), so random reads can add up to 16,000 pages. Small on purpose, because values have
-    /// their own cache above the engine, and their locations are in memory.
+    /// Approximate bytes of pages that sled keeps in memory. sled counts a page only after 64
+    /// accesses to its shard (one of 256), so random reads can add up to 16,000 pages. Small on
+    /// purpose, because values have their own cache above the engine, and their locations are in
+    /// memory.
     pub cache_bytes: u64,
-    /// Interval in milliseconds at which sled's own thread flushes. Only this thread reclaims the space of
-    /// rewritten pages.
+    /// Interval in milliseconds at which sled's own thread flushes. Only this thread reclaims the
+    /// space of rewritten pages.
     pub flush_every_ms: u64,
-    /// Bytes of the file system to keep free. A batch that would leave less is rejected before it reaches
-    /// sled, because sled stops for good after the first failed write.
+    /// Bytes of the file system to keep free. A batch that would leave less is rejected before it
+    /// reaches sled, because sled stops for good after the first failed write.
     pub reserve_bytes: u64,
 }
 
@@ -91,8 +93,8 @@ impl SledEngine {
     /// Opens the engine in `dir`, or creates an empty one there.
     ///
     /// # Errors
-    /// [`EngineError::Corrupt`] if sled rejects the files or panics on them, [`EngineError::Locked`] and
-    /// [`EngineError::NotWritable`].
+    /// [`EngineError::Corrupt`] if sled rejects the files or panics on them,
+    /// [`EngineError::Locked`] and [`EngineError::NotWritable`].
     pub fn open(dir: &Path, options: &SledOptions) -> Result<Self, EngineError> {
         noted(dir, Self::open_files(dir, options))
     }
@@ -105,10 +107,12 @@ impl SledEngine {
                 .path(dir)
                 .cache_capacity(options.cache_bytes)
                 .flush_every_ms(Some(options.flush_every_ms));
-            let opened =
-                caught(|| config.open()).unwrap_or_else(|panic| Err(EngineError::Corrupt(panic.to_string())));
+            let opened = caught(|| config.open())
+                .unwrap_or_else(|panic| Err(EngineError::Corrupt(panic.to_string())));
             match opened {
-                Err(EngineError::Locked(_)) if Instant::now() < deadline => thread::sleep(CLOSING_POLL),
+                Err(EngineError::Locked(_)) if Instant::now() < deadline => {
+                    thread::sleep(CLOSING_POLL)
+                }
                 other => break other?,
             }
         };
@@ -137,13 +141,15 @@ impl SledEngine {
     }
 
     fn tree(&self) -> &sled::Tree {
-        self.tree.as_ref().expect("the tree is only taken out by drop")
+        self.tree
+            .as_ref()
+            .expect("the tree is only taken out by drop")
     }
 
     /// Returns an error if the file system has no space for a batch.
     fn check_space(&self, batch_bytes: u64) -> Result<(), EngineError> {
-        // sled rewrites a page after every tenth change: this takes twice the size of the batch, plus a
-        // margin.
+        // sled rewrites a page after every tenth change: this takes twice the size of the batch,
+        // plus a margin.
         check_space(&self.dir, self.reserve_bytes + batch_bytes * 4)
     }
 
@@ -160,8 +166,8 @@ impl SledEngine {
         self.or_wait_for_room(self.guard.write(call))
     }
 
-    /// If sled has failed on a full disk, returns [`EngineError::NoSpace`] as long as the disk is full:
-    /// reopening the engine would not help before.
+    /// If sled has failed on a full disk, returns [`EngineError::NoSpace`] as long as the disk is
+    /// full: reopening the engine would not help before.
     fn or_wait_for_room<T>(&self, result: Result<T, EngineError>) -> Result<T, EngineError> {
         if let Err(EngineError::SpaceRanOut(_)) = result {
             self.check_space(0)?;
@@ -169,12 +175,12 @@ impl SledEngine {
         noted(&self.dir, result)
     }
 
-    /// Syncs large pages (above 128 KiB, a quarter of a segment). They are separate files, which sled never
-    /// syncs.
+    /// Syncs large pages (above 128 KiB, a quarter of a segment). They are separate files, which
+    /// sled never syncs.
     ///
-    /// Writing starts for several files before the first one is synced. The file system can then make their
-    /// space and names durable at once, instead of with one journal commit per file, each of which would
-    /// delay the log.
+    /// Writing starts for several files before the first one is synced. The file system can then
+    /// make their space and names durable at once, instead of with one journal commit per file,
+    /// each of which would delay the log.
     fn sync_blobs(&self) -> Result<(), EngineError> {
         let dir = self.dir.join(BLOBS);
         let mut synced = self.synced_blobs.lock();
@@ -189,11 +195,14 @@ impl SledEngine {
             present.insert(name);
         }
         for paths in new.chunks(BLOBS_AT_ONCE) {
-            let files = paths.iter().filter_map(|path| open_if_there(path).transpose());
+            let files = paths
+                .iter()
+                .filter_map(|path| open_if_there(path).transpose());
             let files = files.collect::<io::Result<Vec<File>>>()?;
             #[cfg(target_os = "linux")]
             for file in &files {
-                // `DontNeed` starts writing dirty pages. Errors do not matter, because only the sync counts.
+                // `DontNeed` starts writing dirty pages. Errors do not matter, because only the
+                // sync counts.
                 let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
             }
             files.iter().try_for_each(File::sync_all)?;
@@ -206,7 +215,8 @@ impl SledEngine {
     }
 }
 
-/// sled leaves such a file if the disk is full or the process dies while it opens, and then takes it for its snapshot (sled#1527).
+/// sled leaves such a file if the disk is full or the process dies while it opens, and then takes
+/// it for its snapshot (sled#1527).
 fn remove_unfinished_snapshots(dir: &Path) -> io::Result<()> {
     if !dir.try_exists()? {
         return Ok(());
@@ -225,8 +235,8 @@ fn remove_unfinished_snapshots(dir: &Path) -> io::Result<()> {
 
 /// Frees the memory of the pages that a batch has replaced, about 3 kB for each write.
 ///
-/// sled frees a bounded amount now and then, in proportion to the number of calls, and a batch is only one. An index that
-/// is hardly read would grow in memory without end.
+/// sled frees a bounded amount now and then, in proportion to the number of calls, and a batch is
+/// only one. An index that is hardly read would grow in memory without end.
 fn free_replaced_pages(writes: usize) {
     // Each round frees up to 512 objects that were replaced at least two rounds before.
     for _ in 0..3 + writes / 32 {
@@ -287,9 +297,10 @@ impl Engine for SledEngine {
         Box::new(std::iter::from_fn(move || {
             let next = self.read(|| pairs.as_mut().and_then(Iterator::next).transpose());
             match next {
-                Ok(Some((key, value))) => {
-                    Some(Ok((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value))))
-                }
+                Ok(Some((key, value))) => Some(Ok((
+                    Bytes::copy_from_slice(&key),
+                    Bytes::copy_from_slice(&value),
+                ))),
                 Ok(None) => None,
                 Err(error) => pairs.take().map(|_| Err(error)),
             }
@@ -306,10 +317,18 @@ impl Engine for SledEngine {
 
     fn batch(&self, batch: &Batch) -> Result<(), EngineError> {
         self.check_space(batch.bytes())?;
-        if self.unsynced_bytes.fetch_add(batch.bytes(), Ordering::Relaxed) > UNSYNCED_BYTES_MAX {
+        if self
+            .unsynced_bytes
+            .fetch_add(batch.bytes(), Ordering::Relaxed)
+            > UNSYNCED_BYTES_MAX
+        {
             self.sync()?;
         }
-        if self.unflushed_bytes.fetch_add(batch.bytes(), Ordering::Relaxed) > UNFLUSHED_BYTES_MAX {
+        if self
+            .unflushed_bytes
+            .fetch_add(batch.bytes(), Ordering::Relaxed)
+            > UNFLUSHED_BYTES_MAX
+        {
             self.flush()?;
         }
         let mut writes = sled::Batch::default();
@@ -326,8 +345,8 @@ impl Engine for SledEngine {
         })
     }
 
-    /// sled's own flush uses `sync_file_range`, which neither writes metadata nor flushes the disk's cache.
-    /// So the file is also synced through a separate handle.
+    /// sled's own flush uses `sync_file_range`, which neither writes metadata nor flushes the
+    /// disk's cache. So the file is also synced through a separate handle.
     fn sync(&self) -> Result<(), EngineError> {
         self.unsynced_bytes.store(0, Ordering::Relaxed);
         self.flush()?;

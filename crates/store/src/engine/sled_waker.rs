@@ -1,7 +1,8 @@
 //! Wakes threads that wait for a write of sled that has failed.
 //!
-//! sled 0.34 writes on threads of its own. On one path, a failed write records its error without waking the waiters, so a flush that is
-//! already waiting never returns, and the node neither works nor exits. Any later wait for durability finds the error, and wakes all others.
+//! sled 0.34 writes on threads of its own. On one path, a failed write records its error without
+//! waking the waiters, so a flush that is already waiting never returns, and the node neither works
+//! nor exits. Any later wait for durability finds the error, and wakes all others.
 
 use std::{
     io,
@@ -31,7 +32,8 @@ impl Waker {
             loop {
                 let is_stopped = stopped.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout);
                 if let Err(error) = context.global_error() {
-                    // Unlike a flush, this takes no lock that the waiting threads could hold. It returns the same error.
+                    // Unlike a flush, this takes no lock that the waiting threads could hold. It
+                    // returns the same error.
                     let _ = context.pagecache.log.make_stable(i64::MAX);
                     // In an index that is idle or about to be removed, no call meets the error.
                     if let Some(dir) = unreported.take() {
@@ -81,7 +83,8 @@ mod tests {
         db.flush().expect("flushes");
         let waker = Waker::start(&db, dir.path()).expect("a thread");
 
-        // The flush cannot write the buffer while a part of it is reserved, so it leaves that to the end of the reservation.
+        // The flush cannot write the buffer while a part of it is reserved, so it leaves that to
+        // the end of the reservation.
         let log = &db.context.pagecache.log;
         let reservation = log.reserve(sled::LogKind::Replace, 7, &7_u64, &sled::pin());
         let reservation = reservation.expect("there is room");
@@ -89,10 +92,15 @@ mod tests {
         let (done, flushed) = mpsc::channel();
         let flushing = db.clone();
         thread::spawn(move || done.send(flushing.flush()));
-        assert_eq!(flushed.recv_timeout(INTERVAL / 4), Err(RecvTimeoutError::Timeout));
+        assert_eq!(
+            flushed.recv_timeout(INTERVAL / 4),
+            Err(RecvTimeoutError::Timeout)
+        );
         drop(reservation);
 
-        let flushed = flushed.recv_timeout(60 * INTERVAL).expect("the flush returns");
+        let flushed = flushed
+            .recv_timeout(60 * INTERVAL)
+            .expect("the flush returns");
         assert!(matches!(flushed, Err(sled::Error::Io(_))), "{flushed:?}");
         drop(db);
         waker.stop().expect("closes");

@@ -1,8 +1,9 @@
 //! Erases compacted values from all files of a store.
 //!
-//! A sweep only removes records from their blocks. Parts of them stay in dictionaries and in the sample for the next one, their keys in the
-//! saved index, and all of it in the garbage of the engine's files. A pass replaces each of these in turn (`stages`). That can rewrite
-//! the whole store, so it happens on request, or long after a compaction for all that have followed.
+//! A sweep only removes records from their blocks. Parts of them stay in dictionaries and in the
+//! sample for the next one, their keys in the saved index, and all of it in the garbage of the
+//! engine's files. A pass replaces each of these in turn (`stages`). That can rewrite the whole
+//! store, so it happens on request, or long after a compaction for all that have followed.
 
 mod renewal;
 mod stages;
@@ -21,8 +22,8 @@ use crate::{
     live::Live,
 };
 
-/// Erases everything that was compacted before the call, and frees all disk space that the store does not need. Returns false if a
-/// snapshot that is being read or received is in the way.
+/// Erases everything that was compacted before the call, and frees all disk space that the store
+/// does not need. Returns false if a snapshot that is being read or received is in the way.
 ///
 /// # Errors
 /// [`StoreFault`] if something may be left. No data is lost.
@@ -48,8 +49,13 @@ pub fn erase(store: &Store) -> Result<bool, StoreFault> {
     }
 }
 
-/// A pass for an earlier compaction is finished first. If it started over instead, frequent calls could keep it from ever ending.
-fn run_passes(worker: &Worker<'_>, erasure: &mut Erasure, compacted: i64) -> Result<bool, StoreFault> {
+/// A pass for an earlier compaction is finished first. If it started over instead, frequent calls
+/// could keep it from ever ending.
+fn run_passes(
+    worker: &Worker<'_>,
+    erasure: &mut Erasure,
+    compacted: i64,
+) -> Result<bool, StoreFault> {
     while erasure.pass.is_some() || is_owed(worker.live, compacted)? {
         erasure.pass.get_or_insert_with(|| Pass::new(compacted));
         let is_replaced = !Arc::ptr_eq(worker.live, &worker.store.live());
@@ -69,17 +75,21 @@ pub fn free_space(store: &Store) -> Result<(), StoreFault> {
     Ok(store.live().engine.defragment()?)
 }
 
-/// Does a slice of [`erase`], if `delay` has passed since a call first noticed a compaction. `now` is the time since 1970.
+/// Does a slice of [`erase`], if `delay` has passed since a call first noticed a compaction. `now`
+/// is the time since 1970.
 ///
 /// # Errors
-/// [`StoreFault`] at the end of a pass that may have left something. The next one begins after another `delay`.
+/// [`StoreFault`] at the end of a pass that may have left something. The next one begins after
+/// another `delay`.
 pub fn erase_step(store: &Store, now: Duration, delay: Duration) -> Result<EraseStep, StoreFault> {
     let live = store.live();
     let Some(mut erasure) = live.erasure.try_lock() else {
         return Ok(EraseStep::Waiting);
     };
     // A job would wait for space in the queue, and backups behind it.
-    if store.inner.home.free_bytes().map_err(EngineError::from)? <= store.inner.options.sled.reserve_bytes {
+    if store.inner.home.free_bytes().map_err(EngineError::from)?
+        <= store.inner.options.sled.reserve_bytes
+    {
         return Ok(EraseStep::Idle);
     }
     if !erasure.has_copies && !live.dictionaries.numbers().is_empty() {
@@ -122,7 +132,8 @@ fn is_owed(live: &Live, compacted: i64) -> Result<bool, StoreFault> {
 }
 
 impl Store {
-    /// See [`Store::defragment`]. It cannot wait for a snapshot, which its caller may hold, and no [`StoreFault`] describes one.
+    /// See [`Store::defragment`]. It cannot wait for a snapshot, which its caller may hold, and no
+    /// [`StoreFault`] describes one.
     pub(crate) fn erase_and_free(&self) -> Result<(), StoreFault> {
         if !erase(self)? {
             tracing::warn!("not all compacted values are erased yet: a snapshot is open");

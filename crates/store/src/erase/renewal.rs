@@ -1,8 +1,9 @@
 //! Replaces the dictionaries of a store by ones that were learned after a sweep.
 //!
-//! A dictionary is removed only after a walk has read every block that existed when the writer stopped using it. So a block that cannot be
-//! read keeps them all, because the error may pass. The position of the walk is not stored: after a restart, perhaps with an earlier
-//! release, any block may use the old dictionaries again.
+//! A dictionary is removed only after a walk has read every block that existed when the writer
+//! stopped using it. So a block that cannot be read keeps them all, because the error may pass. The
+//! position of the walk is not stored: after a restart, perhaps with an earlier release, any block
+//! may use the old dictionaries again.
 //!
 //! On a full disk, each of these jobs may run several times.
 
@@ -29,10 +30,12 @@ use crate::{
 
 /// Blocks from which a sample is taken at most.
 const SAMPLE_BLOCKS: usize = 1024;
-/// Bytes that a slice reads or recompresses, while the engine gets no other writes (a few milliseconds).
+/// Bytes that a slice reads or recompresses, while the engine gets no other writes (a few
+/// milliseconds).
 const SLICE_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
 
-/// The dictionaries to retire: all, unless an earlier pass has left a choice. The compaction must have been swept.
+/// The dictionaries to retire: all, unless an earlier pass has left a choice. The compaction must
+/// have been swept.
 pub(super) fn choose(live: &Live, compacted: i64) -> Result<Retirement, StoreFault> {
     live.edit(move |edit| {
         if !leftover::all(edit.engine)?.is_empty() {
@@ -50,8 +53,13 @@ pub(super) fn choose(live: &Live, compacted: i64) -> Result<Retirement, StoreFau
     })
 }
 
-/// Changes to a dictionary from all over the store. Where it fits badly, the compressor learns others during the walk.
-pub(super) fn learn(live: &Live, retiring: BTreeSet<u32>, sample_bytes: usize) -> Result<Stage, StoreFault> {
+/// Changes to a dictionary from all over the store. Where it fits badly, the compressor learns
+/// others during the walk.
+pub(super) fn learn(
+    live: &Live,
+    retiring: BTreeSet<u32>,
+    sample_bytes: usize,
+) -> Result<Stage, StoreFault> {
     // In a job, because readers would queue up behind a writer that waits for the listing.
     let keys = live.edit(|edit| random_blocks(edit.engine))?;
     let mut sample = Sample::default();
@@ -62,7 +70,11 @@ pub(super) fn learn(live: &Live, retiring: BTreeSet<u32>, sample_bytes: usize) -
         if share_bytes > 0
             && let Some(value) = live.engine.get(key)?
         {
-            Block::decode(key, &value)?.add_to_sample(&mut sample, share_bytes, &live.dictionaries)?;
+            Block::decode(key, &value)?.add_to_sample(
+                &mut sample,
+                share_bytes,
+                &live.dictionaries,
+            )?;
         }
     }
     live.edit(move |edit| {
@@ -81,20 +93,33 @@ fn random_blocks(engine: &dyn Engine) -> Result<Vec<Bytes>, StoreFault> {
     let from = Key::FIRST_BLOCK.to_bytes();
     let to = Key::LAST_BLOCK.to_bytes();
     let mut chosen = BinaryHeap::<(u32, Bytes)>::new();
-    engine.lengths((Bound::Included(&from), Bound::Included(&to)), &mut |key, _| {
-        let hash = crc32c::crc32c(key);
-        if chosen.len() == SAMPLE_BLOCKS && chosen.peek().is_some_and(|(highest, _)| hash < *highest) {
-            chosen.pop();
-        }
-        if chosen.len() < SAMPLE_BLOCKS {
-            chosen.push((hash, Bytes::copy_from_slice(key)));
-        }
-    })?;
-    Ok(chosen.into_sorted_vec().into_iter().map(|(_, key)| key).collect())
+    engine.lengths(
+        (Bound::Included(&from), Bound::Included(&to)),
+        &mut |key, _| {
+            let hash = crc32c::crc32c(key);
+            if chosen.len() == SAMPLE_BLOCKS
+                && chosen.peek().is_some_and(|(highest, _)| hash < *highest)
+            {
+                chosen.pop();
+            }
+            if chosen.len() < SAMPLE_BLOCKS {
+                chosen.push((hash, Bytes::copy_from_slice(key)));
+            }
+        },
+    )?;
+    Ok(chosen
+        .into_sorted_vec()
+        .into_iter()
+        .map(|(_, key)| key)
+        .collect())
 }
 
 /// A slice of the walk; `None` while a snapshot is open.
-pub(super) fn recompress(edit: Edit<'_>, from: Revision, through: i64) -> Result<Option<Stage>, StoreFault> {
+pub(super) fn recompress(
+    edit: Edit<'_>,
+    from: Revision,
+    through: i64,
+) -> Result<Option<Stage>, StoreFault> {
     let Edit {
         engine,
         builder,
@@ -131,9 +156,12 @@ pub(super) fn recompress(edit: Edit<'_>, from: Revision, through: i64) -> Result
     Ok(Some(Stage::Retire))
 }
 
-/// Follows a complete walk; `None` while a snapshot is open. No crash keeps this batch without those of the walk.
+/// Follows a complete walk; `None` while a snapshot is open. No crash keeps this batch without
+/// those of the walk.
 pub(super) fn retire(edit: Edit<'_>) -> Result<Option<Stage>, StoreFault> {
-    let Edit { engine, builder, .. } = edit;
+    let Edit {
+        engine, builder, ..
+    } = edit;
     if builder.compressor.dictionaries().is_held() {
         return Ok(None);
     }

@@ -1,5 +1,5 @@
-//! The stages of an erasure pass. After a restart, the pass begins again at the first stage; completed stages have little left to
-//! do.
+//! The stages of an erasure pass. After a restart, the pass begins again at the first stage;
+//! completed stages have little left to do.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -99,11 +99,22 @@ impl Worker<'_> {
         renewal::learn(self.live, retirement.dictionaries, sample_bytes)
     }
 
-    /// Recompressing can be faster than the engine frees the old blocks, and must not fill the disk.
+    /// Recompressing can be faster than the engine frees the old blocks, and must not fill the
+    /// disk.
     fn check_space(&self) -> Result<(), StoreFault> {
-        let free_bytes = self.store.inner.home.free_bytes().map_err(EngineError::from)?;
+        let free_bytes = self
+            .store
+            .inner
+            .home
+            .free_bytes()
+            .map_err(EngineError::from)?;
         let reserve_bytes = self.store.inner.options.sled.reserve_bytes;
-        let needed_bytes = self.live.engine.size()?.used_bytes.saturating_add(reserve_bytes);
+        let needed_bytes = self
+            .live
+            .engine
+            .size()?
+            .used_bytes
+            .saturating_add(reserve_bytes);
         if free_bytes < needed_bytes {
             return Err(StoreFault::NoSpace {
                 free_bytes,
@@ -119,14 +130,18 @@ impl Worker<'_> {
         let to = Key::FIRST_AUTHORS.to_bytes();
         let mut has_parts = false;
         let range = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
-        self.live.engine.lengths(range, &mut |_, _| has_parts = true)?;
+        self.live
+            .engine
+            .lengths(range, &mut |_, _| has_parts = true)?;
         if !has_parts {
             return Ok(Some(Stage::BeginFiles));
         }
         let mut upkeep = self.live.upkeep.lock();
         if upkeep.sweep.has_backlog() {
             drop(upkeep);
-            return Ok((self.store.sweep_step()? == SweepStep::Removed).then_some(Stage::BeginIndex));
+            return Ok(
+                (self.store.sweep_step()? == SweepStep::Removed).then_some(Stage::BeginIndex)
+            );
         }
         // A save that is in progress began after the sweep, because the two never overlap.
         if upkeep.saving.is_none() {
@@ -149,7 +164,8 @@ impl Worker<'_> {
         self.store.sync()?;
         if self.pace == Pace::Background {
             // In a job, because an idle writer would not notice the work.
-            self.live.edit(|edit| Ok(edit.engine.begin_defragmenting()?))?;
+            self.live
+                .edit(|edit| Ok(edit.engine.begin_defragmenting()?))?;
         }
         Ok(Stage::RewriteFiles)
     }

@@ -110,7 +110,9 @@ fn filled() -> (SimDir, Store) {
 }
 
 fn contains(bytes: &[u8], word: &str) -> bool {
-    bytes.windows(word.len()).any(|window| window == word.as_bytes())
+    bytes
+        .windows(word.len())
+        .any(|window| window == word.as_bytes())
 }
 
 fn pairs(store: &Store) -> Vec<(Bytes, Bytes)> {
@@ -122,12 +124,16 @@ fn pairs(store: &Store) -> Vec<(Bytes, Bytes)> {
         .collect()
 }
 
-/// The kinds of values in the engine that contain a word once they are decompressed, with the dictionaries in the engine.
+/// The kinds of values in the engine that contain a word once they are decompressed, with the
+/// dictionaries in the engine.
 fn traces(store: &Store, word: &str) -> BTreeSet<&'static str> {
     let dictionaries = Dictionaries::load(&*store.live().engine).unwrap();
     let trace = |(key, value): &(Bytes, Bytes)| match Key::from_bytes(key).unwrap() {
         Key::Block(_) => {
-            let unpacked = Block::decode(key, value).unwrap().unpack(&dictionaries).unwrap();
+            let unpacked = Block::decode(key, value)
+                .unwrap()
+                .unpack(&dictionaries)
+                .unwrap();
             unpacked
                 .records()
                 .any(|record| contains(record.unwrap().1, word))
@@ -146,7 +152,8 @@ fn traces(store: &Store, word: &str) -> BTreeSet<&'static str> {
     pairs(store).iter().filter_map(trace).collect()
 }
 
-/// Whether a file contains a word, as it is or in anything that zstd can decompress without a dictionary.
+/// Whether a file contains a word, as it is or in anything that zstd can decompress without a
+/// dictionary.
 fn is_in_files(path: &Path, word: &str) -> bool {
     if path.is_dir() {
         return fs::read_dir(path)
@@ -161,7 +168,10 @@ fn is_in_files(path: &Path, word: &str) -> bool {
     let frames = (0..bytes.len())
         .map(|at| &bytes[at..])
         .filter(|rest| rest.starts_with(b"\x28\xb5\x2f\xfd"));
-    contains(&bytes, word) || frames.filter_map(decompress).any(|plain| contains(&plain, word))
+    contains(&bytes, word)
+        || frames
+            .filter_map(decompress)
+            .any(|plain| contains(&plain, word))
 }
 
 fn hash(store: &Store) -> u32 {
@@ -179,7 +189,9 @@ fn install(view: &SnapshotView, to: &Store) {
     let mut install = to
         .begin_install(view.header_in(SnapshotEncoding::Packed))
         .unwrap();
-    chunks(view).iter().for_each(|chunk| install.push(chunk).unwrap());
+    chunks(view)
+        .iter()
+        .for_each(|chunk| install.push(chunk).unwrap());
     to.install(install.finish().unwrap()).unwrap();
 }
 
@@ -194,7 +206,15 @@ fn step(store: &Store) -> EraseStep {
 }
 
 fn step_into_walk(store: &Store) {
-    let stage = || store.live().erasure.lock().pass.as_ref().map(|pass| pass.stage);
+    let stage = || {
+        store
+            .live()
+            .erasure
+            .lock()
+            .pass
+            .as_ref()
+            .map(|pass| pass.stage)
+    };
     assert_eq!(step(store), EraseStep::Idle, "notes the time");
     while !matches!(stage(), Some(Stage::Recompress { from, .. }) if from.main > 100) {
         assert_eq!(step(store), EraseStep::Worked);
@@ -224,7 +244,11 @@ fn check_numbers(store: &Store) -> usize {
         assert_eq!(Key::from_bytes(key), Ok(Key::Dictionary(number)));
         assert!(zstd::zstd_safe::DDict::try_create(&codec::unseal(key, value).unwrap()).is_some());
     }
-    assert!(stored.last().is_none_or(|(_, value)| !contains(value, "retired")));
+    assert!(
+        stored
+            .last()
+            .is_none_or(|(_, value)| !contains(value, "retired"))
+    );
     stored.len()
 }
 
@@ -245,7 +269,11 @@ fn no_file_and_no_snapshot_has_compacted_values_and_readers_notice_nothing() {
         let before = hash(&store);
         std::thread::scope(|scope| {
             let eraser = scope.spawn(|| erase(&store));
-            for number in (1..1800).step_by(3).cycle().take_while(|_| !eraser.is_finished()) {
+            for number in (1..1800)
+                .step_by(3)
+                .cycle()
+                .take_while(|_| !eraser.is_finished())
+            {
                 let kv = store
                     .put_at(Revision {
                         main: number + 2,
@@ -321,7 +349,10 @@ fn the_delay_survives_restarts_and_a_wrong_clock_and_nothing_is_done_twice() {
     assert!(traces(&store, SECRET).is_empty());
     let items = store.live().queue.pushed();
     for days in 12..20 {
-        assert_eq!(erase_step(&store, days * DAY, DAY).unwrap(), EraseStep::Idle);
+        assert_eq!(
+            erase_step(&store, days * DAY, DAY).unwrap(),
+            EraseStep::Idle
+        );
     }
     assert!(erase(&store).unwrap());
     assert_eq!(store.live().queue.pushed(), items);
@@ -435,7 +466,13 @@ fn numbers_and_size_do_not_grow_with_the_passes() {
 #[test]
 fn either_copy_of_a_dictionary_restores_the_other() {
     let (original, store) = filled();
-    for key in [Key::Dictionary(0), Key::DictionaryPiece { number: 0, piece: 1 }] {
+    for key in [
+        Key::Dictionary(0),
+        Key::DictionaryPiece {
+            number: 0,
+            piece: 1,
+        },
+    ] {
         let dir = original.fork();
         flip(&open(&dir), key);
         let damaged = open(&dir);
@@ -456,7 +493,13 @@ fn a_lost_dictionary_costs_only_its_frames_and_can_come_back() {
     let (_dir, store) = filled();
     let flip_both = || {
         flip(&store, Key::Dictionary(0));
-        flip(&store, Key::DictionaryPiece { number: 0, piece: 1 });
+        flip(
+            &store,
+            Key::DictionaryPiece {
+                number: 0,
+                piece: 1,
+            },
+        );
     };
     flip_both();
     let dictionaries = Dictionaries::load(&*store.live().engine).unwrap();

@@ -1,4 +1,5 @@
-//! Disk usage around a store: generations other than the live one, and the free space of the file system.
+//! Disk usage around a store: generations other than the live one, and the free space of the file
+//! system.
 
 use std::io;
 
@@ -6,7 +7,8 @@ use super::{Home, generations};
 use crate::disk_space;
 
 impl Home {
-    /// Whether a snapshot is being received, or a reader still holds a generation that a snapshot has replaced.
+    /// Whether a snapshot is being received, or a reader still holds a generation that a snapshot
+    /// has replaced.
     pub(crate) fn has_other_generations(&self) -> io::Result<bool> {
         match self {
             Home::Memory | Home::Simulated(_) => Ok(false),

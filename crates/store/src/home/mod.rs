@@ -7,11 +7,13 @@
 //! <dir>/generation-N/     an engine: values/, MANIFEST and index-N/, see `engine::value_log`
 //! ```
 //!
-//! A store of format 2, whose engine was sled alone, is copied into a new generation when it is opened. A store of format 3
-//! stays in that format, so that release 0.1.1 can still open it, until [`Home::upgrade`] is called.
+//! A store of format 2, whose engine was sled alone, is copied into a new generation when it is
+//! opened. A store of format 3 stays in that format, so that release 0.1.1 can still open it, until
+//! [`Home::upgrade`] is called.
 //!
-//! `CURRENT` is replaced by an atomic rename, synced before and after, so a crash leaves either the old text
-//! or the new one. All other generations are abandoned, and removed once the next open has verified the live one.
+//! `CURRENT` is replaced by an atomic rename, synced before and after, so a crash leaves either the
+//! old text or the new one. All other generations are abandoned, and removed once the next open has
+//! verified the live one.
 
 mod disk_usage;
 mod recovery;
@@ -33,7 +35,9 @@ use parking_lot::Mutex;
 
 use crate::{
     current::{Current, FIRST, FORMAT, Format, PLAIN_FORMAT, parse, write},
-    engine::{CLOSING_POLL, CLOSING_WAIT_MAX, Engine, EngineError, MemEngine, SledOptions, ValueLog},
+    engine::{
+        CLOSING_POLL, CLOSING_WAIT_MAX, Engine, EngineError, MemEngine, SledOptions, ValueLog,
+    },
     error::OpenError,
     load::SCHEMA,
     options::Tuning,
@@ -70,7 +74,8 @@ pub(crate) struct DiskHome {
     _lock: File,
 }
 
-/// The directory of a generation. If the generation is marked as abandoned, dropping this deletes the files.
+/// The directory of a generation. If the generation is marked as abandoned, dropping this deletes
+/// the files.
 #[derive(Debug)]
 pub(crate) struct Generation {
     pub(crate) number: u64,
@@ -128,7 +133,9 @@ impl Home {
             .open(dir.join("LOCK"))
             .map_err(failed)?;
         lock_when_closed(&lock).map_err(|error| match error {
-            TryLockError::WouldBlock => OpenError::Locked { dir: dir.to_owned() },
+            TryLockError::WouldBlock => OpenError::Locked {
+                dir: dir.to_owned(),
+            },
             TryLockError::Error(error) => failed(error),
         })?;
         let found = match fs::read(dir.join("CURRENT")) {
@@ -189,7 +196,11 @@ impl Home {
         };
         let current = home.current.lock();
         if !home.format.is_current() {
-            noted(&home.dir, "write CURRENT in", write(&home.dir, FORMAT, *current))?;
+            noted(
+                &home.dir,
+                "write CURRENT in",
+                write(&home.dir, FORMAT, *current),
+            )?;
             home.format.upgrade();
         }
         Ok(())
@@ -254,7 +265,12 @@ impl Home {
     /// Creates an engine for a new generation, which is marked as abandoned until [`Home::switch`].
     pub(crate) fn create_next(&self) -> Result<(Arc<dyn Engine>, Generation), EngineError> {
         let home = match self {
-            Home::Memory => return Ok((Arc::new(MemEngine::default()), Generation::in_memory(0, true))),
+            Home::Memory => {
+                return Ok((
+                    Arc::new(MemEngine::default()),
+                    Generation::in_memory(0, true),
+                ));
+            }
             Home::Simulated(dir) => {
                 let number = dir.next_generation();
                 return Ok((dir.engine(number), Generation::in_memory(number, true)));
@@ -274,7 +290,10 @@ impl Home {
             abandoned: true.into(),
         };
         noted(&dir, "create", fs::create_dir(&dir))?;
-        Ok((Arc::new(home.open_engine(number, &|_| Ok(()))?.0), generation))
+        Ok((
+            Arc::new(home.open_engine(number, &|_| Ok(()))?.0),
+            generation,
+        ))
     }
 
     /// Makes a generation the live one, with `durable_index` as its durable index.
@@ -298,7 +317,11 @@ impl Home {
     }
 
     /// Records the durable index of a generation, unless it is no longer the live one.
-    pub(crate) fn record_durable(&self, of: &Generation, durable_index: u64) -> Result<(), EngineError> {
+    pub(crate) fn record_durable(
+        &self,
+        of: &Generation,
+        durable_index: u64,
+    ) -> Result<(), EngineError> {
         let newer = |current: Current| {
             let is_newer = current.generation == of.number && current.durable_index < durable_index;
             is_newer.then_some(Current {
@@ -335,8 +358,13 @@ impl DiskHome {
         self.dir.join(format!("generation-{number}"))
     }
 
-    fn open_engine<T>(&self, number: u64, verify: Verify<'_, T>) -> Result<(ValueLog, T), EngineError> {
-        let opened = ValueLog::open_verified(&self.generation_dir(number), &self.sled, SCHEMA, verify)?;
+    fn open_engine<T>(
+        &self,
+        number: u64,
+        verify: Verify<'_, T>,
+    ) -> Result<(ValueLog, T), EngineError> {
+        let opened =
+            ValueLog::open_verified(&self.generation_dir(number), &self.sled, SCHEMA, verify)?;
         noted(
             &self.dir,
             "sync",
@@ -356,7 +384,9 @@ fn lock_when_closed(lock: &File) -> Result<(), TryLockError> {
     let deadline = Instant::now() + CLOSING_WAIT_MAX;
     loop {
         match lock.try_lock() {
-            Err(TryLockError::WouldBlock) if Instant::now() < deadline => thread::sleep(CLOSING_POLL),
+            Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
+                thread::sleep(CLOSING_POLL)
+            }
             result => return result,
         }
     }

@@ -58,7 +58,11 @@ impl DiskHome {
         Ok(opened)
     }
 
-    fn search<T>(&self, present: &[u64], verify: Verify<'_, T>) -> Result<(ValueLog, T), EngineError> {
+    fn search<T>(
+        &self,
+        present: &[u64],
+        verify: Verify<'_, T>,
+    ) -> Result<(ValueLog, T), EngineError> {
         // The applied index is the last thing that the installation of a snapshot writes.
         let verify = |engine: &dyn Engine| match applied_index(engine) {
             0 => Err(EngineError::Corrupt("it is incomplete".into())),
@@ -99,7 +103,11 @@ impl DiskHome {
     }
 
     /// After a crash, either the original or the copy is live.
-    fn convert<T>(&self, current: Current, verify: Verify<'_, T>) -> Result<(ValueLog, T), EngineError> {
+    fn convert<T>(
+        &self,
+        current: Current,
+        verify: Verify<'_, T>,
+    ) -> Result<(ValueLog, T), EngineError> {
         tracing::info!(dir = %self.dir.display(), "converting the store to format {PLAIN_FORMAT}");
         let old = SledEngine::open(&self.generation_dir(current.generation), &self.sled)?;
         let generation = current.generation + 1;
@@ -191,6 +199,9 @@ mod tests {
         assert!(!dir.join("generation-4").exists());
         drop((engine, generation, home));
         let home = Home::open(dir, options, FORMAT).expect("opens again");
-        assert_eq!(pairs(&*home.open_live(&|_| Ok(())).expect("opens").0), expected);
+        assert_eq!(
+            pairs(&*home.open_live(&|_| Ok(())).expect("opens").0),
+            expected
+        );
     }
 }

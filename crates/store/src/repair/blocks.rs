@@ -1,8 +1,9 @@
 //! Rewrites damaged blocks from records in memory and records fetched from peers.
 //!
-//! Unless a sweep has a backlog, the key index lists exactly the records that `meta::Tally` counts. The new block gets exactly
-//! those records, so neither that tally nor the saved index changes. Compacted records that are not swept yet are needed too. If
-//! all peers have swept them, the repair waits for the local sweep, which knows whether an open snapshot still needs them.
+//! Unless a sweep has a backlog, the key index lists exactly the records that `meta::Tally` counts.
+//! The new block gets exactly those records, so neither that tally nor the saved index changes.
+//! Compacted records that are not swept yet are needed too. If all peers have swept them, the
+//! repair waits for the local sweep, which knows whether an open snapshot still needs them.
 
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -23,7 +24,8 @@ use crate::{
     walk::{self, BlockExtent, Span, after, intact, only, overlap},
 };
 
-/// Limits on the blocks repaired in one step. All their records are held in memory, and sweeps wait for the step.
+/// Limits on the blocks repaired in one step. All their records are held in memory, and sweeps wait
+/// for the step.
 const BLOCKS_MAX: usize = 512;
 const STORED_BYTES_MAX: u64 = 16 << 20;
 /// Keys examined per acquisition of the state's lock.
@@ -31,7 +33,8 @@ const KEYS_PER_LOCK: usize = 4096;
 /// Maximum length of [`Progress::keys`].
 const NAMED_KEYS_MAX: usize = 100;
 
-/// Repairs the next damaged blocks from revision `from` on. `may_save` is false if the store's format has no saved index.
+/// Repairs the next damaged blocks from revision `from` on. `may_save` is false if the store's
+/// format has no saved index.
 pub(super) fn repair(
     live: &Live,
     from: Revision,
@@ -52,11 +55,12 @@ pub(super) fn repair(
     progress.next = later.first().map(|extent| extent.span.start);
     let writes = writes_in(live, &extents);
     for extent in &extents {
-        let [start, end] =
-            [extent.span.start, extent.span.end].map(|at| writes.partition_point(|write| write.at() < at));
+        let [start, end] = [extent.span.start, extent.span.end]
+            .map(|at| writes.partition_point(|write| write.at() < at));
         repair_block(live, extent, &writes[start..end], copies, progress)?;
     }
-    // A restart reads all blocks that are newer than the saved index, and could not load the store if one were still damaged.
+    // A restart reads all blocks that are newer than the saved index, and could not load the store
+    // if one were still damaged.
     let is_uncovered = writes.last().is_some_and(|write| write.at().main > covered);
     if may_save && is_uncovered && !progress.wanted.is_empty() {
         save_whole(live, &mut upkeep)?;
@@ -64,7 +68,8 @@ pub(super) fn repair(
     Ok(())
 }
 
-/// Returns the damaged blocks, and the revision through which the index is saved. Also merges the findings into one per block.
+/// Returns the damaged blocks, and the revision through which the index is saved. Also merges the
+/// findings into one per block.
 fn locate(live: &Live) -> Result<(Vec<BlockExtent>, i64), StoreFault> {
     let findings = live.findings.clone();
     // Runs on the writer's thread, because only that thread knows where the last block ends.
@@ -82,7 +87,10 @@ fn locate(live: &Live) -> Result<(Vec<BlockExtent>, i64), StoreFault> {
             findings.forget_blocks(&(only(extent.span.start).end..extent.span.end));
         }
         // Findings below the first located block refer to blocks that have since been removed.
-        let gone = Revision::default()..extents.first().map_or(walk::END, |extent| extent.span.start);
+        let gone = Revision::default()
+            ..extents
+                .first()
+                .map_or(walk::END, |extent| extent.span.start);
         findings.forget_blocks(&gone);
         leftover::unmark(edit.engine, &gone, edit.batch)?;
         Ok((extents, edit.meta.saved.map_or(0, |saved| saved.through)))
@@ -107,13 +115,20 @@ fn writes_in(live: &Live, extents: &[BlockExtent]) -> Vec<Unswept> {
     let mut writes = Vec::new();
     let mut next = Some(Bytes::new());
     while let Some(from) = next {
-        next = Unswept::collect(&live.core.read().state, &from, KEYS_PER_LOCK, wanted, &mut writes);
+        next = Unswept::collect(
+            &live.core.read().state,
+            &from,
+            KEYS_PER_LOCK,
+            wanted,
+            &mut writes,
+        );
     }
     writes.sort_unstable_by_key(Unswept::at);
     writes
 }
 
-/// Rewrites one block if a matching record is available for each of `writes`. Otherwise adds the missing range to `progress`.
+/// Rewrites one block if a matching record is available for each of `writes`. Otherwise adds the
+/// missing range to `progress`.
 fn repair_block(
     live: &Live,
     extent: &BlockExtent,
@@ -132,9 +147,14 @@ fn repair_block(
     let mut missing = Vec::new();
     for write in writes {
         let at = write.at();
-        let matches =
-            |encoded: &Bytes| RecordView::decode(encoded).is_ok_and(|view| write.matches(view.head()));
-        let sources = [own.get(&at).cloned(), from_memory(live, write), copies.whole(at)];
+        let matches = |encoded: &Bytes| {
+            RecordView::decode(encoded).is_ok_and(|view| write.matches(view.head()))
+        };
+        let sources = [
+            own.get(&at).cloned(),
+            from_memory(live, write),
+            copies.whole(at),
+        ];
         match sources.into_iter().flatten().find(matches) {
             Some(encoded) => records.push((at, encoded)),
             None => missing.push(write),
@@ -162,11 +182,13 @@ fn repair_block(
 fn own_records(live: &Live, extent: &BlockExtent) -> Result<BTreeMap<Revision, Bytes>, StoreFault> {
     let block = unpack(&*live.engine, &live.dictionaries, extent.span.start)?;
     let records = block.iter().flat_map(|block| block.records());
-    let owned = records.map(|entry| entry.map(|(at, encoded)| (at, Bytes::copy_from_slice(encoded))));
+    let owned =
+        records.map(|entry| entry.map(|(at, encoded)| (at, Bytes::copy_from_slice(encoded))));
     Ok(owned.collect::<Result<_, _>>()?)
 }
 
-/// Encodes a record without reading its block: a deletion from the key index, or a put from the value cache.
+/// Encodes a record without reading its block: a deletion from the key index, or a put from the
+/// value cache.
 fn from_memory(live: &Live, write: &Unswept) -> Option<Bytes> {
     let record = if write.is_deletion() {
         Record::Delete {
@@ -180,8 +202,13 @@ fn from_memory(live: &Live, write: &Unswept) -> Option<Bytes> {
     Some(encoded.into())
 }
 
-/// Replaces the block `old` with `records` in one batch. Returns false if another job has changed the block since it was located.
-fn replace(edit: Edit<'_>, old: &BlockExtent, records: &[(Revision, Bytes)]) -> Result<bool, StoreFault> {
+/// Replaces the block `old` with `records` in one batch. Returns false if another job has changed
+/// the block since it was located.
+fn replace(
+    edit: Edit<'_>,
+    old: &BlockExtent,
+    records: &[(Revision, Bytes)],
+) -> Result<bool, StoreFault> {
     let key = old.key();
     let end = Key::Block(old.span.end).to_bytes();
     let mut found = Vec::new();

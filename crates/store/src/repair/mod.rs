@@ -1,23 +1,26 @@
 //! Repairs a damaged store while it keeps serving.
 //!
-//! A *piece* is one checksummed value in the engine. Most pieces are *blocks*, which hold the records (puts and deletions) of
-//! consecutive revisions. The key index in memory has the key, revision, version and length of every record, but not its value.
-//! The index therefore tells what a damaged block must contain. The *saved index* is its copy on disk, which spares a restart from reading
-//! the blocks that it covers. A *sweep* removes compacted records from their blocks.
+//! A *piece* is one checksummed value in the engine. Most pieces are *blocks*, which hold the
+//! records (puts and deletions) of consecutive revisions. The key index in memory has the key,
+//! revision, version and length of every record, but not its value. The index therefore tells what
+//! a damaged block must contain. The *saved index* is its copy on disk, which spares a restart from
+//! reading the blocks that it covers. A *sweep* removes compacted records from their blocks.
 //!
 //! This crate does no networking, so kv-node's `node::maintenance::repair` drives these steps:
 //!
-//! 1. **Detect.** A read, a sweep or the scrub fails to verify a block, and records it in `damage::Findings`. The node polls
-//!    [`pieces`], and runs a [`search`] for further damage.
-//! 2. **Plan.** [`step`] lists the block's records from the key index. It rebuilds deletions from the index, and takes puts from
-//!    the value cache. The remaining revisions are returned in [`Progress::wanted`].
-//! 3. **Fetch.** The node requests those revisions from a peer, which answers with [`read_for_peer`], and collects the pages in
-//!    [`RepairRecords`]. A record never changes, so any member can supply it, without a leader or a quorum.
-//! 4. **Rewrite.** The next [`step`] checks each record against the key index. Once it has them all, it replaces the block in one
-//!    atomic batch, clears the finding, and syncs the engine.
+//! 1. **Detect.** A read, a sweep or the scrub fails to verify a block, and records it in
+//!    `damage::Findings`. The node polls [`pieces`], and runs a [`search`] for further damage.
+//! 2. **Plan.** [`step`] lists the block's records from the key index. It rebuilds deletions from
+//!    the index, and takes puts from the value cache. The remaining revisions are returned in
+//!    [`Progress::wanted`].
+//! 3. **Fetch.** The node requests those revisions from a peer, which answers with
+//!    [`read_for_peer`], and collects the pages in [`RepairRecords`]. A record never changes, so
+//!    any member can supply it, without a leader or a quorum.
+//! 4. **Rewrite.** The next [`step`] checks each record against the key index. Once it has them
+//!    all, it replaces the block in one atomic batch, clears the finding, and syncs the engine.
 //!
-//! While any record is missing, the block is left untouched, and reads that need it fail. `salvage` recovers offline what is left
-//! of a store that no member can repair.
+//! While any record is missing, the block is left untouched, and reads that need it fail. `salvage`
+//! recovers offline what is left of a store that no member can repair.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -55,17 +58,18 @@ pub struct Progress {
     pub repaired: usize,
     /// The revisions to fetch from a peer, as ascending spans.
     pub wanted: Vec<Span>,
-    /// A sample of the missing records' keys. Empty if all those records are compacted, in which case the sweep will remove them.
+    /// A sample of the missing records' keys. Empty if all those records are compacted, in which
+    /// case the sweep will remove them.
     pub keys: Vec<Bytes>,
     /// The `from` of the next step, if this step reached its limit before the last damaged block.
     pub next: Option<Revision>,
 }
 
-/// Repairs a limited number of blocks starting at revision `from`, and all other damaged pieces. `copies` holds the records
-/// fetched from peers so far, and may be empty.
+/// Repairs a limited number of blocks starting at revision `from`, and all other damaged pieces.
+/// `copies` holds the records fetched from peers so far, and may be empty.
 ///
-/// A piece that has become readable again is only removed from the findings. If a block stays damaged, the saved index is
-/// extended to cover it, so that the store can still be opened.
+/// A piece that has become readable again is only removed from the findings. If a block stays
+/// damaged, the saved index is extended to cover it, so that the store can still be opened.
 ///
 /// # Errors
 /// If the store cannot write.
@@ -73,7 +77,13 @@ pub fn step(store: &Store, from: Revision, copies: &RepairRecords) -> Result<Pro
     let live = store.live();
     let mut progress = Progress::default();
     others::repair(store, &live, &mut progress)?;
-    blocks::repair(&live, from, copies, store.format_is_current(), &mut progress)?;
+    blocks::repair(
+        &live,
+        from,
+        copies,
+        store.format_is_current(),
+        &mut progress,
+    )?;
     if progress.repaired > 0 {
         live.sync_engine()?;
     }
@@ -85,7 +95,8 @@ pub fn pieces(store: &Store) -> usize {
     store.live().findings.lock().count()
 }
 
-/// Returns and clears the last disk error from which the engine recovered by itself. Never blocks on the disk.
+/// Returns and clears the last disk error from which the engine recovered by itself. Never blocks
+/// on the disk.
 pub fn take_absorbed_error(store: &Store) -> Option<String> {
     let error = store.live().engine.take_absorbed_error()?;
     Some(format!("the index of the store: {error}"))
@@ -97,8 +108,8 @@ pub fn reached_index(store: &Store) -> u64 {
     store.live().applied_index().max(durable)
 }
 
-/// Serves a peer's repair request: reads the first page of the records in ascending `spans`. Also works on an [`unloaded()`]
-/// store.
+/// Serves a peer's repair request: reads the first page of the records in ascending `spans`. Also
+/// works on an [`unloaded()`] store.
 ///
 /// # Errors
 /// If nothing can be read. Damaged blocks are left out.
@@ -112,7 +123,8 @@ pub fn read_for_peer(store: &Store, spans: &[Span], with_values: bool) -> Result
     Page::read(&*live.engine, &live.dictionaries, spans, with_values)
 }
 
-/// The revisions of the values that `command` would read if it were applied now. Never blocks on the disk.
+/// The revisions of the values that `command` would read if it were applied now. Never blocks on
+/// the disk.
 pub fn needed_by(store: &Store, command: &Command) -> Vec<Revision> {
     store.with_state(|state| planned_up_to(state, [command].into_iter(), usize::MAX))
 }

@@ -1,4 +1,5 @@
-//! Repairs damaged engine values other than blocks. Each is rewritten from local data or dropped, so no peer is needed.
+//! Repairs damaged engine values other than blocks. Each is rewritten from local data or dropped,
+//! so no peer is needed.
 
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -16,7 +17,11 @@ use crate::{
     walk::{self, intact},
 };
 
-pub(super) fn repair(store: &Store, live: &Live, progress: &mut Progress) -> Result<(), StoreFault> {
+pub(super) fn repair(
+    store: &Store,
+    live: &Live,
+    progress: &mut Progress,
+) -> Result<(), StoreFault> {
     let keys = live.findings.lock().others();
     for key in keys {
         if is_damaged(&*live.engine, &key)? {
@@ -41,7 +46,8 @@ fn is_damaged(engine: &dyn Engine, key: &[u8]) -> Result<bool, StoreFault> {
     Ok(intact(read())?.is_err())
 }
 
-/// Tries to rewrite or drop one damaged piece. `Ok` does not mean that it is repaired, so the caller must verify it again.
+/// Tries to rewrite or drop one damaged piece. `Ok` does not mean that it is repaired, so the
+/// caller must verify it again.
 fn rewrite(store: &Store, live: &Live, key: Bytes) -> Result<(), StoreFault> {
     match Key::from_bytes(&key) {
         // Every batch writes the meta record, so an empty edit suffices.
@@ -78,7 +84,8 @@ fn metadata_of(live: &Live) -> BTreeMap<Bytes, Bytes> {
     pairs.collect()
 }
 
-/// Rewrites damaged metadata from `entries`, if the stored tally confirms that the entries match the engine's state.
+/// Rewrites damaged metadata from `entries`, if the stored tally confirms that the entries match
+/// the engine's state.
 fn restore_metadata(edit: Edit<'_>, entries: &BTreeMap<Bytes, Bytes>) -> Result<(), StoreFault> {
     let mut tally = MetadataTally::default();
     let mut restored = Vec::new();

@@ -69,7 +69,8 @@ impl Member {
 
     fn apply(&self, commands: &[Command]) -> Result<(), StoreFault> {
         let first = self.store.applied().map_or(1, |point| point.index + 1);
-        let sent = |command: &Command| Some(command.clone().sent(Caller::Anonymous, 1, String::new()));
+        let sent =
+            |command: &Command| Some(command.clone().sent(Caller::Anonymous, 1, String::new()));
         let entries: Vec<_> = (first..).zip(commands.iter().map(sent)).collect();
         self.store.apply(&entries, Bytes::new())?;
         self.store.sync().map(drop)
@@ -77,7 +78,8 @@ impl Member {
 
     fn compact(&self) {
         let revision = self.store.revision();
-        self.apply(&[Command::Compact(Compact { revision })]).unwrap();
+        self.apply(&[Command::Compact(Compact { revision })])
+            .unwrap();
     }
 
     fn sweep(&self) {
@@ -114,11 +116,16 @@ impl Member {
     fn repair_from(&self, peers: &[&Member]) -> Progress {
         self.search();
         let step = |copies: &RepairRecords| step(&self.store, Revision::default(), copies).unwrap();
-        step(&borrow(peers, &step(&RepairRecords::default()).wanted, true))
+        step(&borrow(
+            peers,
+            &step(&RepairRecords::default()).wanted,
+            true,
+        ))
     }
 
     fn load_from(&self, peers: &[&Member]) -> Loading {
-        let load = |copies: &RepairRecords| load(&self.store, "simulated".as_ref(), copies).unwrap();
+        let load =
+            |copies: &RepairRecords| load(&self.store, "simulated".as_ref(), copies).unwrap();
         match load(&RepairRecords::default()) {
             Loading::Lacks(gaps) => load(&borrow(peers, &gaps, false)),
             Loading::Done => panic!("it needs no help"),
@@ -133,7 +140,13 @@ impl Member {
         for _ in 0..2 {
             let store = Store::open_simulated(&copy, options()).unwrap();
             assert_eq!(store.hash_kv(0).unwrap(), twin.store.hash_kv(0).unwrap());
-            assert!(store.snapshot().unwrap().chunks(1000).all(|chunk| chunk.is_ok()));
+            assert!(
+                store
+                    .snapshot()
+                    .unwrap()
+                    .chunks(1000)
+                    .all(|chunk| chunk.is_ok())
+            );
             store.distrust();
         }
     }
@@ -143,7 +156,11 @@ fn borrow(peers: &[&Member], spans: &[Span], with_values: bool) -> RepairRecords
     let mut copies = RepairRecords::default();
     for peer in peers {
         copies
-            .add(&read_for_peer(&peer.store, spans, with_values).unwrap().bytes)
+            .add(
+                &read_for_peer(&peer.store, spans, with_values)
+                    .unwrap()
+                    .bytes,
+            )
             .unwrap();
     }
     copies
@@ -211,7 +228,15 @@ fn a_key_that_was_swept_while_its_block_could_not_be_read_stays_deleted() {
     ours.flip_block(0);
     let ours = ours.after_power_cut();
     assert_eq!(ours.store.keys(), KEYS - 1);
-    assert!(ours.store.snapshot().unwrap().records().next().unwrap().is_err());
+    assert!(
+        ours.store
+            .snapshot()
+            .unwrap()
+            .records()
+            .next()
+            .unwrap()
+            .is_err()
+    );
     assert!(
         ours.store
             .snapshot()
@@ -251,7 +276,11 @@ fn members_that_do_not_know_their_keys_help_each_other() {
     });
     let [a, b, c] = &members;
     assert!(a.apply(&[put(0, false)]).is_err());
-    assert_ne!(a.load_from(&[b]), Loading::Done, "three records are missing");
+    assert_ne!(
+        a.load_from(&[b]),
+        Loading::Done,
+        "three records are missing"
+    );
     for (ours, peers) in [(a, [b, c]), (b, [a, c]), (c, [a, b])] {
         assert_eq!(ours.load_from(&peers), Loading::Done);
         ours.repair_from(&peers);

@@ -1,9 +1,10 @@
-//! Handles an *unloaded* store: one whose state cannot be built, for example because a damaged block is newer than the saved
-//! index.
+//! Handles an *unloaded* store: one whose state cannot be built, for example because a damaged
+//! block is newer than the saved index.
 //!
-//! The directory stays locked and its data unchanged. In memory the store is empty, and rejects log entries. It can still serve
-//! records to peers, load its state with the help of their records, or install a snapshot, which replaces the old data only once
-//! it is durable. The caller must not run these operations concurrently.
+//! The directory stays locked and its data unchanged. In memory the store is empty, and rejects log
+//! entries. It can still serve records to peers, load its state with the help of their records, or
+//! install a snapshot, which replaces the old data only once it is durable. The caller must not run
+//! these operations concurrently.
 
 use std::{
     cell::RefCell,
@@ -23,7 +24,8 @@ use crate::{
     walk::Span,
 };
 
-/// Opens a store despite damage. After [`Store::distrust`], also verifies every value, so that all damaged pieces are known.
+/// Opens a store despite damage. After [`Store::distrust`], also verifies every value, so that all
+/// damaged pieces are known.
 pub(crate) fn open(home: Home, options: Options, dir: &Path) -> Result<Store, OpenError> {
     let read = |home: &Home| {
         let durable = home.current().durable_index;
@@ -63,7 +65,8 @@ fn verify(store: &Store) -> Result<(), StoreFault> {
         .map_err(EngineError::from)?)
 }
 
-/// The reason why the state could not be built; `None` if the store is loaded. An unloaded store must not be read.
+/// The reason why the state could not be built; `None` if the store is loaded. An unloaded store
+/// must not be read.
 pub fn unloaded(store: &Store) -> Option<String> {
     store.live().unloaded.clone()
 }
@@ -78,12 +81,13 @@ pub fn was_distrusted(store: &Store) -> bool {
 pub enum Loading {
     /// The state is loaded. The damaged blocks have yet to be repaired.
     Done,
-    /// The store needs the records of these spans, without their values. If the list is empty, records from peers cannot help.
+    /// The store needs the records of these spans, without their values. If the list is empty,
+    /// records from peers cannot help.
     Lacks(Vec<Span>),
 }
 
-/// Retries building the state of an [`unloaded`] store, with records from peers in place of damaged blocks. The stored tally
-/// verifies that they are exactly the records that the blocks contained.
+/// Retries building the state of an [`unloaded`] store, with records from peers in place of damaged
+/// blocks. The stored tally verifies that they are exactly the records that the blocks contained.
 ///
 /// # Errors
 /// As [`Store::open`], except for damage.
@@ -94,7 +98,8 @@ pub fn load(store: &Store, dir: &Path, copies: &RepairRecords) -> Result<Loading
     let read = |engine: &dyn Engine| {
         let mut gaps = Vec::new();
         let contents = load::read_with(engine, durable, Reading::Quick, copies, &mut gaps);
-        // Keep the first gaps reported, because the engine tries the most promising copy of its index first.
+        // Keep the first gaps reported, because the engine tries the most promising copy of its
+        // index first.
         if lacking.borrow().is_empty() {
             lacking.replace(gaps);
         }
@@ -113,25 +118,31 @@ pub fn load(store: &Store, dir: &Path, copies: &RepairRecords) -> Result<Loading
     }
 }
 
-/// Reads from the engine inside its verification callback, and then fails the verification, so that the engine deletes nothing.
+/// Reads from the engine inside its verification callback, and then fails the verification, so that
+/// the engine deletes nothing.
 pub(super) fn inspect<T>(
     store: &Store,
     read: impl Fn(&dyn Engine) -> Result<T, StoreFault>,
 ) -> Result<T, StoreFault> {
     let seen = RefCell::new(None);
-    let Err(error) = store.inner.home.open_live::<std::convert::Infallible>(&|engine| {
-        if load::load_meta(engine, 0).is_ok_and(|meta| meta.cluster_id == store.inner.options.cluster_id) {
-            seen.replace(Some(read(engine)));
-        }
-        Err(EngineError::Stopped(
-            "the store may belong to another cluster".into(),
-        ))
-    });
+    let Err(error) = store
+        .inner
+        .home
+        .open_live::<std::convert::Infallible>(&|engine| {
+            if load::load_meta(engine, 0)
+                .is_ok_and(|meta| meta.cluster_id == store.inner.options.cluster_id)
+            {
+                seen.replace(Some(read(engine)));
+            }
+            Err(EngineError::Stopped(
+                "the store may belong to another cluster".into(),
+            ))
+        });
     seen.take().unwrap_or(Err(error.into()))
 }
 
-/// After a snapshot has replaced an [`unloaded`] store, moves its files to the first free `<dir>.damaged-N`. The next open would
-/// delete them.
+/// After a snapshot has replaced an [`unloaded`] store, moves its files to the first free
+/// `<dir>.damaged-N`. The next open would delete them.
 ///
 /// # Errors
 /// If they cannot be moved.

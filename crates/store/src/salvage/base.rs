@@ -1,6 +1,7 @@
 //! Builds a state from what can be read in a store, and determines what is missing.
 //!
-//! The saved index knows the keys of a damaged block. Without it, the block is a range of revisions in which any key may have changed.
+//! The saved index knows the keys of a damaged block. Without it, the block is a range of revisions
+//! in which any key may have changed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,8 +10,8 @@ use std::{
 
 use bytes::Bytes;
 use kv_core::{
-    AuthMetadata, AuthMetadataKey, Caller, Command, Effects, KeyValue, LeaseRevoke, LeaseTerm, MetadataEntry,
-    MetadataKey, Record, Restorer, Revision, Settings, State, Values,
+    AuthMetadata, AuthMetadataKey, Caller, Command, Effects, KeyValue, LeaseRevoke, LeaseTerm,
+    MetadataEntry, MetadataKey, Record, Restorer, Revision, Settings, State, Values,
 };
 
 use super::{
@@ -41,7 +42,8 @@ pub(super) struct Findings {
     /// The keys whose last write is in a corrected block.
     pub(super) corrected_keys: BTreeSet<Bytes>,
     pub(super) corrected_blocks: usize,
-    /// Leases that keys are attached to, but that are lost or have ended. The state has them anyway, because it must.
+    /// Leases that keys are attached to, but that are lost or have ended. The state has them
+    /// anyway, because it must.
     pub(super) stand_in_leases: BTreeSet<i64>,
     pub(super) lacks_metadata: bool,
     pub(super) lacks_auth_settings: bool,
@@ -69,7 +71,12 @@ struct Pass {
 
 impl Pass {
     /// Adds the readable records from a revision on.
-    fn read(&mut self, stored: &Stored, from: Revision, progress: &mut dyn FnMut(u64, u64)) -> Result<()> {
+    fn read(
+        &mut self,
+        stored: &Stored,
+        from: Revision,
+        progress: &mut dyn FnMut(u64, u64),
+    ) -> Result<()> {
         for (place, &first) in stored.blocks.iter().enumerate().skip(stored.place_of(from)) {
             progress(place as u64, stored.blocks.len() as u64);
             let end = stored
@@ -113,7 +120,8 @@ impl Pass {
 
 type Metadata = BTreeMap<MetadataKey, MetadataEntry>;
 
-/// Reads all of a store. `meta` is `None` if it is lost, and `is_index_complete` false if blocks may be missing without a trace.
+/// Reads all of a store. `meta` is `None` if it is lost, and `is_index_complete` false if blocks
+/// may be missing without a trace.
 pub(super) fn read(
     stored: &mut Stored,
     meta: Option<&Meta>,
@@ -156,7 +164,9 @@ pub(super) fn read(
         }
         note_unknown(unknown_from, meta, &mut findings);
     } else if lacks_records {
-        findings.unknown.push(start_of(State::FIRST_REVISION + 1)..end);
+        findings
+            .unknown
+            .push(start_of(State::FIRST_REVISION + 1)..end);
         findings.outdated_before = end;
     }
     findings
@@ -179,7 +189,8 @@ fn note_unknown(from: Revision, meta: &Meta, findings: &mut Findings) {
     }
 }
 
-/// The state that also has the unreadable records of the saved index, and the first revision that this does not cover.
+/// The state that also has the unreadable records of the saved index, and the first revision that
+/// this does not cover.
 fn with_saved_keys(
     stored: &Stored,
     saved: SavedIndex,
@@ -202,7 +213,9 @@ fn finish(mut restorer: Restorer, metadata: &Metadata, meta: &Meta) -> Result<St
     for entry in metadata.values() {
         restorer.push_metadata(entry.clone()).map_err(unusable)?;
     }
-    restorer.finish(meta.revision, meta.compacted).map_err(unusable)
+    restorer
+        .finish(meta.revision, meta.compacted)
+        .map_err(unusable)
 }
 
 /// The readable entries, and stand-ins for those without which there can be no state.
@@ -235,7 +248,9 @@ fn read_metadata(
     }
     let settings = MetadataKey::Auth(AuthMetadataKey::Settings);
     if stored.metadata.contains(&settings.to_bytes())
-        || metadata.keys().any(|key| matches!(key, MetadataKey::Auth(_)))
+        || metadata
+            .keys()
+            .any(|key| matches!(key, MetadataKey::Auth(_)))
     {
         metadata.entry(settings).or_insert_with(|| {
             findings.lacks_auth_settings = true;

@@ -1,7 +1,7 @@
 //! Corrects a single flipped bit in a stored value, using its checksum.
 //!
-//! In a value of n bits, other damage is mistaken for one flipped bit with probability n / 2³². A corrected value is therefore
-//! reported as doubtful.
+//! In a value of n bits, other damage is mistaken for one flipped bit with probability n / 2³². A
+//! corrected value is therefore reported as doubtful.
 
 use bytes::{Buf, Bytes};
 use kv_wal::internals::wrong_bit::{self, CRC32C};

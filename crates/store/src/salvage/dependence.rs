@@ -2,7 +2,8 @@
 
 use kv_core::{Command, CompareTarget, DeleteRange, KeyRange, Op, Put, Txn};
 
-/// What must be right in a state for a command to write the right values. Each includes the ones before.
+/// What must be right in a state for a command to write the right values. Each includes the ones
+/// before.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Needs {
     /// Users, leases and alarms.
@@ -52,14 +53,17 @@ impl<'a> Dependence<'a> {
     }
 
     fn delete(&mut self, delete: &'a DeleteRange) {
-        self.deletions.push(KeyRange::new(&delete.key, &delete.range_end));
+        self.deletions
+            .push(KeyRange::new(&delete.key, &delete.range_end));
     }
 
     fn txn(&mut self, txn: &'a Txn) {
         for compare in &txn.compare {
             self.need(match compare.target {
                 CompareTarget::Value(_) | CompareTarget::Lease(_) => Needs::Values,
-                CompareTarget::Version(_) | CompareTarget::Create(_) | CompareTarget::Mod(_) => Needs::Keys,
+                CompareTarget::Version(_) | CompareTarget::Create(_) | CompareTarget::Mod(_) => {
+                    Needs::Keys
+                }
             });
         }
         for op in txn.success.iter().chain(&txn.failure) {

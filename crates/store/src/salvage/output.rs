@@ -1,7 +1,7 @@
 //! The result of a salvage: what is lost, and the contents of the backup.
 //!
-//! History with a hole would give wrong answers to reads of past revisions, so it counts as compacted. That also removes the older
-//! values of lost keys.
+//! History with a hole would give wrong answers to reads of past revisions, so it counts as
+//! compacted. That also removes the older values of lost keys.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -56,15 +56,20 @@ impl Losses {
 }
 
 impl Salvage {
-    /// The losses after the last entry. Unless `is_end_certain`, further entries may have followed it.
+    /// The losses after the last entry. Unless `is_end_certain`, further entries may have followed
+    /// it.
     pub fn losses(&self, is_end_certain: bool) -> Losses {
         let findings = &self.findings;
         let is_blind = !is_end_certain || self.fidelity == Fidelity::Unknown;
         let is_all_doubtful = is_blind || self.sources.stored.dictionaries.is_corrected;
-        let mains =
-            |range: &Range<Revision>| range.start.main..=range.end.main - i64::from(range.end.sub == 0);
+        let mains = |range: &Range<Revision>| {
+            range.start.main..=range.end.main - i64::from(range.end.sub == 0)
+        };
         let compacted = self.whole_from();
-        let absent = self.doubts.iter().filter(|key| self.state.created(key).is_none());
+        let absent = self
+            .doubts
+            .iter()
+            .filter(|key| self.state.created(key).is_none());
         let mut losses = Losses {
             lost: absent.cloned().collect(),
             unknown_revisions: findings.unknown.iter().map(mains).collect(),
@@ -134,7 +139,10 @@ impl Salvage {
             findings.lacks_metadata,
             "the store's leases, users and roles cannot be verified",
         );
-        note(findings.lacks_authors, "the authors of some revisions are lost");
+        note(
+            findings.lacks_authors,
+            "the authors of some revisions are lost",
+        );
         note(
             !findings.stand_in_leases.is_empty(),
             "keys whose lease is gone no longer expire",
@@ -172,7 +180,8 @@ impl Salvage {
             .filter(|first| !self.findings.is_unreadable(**first));
         let old = blocks.flat_map(|first| each(stored.block(*first).map(|block| block.content)));
         let is_kept = move |(at, record): &(Revision, Record)| {
-            at.main >= compacted || self.state.previous(record.key(), start_of(compacted + 1)) == Some(*at)
+            at.main >= compacted
+                || self.state.previous(record.key(), start_of(compacted + 1)) == Some(*at)
         };
         old.chain(self.sources.spill.records())
             .filter(move |read| read.as_ref().map_or(true, is_kept))
@@ -205,12 +214,16 @@ impl Salvage {
             .peekable();
         std::iter::from_fn(move || {
             let group = all.peek()?.as_ref().ok().map(Authorship::group);
-            let is_member = |read: &Result<Authorship>| read.as_ref().ok().map(Authorship::group) == group;
+            let is_member =
+                |read: &Result<Authorship>| read.as_ref().ok().map(Authorship::group) == group;
             Some(std::iter::from_fn(|| all.next_if(is_member)).collect())
         })
     }
 }
 
 fn each<T>(read: Result<Vec<T>>) -> Vec<Result<T>> {
-    read.map_or_else(|error| vec![Err(error)], |all| all.into_iter().map(Ok).collect())
+    read.map_or_else(
+        |error| vec![Err(error)],
+        |all| all.into_iter().map(Ok).collect(),
+    )
 }

@@ -1,4 +1,5 @@
-//! Finds the states that the directories of stores describe: one for each generation and copy of its index.
+//! Finds the states that the directories of stores describe: one for each generation and copy of
+//! its index.
 
 use std::{
     fs, io,
@@ -32,9 +33,12 @@ impl Candidate {
         self.meta.as_ref()?.applied.as_ref()
     }
 
-    /// True for a new store, an unfinished snapshot, and an index that sled has truncated to nothing.
+    /// True for a new store, an unfinished snapshot, and an index that sled has truncated to
+    /// nothing.
     pub fn is_empty(&self) -> bool {
-        self.meta.as_ref().is_some_and(|meta| meta.applied.is_none())
+        self.meta
+            .as_ref()
+            .is_some_and(|meta| meta.applied.is_none())
     }
 
     /// The candidate's cluster ID, if known.
@@ -54,8 +58,8 @@ pub struct Remains {
 }
 
 impl Remains {
-    /// Adds the candidates of a store, from up to `copies` copies of each index, and returns its durable index. Writes only to
-    /// `scratch`.
+    /// Adds the candidates of a store, from up to `copies` copies of each index, and returns its
+    /// durable index. Writes only to `scratch`.
     pub fn search(&mut self, store: &Path, copies: usize, scratch: &Path) -> Result<u64> {
         let text = fs::read(store.join("CURRENT")).unwrap_or_default();
         let durable_index = match current::parse(store, &text) {
@@ -92,7 +96,13 @@ impl Remains {
         }
     }
 
-    fn open(&mut self, dir: &Path, copy: &IndexCopy, durable_index: u64, scratch: &Path) -> Result<()> {
+    fn open(
+        &mut self,
+        dir: &Path,
+        copy: &IndexCopy,
+        durable_index: u64,
+        scratch: &Path,
+    ) -> Result<()> {
         let attempt = (dir.to_owned(), copy.clone());
         if self.tried.contains(&attempt) {
             return Ok(());
@@ -105,7 +115,11 @@ impl Remains {
         drop(fs::remove_dir_all(scratch));
         let path = dir.join(copy.name());
         match opened {
-            Ok(engine) if self.candidates.iter().any(|known| known.engine.is_like(&engine)) => {}
+            Ok(engine)
+                if self
+                    .candidates
+                    .iter()
+                    .any(|known| known.engine.is_like(&engine)) => {}
             Ok(engine) => {
                 let meta = tolerate(read_meta(&engine))?;
                 let engine = Arc::new(engine);
@@ -125,7 +139,9 @@ impl Remains {
 fn read_meta(engine: &ReadOnlyLog) -> Result<Meta> {
     match engine.get(&Key::Meta.to_bytes())? {
         Some(value) => Ok(Meta::decode(&value)?),
-        None if !engine.is_complete && engine.size()?.used_bytes > 0 => Err(unusable("no meta record")),
+        None if !engine.is_complete && engine.size()?.used_bytes > 0 => {
+            Err(unusable("no meta record"))
+        }
         None => Ok(Meta::empty(None)),
     }
 }
@@ -134,7 +150,11 @@ fn generations(store: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(store)? {
         let entry = entry?;
-        if entry.file_name().as_encoded_bytes().starts_with(b"generation-") {
+        if entry
+            .file_name()
+            .as_encoded_bytes()
+            .starts_with(b"generation-")
+        {
             found.push(entry.path());
         }
     }

@@ -1,4 +1,5 @@
-//! Replays log entries on a possibly incomplete state, and tracks which results depend on lost or doubtful data.
+//! Replays log entries on a possibly incomplete state, and tracks which results depend on lost or
+//! doubtful data.
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
@@ -50,7 +51,11 @@ impl Values for Sources {
     type Error = SalvageError;
 
     fn get(&self, at: Revision) -> Result<KeyValue> {
-        match self.spill.get(at).unwrap_or_else(|| self.stored.record(at))? {
+        match self
+            .spill
+            .get(at)
+            .unwrap_or_else(|| self.stored.record(at))?
+        {
             Record::Put(kv) => Ok(kv),
             Record::Delete { .. } => Err(unusable("a deletion in place of a value")),
         }
@@ -72,7 +77,8 @@ pub struct Salvage {
 }
 
 impl Salvage {
-    /// Reads all values of a candidate, or begins with an empty state. `progress` gets the work that is done, and all of it.
+    /// Reads all values of a candidate, or begins with an empty state. `progress` gets the work
+    /// that is done, and all of it.
     pub fn read(
         candidate: Option<&Candidate>,
         scratch: &Path,
@@ -185,7 +191,8 @@ impl Salvage {
         self.fidelity = self.fidelity.min(Fidelity::Metadata);
         let written = records.iter().map(|(_, record)| record.key());
         let keys = written.chain(dependence.puts.iter().map(|put| &put.key));
-        self.doubts.extend(keys.map(|key| Bytes::copy_from_slice(key)));
+        self.doubts
+            .extend(keys.map(|key| Bytes::copy_from_slice(key)));
         for range in &dependence.deletions {
             visit_live(&self.state, *range, |key, _| {
                 self.doubts.insert(Bytes::copy_from_slice(key));
@@ -195,7 +202,10 @@ impl Salvage {
 
     /// Trusts the keys again that a command has certainly written.
     fn settle(&mut self, command: &Command, records: &[(Revision, Record)]) {
-        let ends_lease = matches!(command.bare(), Command::LeaseRevoke(_) | Command::LeaseExpire(_));
+        let ends_lease = matches!(
+            command.bare(),
+            Command::LeaseRevoke(_) | Command::LeaseExpire(_)
+        );
         for (at, record) in records {
             let key = record.key();
             if !ends_lease {
@@ -213,7 +223,11 @@ impl Salvage {
 }
 
 /// Shows `visit` the keys of a range that exist, with the revisions of their values.
-pub(super) fn visit_live(state: &State, keys: KeyRange<'_>, mut visit: impl FnMut(&[u8], Revision)) {
+pub(super) fn visit_live(
+    state: &State,
+    keys: KeyRange<'_>,
+    mut visit: impl FnMut(&[u8], Revision),
+) {
     state.visit_writes(keys, usize::MAX, i64::MAX, |key, write| {
         if write.version > 0 {
             visit(key, write.at);

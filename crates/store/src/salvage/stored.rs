@@ -107,7 +107,10 @@ impl Stored {
     /// The payload of an intact value.
     pub(super) fn payload(&self, key: Key<'_>) -> Result<Bytes> {
         let key = key.to_bytes();
-        Ok(codec::unseal(&key, &self.engine.get(&key)?.ok_or(MISSING)?)?)
+        Ok(codec::unseal(
+            &key,
+            &self.engine.get(&key)?.ok_or(MISSING)?,
+        )?)
     }
 
     /// The records of a block.
@@ -117,8 +120,8 @@ impl Stored {
             content,
             is_corrected,
         } = self.sealed(&key)?;
-        let unpacked =
-            Block::decode(&key, &content)?.verify(&mut Revision::default(), &self.dictionaries.content)?;
+        let unpacked = Block::decode(&key, &content)?
+            .verify(&mut Revision::default(), &self.dictionaries.content)?;
         let mut content = Vec::new();
         for entry in unpacked.records() {
             let (at, encoded) = entry?;
@@ -142,7 +145,10 @@ impl Stored {
     pub(super) fn record(&self, at: Revision) -> Result<Record> {
         let first = self.blocks.get(self.place_of(at)).ok_or(MISSING)?;
         let mut records = self.block(*first)?.content.into_iter();
-        Ok(records.find(|(revision, _)| *revision == at).ok_or(MISSING)?.1)
+        Ok(records
+            .find(|(revision, _)| *revision == at)
+            .ok_or(MISSING)?
+            .1)
     }
 
     pub(super) fn authors(&self, group: u64) -> Result<Vec<Authorship>> {

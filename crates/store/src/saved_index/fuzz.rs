@@ -1,7 +1,7 @@
 //! Checks the reader of the saved index, for a fuzz target and a property test.
 //!
-//! Only checksums tie the keys in a saved index to those in the blocks. So with corrected checksums, a start may give other keys, but
-//! never other revisions.
+//! Only checksums tie the keys in a saved index to those in the blocks. So with corrected
+//! checksums, a start may give other keys, but never other revisions.
 
 use std::{ops::Bound, sync::LazyLock};
 
@@ -30,7 +30,8 @@ struct Sample {
 
 static SAMPLE: LazyLock<Sample> = LazyLock::new(sample);
 
-/// Starts a store with intact blocks from this saved index, first with the checksums of its own, then with correct ones.
+/// Starts a store with intact blocks from this saved index, first with the checksums of its own,
+/// then with correct ones.
 ///
 /// The first part of the input has the swept revisions, and the others are the parts of the index.
 ///
@@ -44,7 +45,8 @@ pub fn saved_index(input: &[u8]) {
         .state;
     assert_eq!(unchanged.state, expected);
 
-    let corrected = load(&engine_with(input, true), 0, Reading::Quick).expect("the blocks are intact");
+    let corrected =
+        load(&engine_with(input, true), 0, Reading::Quick).expect("the blocks are intact");
     if corrected.meta.saved.is_some() {
         assert_eq!(save_again(&corrected.state), save_again(&expected));
     } else {
@@ -97,10 +99,14 @@ fn save_again(state: &State) -> Vec<Revision> {
             .expect("what was saved can be read");
     }
     for entry in state.metadata() {
-        restorer.push_metadata(entry).expect("the entries are in order");
+        restorer
+            .push_metadata(entry)
+            .expect("the entries are in order");
     }
     assert_eq!(
-        restorer.finish(state.revision(), state.compacted()).as_ref(),
+        restorer
+            .finish(state.revision(), state.compacted())
+            .as_ref(),
         Ok(state)
     );
     revisions.sort();
@@ -109,7 +115,9 @@ fn save_again(state: &State) -> Vec<Revision> {
 
 fn slices(state: &State) -> Vec<Vec<u8>> {
     let save = |cursor| state.save_keys(cursor, state.revision(), 2);
-    let all = std::iter::successors(Some(save(None)), |last| Some(save(Some(last.next.clone()?))));
+    let all = std::iter::successors(Some(save(None)), |last| {
+        Some(save(Some(last.next.clone()?)))
+    });
     all.map(|slice| slice.bytes).collect()
 }
 

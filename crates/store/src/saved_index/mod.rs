@@ -1,7 +1,8 @@
 //! A copy of the index of keys in the engine, so that a start need not read the values.
 //!
-//! The copy has all writes up to a revision. It is saved in parts, while writes continue; sweeps wait. A start reads it, leaves out what
-//! was swept since, and adds the records after that revision from their blocks:
+//! The copy has all writes up to a revision. It is saved in parts, while writes continue; sweeps
+//! wait. A start reads it, leaves out what was swept since, and adds the records after that
+//! revision from their blocks:
 //!
 //! ```text
 //! Key::IndexPart   coding varint, plain length varint, a slice of `State::save_keys`
@@ -9,7 +10,8 @@
 //! Key::Meta        names the copy, once all its parts are written
 //! ```
 //!
-//! The copy is derived data. A start checks the result against the tallies of records and blocks, and reads everything if they differ.
+//! The copy is derived data. A start checks the result against the tallies of records and blocks,
+//! and reads everything if they differ.
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;

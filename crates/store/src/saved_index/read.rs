@@ -14,7 +14,8 @@ use crate::{
     meta::{SavedIndex, Tally},
 };
 
-/// Gives `restorer` the saved writes that were not swept since, and adds them to `tally`. Returns the number of the others.
+/// Gives `restorer` the saved writes that were not swept since, and adds them to `tally`. Returns
+/// the number of the others.
 pub(crate) fn read(
     engine: &dyn Engine,
     saved: SavedIndex,
@@ -49,7 +50,8 @@ pub(crate) fn read(
     Ok(dropped.count)
 }
 
-/// A set of revisions. After a large compaction there are millions, mostly neighbours, so each is a bit.
+/// A set of revisions. After a large compaction there are millions, mostly neighbours, so each is a
+/// bit.
 #[derive(Default)]
 struct Dropped {
     words: HashMap<(i64, i64), u64, FixedState>,

@@ -2,12 +2,13 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What a start spends on a record that is not in the saved index, besides a nanosecond for each byte.
+/// What a start spends on a record that is not in the saved index, besides a nanosecond for each
+/// byte.
 const RECORD_NS: u64 = 2_000;
 /// What it spends on one that is there, but was swept since.
 const DROPPED_NS: u64 = 300;
-/// The index is saved once a start would spend this much for each record of the store. Saving it then costs about a tenth of the
-/// writes that made it necessary, whatever the size of the store.
+/// The index is saved once a start would spend this much for each record of the store. Saving it
+/// then costs about a tenth of the writes that made it necessary, whatever the size of the store.
 const TOLERATED_NS: u64 = 300;
 
 /// Roughly how much longer a start takes because of these changes.
@@ -40,13 +41,18 @@ impl Staleness {
     }
 
     pub(crate) fn is_due(&self) -> bool {
-        let tolerated = self.records.load(Ordering::Relaxed).saturating_mul(TOLERATED_NS);
+        let tolerated = self
+            .records
+            .load(Ordering::Relaxed)
+            .saturating_mul(TOLERATED_NS);
         self.replay_ns.load(Ordering::Relaxed) > tolerated.max(self.floor_ns)
     }
 
-    /// Whether anything has changed since the last copy, and the store has at most this many records.
+    /// Whether anything has changed since the last copy, and the store has at most this many
+    /// records.
     pub(crate) fn is_behind_within(&self, records: u64) -> bool {
-        self.replay_ns.load(Ordering::Relaxed) > 0 && self.records.load(Ordering::Relaxed) <= records
+        self.replay_ns.load(Ordering::Relaxed) > 0
+            && self.records.load(Ordering::Relaxed) <= records
     }
 
     /// Called when a copy is begun.

@@ -190,15 +190,28 @@ fn sweep(store: &Store) {
 fn a_new_copy_leaves_nothing_of_earlier_ones() {
     let (dir, store) = filled();
     assert!(store.save_index().unwrap());
-    take(&Step::Delete { from: 1, keys: KEYS }, &store);
+    take(
+        &Step::Delete {
+            from: 1,
+            keys: KEYS,
+        },
+        &store,
+    );
     apply(&store, [put(0, 0)]);
     sweep(&store);
-    let of_index = || keys_of(&dir, |key| matches!(key, Key::IndexPart { .. } | Key::Dropped(_)));
+    let of_index = || {
+        keys_of(&dir, |key| {
+            matches!(key, Key::IndexPart { .. } | Key::Dropped(_))
+        })
+    };
     assert!(of_index().len() > 2);
     assert_both_readings_agree(&dir);
     assert!(store.save_index().unwrap());
     assert_eq!(of_index(), [Key::IndexPart { copy: 1, part: 0 }.to_bytes()]);
-    assert!(!store.save_index_step().unwrap(), "a quiet store saves nothing");
+    assert!(
+        !store.save_index_step().unwrap(),
+        "a quiet store saves nothing"
+    );
     assert_eq!(store.authors(0..=i64::MAX, 9).unwrap().len(), 1);
 }
 

@@ -46,13 +46,20 @@ impl Saving {
     }
 }
 
-/// The number of the copy that is being written. The previous one stays in use until it is complete.
+/// The number of the copy that is being written. The previous one stays in use until it is
+/// complete.
 fn next_copy(meta: &Meta) -> u64 {
     meta.saved.map_or(0, |saved| saved.copy.wrapping_add(1))
 }
 
 /// Adds a part of the next copy to a batch.
-pub(crate) fn put_part(part: u32, keys: &[u8], compressor: &mut Compressor, meta: &Meta, batch: &mut Batch) {
+pub(crate) fn put_part(
+    part: u32,
+    keys: &[u8],
+    compressor: &mut Compressor,
+    meta: &Meta,
+    batch: &mut Batch,
+) {
     let (coding, stored) = compressor.compress(keys);
     let mut payload = Vec::with_capacity(stored.len() + 8);
     put_varint(&mut payload, coding.to_number());
@@ -63,7 +70,8 @@ pub(crate) fn put_part(part: u32, keys: &[u8], compressor: &mut Compressor, meta
     batch.put(key.clone(), codec::seal(&key, &payload));
 }
 
-/// Switches to the next copy, and removes everything else: the previous one, and the remains of interrupted ones.
+/// Switches to the next copy, and removes everything else: the previous one, and the remains of
+/// interrupted ones.
 pub(crate) fn publish(
     engine: &dyn Engine,
     through: i64,
@@ -72,7 +80,11 @@ pub(crate) fn publish(
     batch: &mut Batch,
 ) -> Result<(), EngineError> {
     let copy = next_copy(meta);
-    meta.saved = Some(SavedIndex { copy, parts, through });
+    meta.saved = Some(SavedIndex {
+        copy,
+        parts,
+        through,
+    });
     let kept = Key::IndexPart { copy, part: 0 }..Key::IndexPart { copy, part: parts };
     remove(engine, batch, |key| {
         Key::from_bytes(key).is_ok_and(|key| kept.contains(&key))
@@ -80,7 +92,11 @@ pub(crate) fn publish(
 }
 
 /// Removes all copies.
-pub(crate) fn discard(engine: &dyn Engine, meta: &mut Meta, batch: &mut Batch) -> Result<(), EngineError> {
+pub(crate) fn discard(
+    engine: &dyn Engine,
+    meta: &mut Meta,
+    batch: &mut Batch,
+) -> Result<(), EngineError> {
     meta.saved = None;
     remove(engine, batch, |_| false)
 }
@@ -92,14 +108,18 @@ fn remove(
 ) -> Result<(), EngineError> {
     let from = Key::IndexPart { copy: 0, part: 0 }.to_bytes();
     let to = Key::FIRST_AUTHORS.to_bytes();
-    engine.lengths((Bound::Included(&from), Bound::Excluded(&to)), &mut |key, _| {
-        if !is_kept(key) {
-            batch.delete(Bytes::copy_from_slice(key));
-        }
-    })
+    engine.lengths(
+        (Bound::Included(&from), Bound::Excluded(&to)),
+        &mut |key, _| {
+            if !is_kept(key) {
+                batch.delete(Bytes::copy_from_slice(key));
+            }
+        },
+    )
 }
 
-/// Notes in the batch of a sweep which of its sorted revisions the saved index has. Returns their number.
+/// Notes in the batch of a sweep which of its sorted revisions the saved index has. Returns their
+/// number.
 pub(crate) fn note_dropped(dropped: &[Revision], meta: &Meta, batch: &mut Batch) -> usize {
     let Some(saved) = meta.saved else { return 0 };
     let dropped = &dropped[..dropped.partition_point(|at| at.main <= saved.through)];

@@ -62,7 +62,11 @@ fn authors_survive_restarts_and_snapshots_until_they_are_compacted() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Store::open(dir.path(), by_hand()).expect("opens");
     write_through(&store, 1_050);
-    assert_eq!(authors(&store), expected(2..=1_050), "the last ones are queued");
+    assert_eq!(
+        authors(&store),
+        expected(2..=1_050),
+        "the last ones are queued"
+    );
     assert_eq!(
         store.authors(999..=1_003, 4).expect("reads"),
         expected(999..=1_002)
@@ -88,7 +92,11 @@ fn authors_survive_restarts_and_snapshots_until_they_are_compacted() {
     let older = Store::in_memory(options()).expect("opens");
     let view = store.snapshot().expect("a view");
     transfer_in(SnapshotEncoding::Plain, &view, &older, 10_000);
-    assert_eq!(authors(&older), [], "the previous release could not read them");
+    assert_eq!(
+        authors(&older),
+        [],
+        "the previous release could not read them"
+    );
 }
 
 #[test]
@@ -127,14 +135,22 @@ fn an_author_that_repeats_takes_a_few_bytes_until_it_is_swept() {
 fn a_time_stands_for_the_revision_that_was_current_then() {
     let store = Store::in_memory(options()).expect("opens");
     let around = |revision: u64, later_ms: u64| {
-        let around = store.around(START_MS + 10 * revision + later_ms).expect("reads");
+        let around = store
+            .around(START_MS + 10 * revision + later_ms)
+            .expect("reads");
         (around.current, around.next.map(|next| next.revision))
     };
     assert_eq!(around(0, 0), (Some(1), None));
     write_through(&store, 600);
     for revision in 1..600_u64 {
-        let expected = (Some(revision.cast_signed()), Some(revision.cast_signed() + 1));
-        assert_eq!((around(revision, 0), around(revision, 9)), (expected, expected));
+        let expected = (
+            Some(revision.cast_signed()),
+            Some(revision.cast_signed() + 1),
+        );
+        assert_eq!(
+            (around(revision, 0), around(revision, 9)),
+            (expected, expected)
+        );
     }
     assert_eq!(around(700, 0), (Some(600), None));
 

@@ -29,18 +29,20 @@ fn value() -> impl Strategy<Value = Bytes> {
 }
 
 fn put() -> impl Strategy<Value = Put> {
-    (key(), value(), any::<bool>(), 0..8_u8, lease()).prop_map(|(key, value, prev_kv, rare, lease)| {
-        let ignore_value = rare == 0;
-        let value = if ignore_value { Bytes::new() } else { value };
-        Put {
-            key,
-            value,
-            prev_kv,
-            ignore_value,
-            ignore_lease: rare == 1,
-            lease: if rare < 5 { 0 } else { lease },
-        }
-    })
+    (key(), value(), any::<bool>(), 0..8_u8, lease()).prop_map(
+        |(key, value, prev_kv, rare, lease)| {
+            let ignore_value = rare == 0;
+            let value = if ignore_value { Bytes::new() } else { value };
+            Put {
+                key,
+                value,
+                prev_kv,
+                ignore_value,
+                ignore_lease: rare == 1,
+                lease: if rare < 5 { 0 } else { lease },
+            }
+        },
+    )
 }
 
 fn delete() -> impl Strategy<Value = DeleteRange> {
@@ -63,18 +65,26 @@ pub(crate) fn range(revisions: std::ops::Range<i64>) -> impl Strategy<Value = Ra
         Just(SortTarget::Mod),
         Just(SortTarget::Value)
     ];
-    (key_range(), revision, order, target, 0..4_i64, any::<bool>()).prop_map(
-        |((key, range_end), revision, sort_order, sort_target, limit, keys_only)| Range {
-            key,
-            range_end,
-            revision,
-            sort_order,
-            sort_target,
-            limit,
-            keys_only,
-            ..Range::default()
-        },
+    (
+        key_range(),
+        revision,
+        order,
+        target,
+        0..4_i64,
+        any::<bool>(),
     )
+        .prop_map(
+            |((key, range_end), revision, sort_order, sort_target, limit, keys_only)| Range {
+                key,
+                range_end,
+                revision,
+                sort_order,
+                sort_target,
+                limit,
+                keys_only,
+                ..Range::default()
+            },
+        )
 }
 
 fn compare() -> impl Strategy<Value = Compare> {
@@ -287,6 +297,7 @@ pub(crate) fn transfer_in(
         install.push(&chunk).expect("is accepted");
         bytes += chunk.len();
     }
-    to.install(install.finish().expect("complete")).expect("installs");
+    to.install(install.finish().expect("complete"))
+        .expect("installs");
     bytes
 }

@@ -1,5 +1,5 @@
-//! Kills a process that applies and syncs. The store must then open with a complete earlier state that is not
-//! older than the durable one.
+//! Kills a process that applies and syncs. The store must then open with a complete earlier state
+//! that is not older than the durable one.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -56,7 +56,8 @@ fn child() {
     }
 }
 
-/// Runs a child until it has printed `lines` durable indexes, and kills it. Returns the last index printed.
+/// Runs a child until it has printed `lines` durable indexes, and kills it. Returns the last index
+/// printed.
 fn run_and_kill(dir: &Path, lines: u64) -> u64 {
     let mut child = Command::new(std::env::current_exe().expect("this test"))
         .args(["--ignored", "--exact", "crash::child", "--nocapture"])

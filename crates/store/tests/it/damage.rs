@@ -1,5 +1,5 @@
-//! Flips bits on disk. Each flip must be detected or harmless, and must never lead to a wrong value.
-//! `QUORATE_FLIPS` sets the number of flips.
+//! Flips bits on disk. Each flip must be detected or harmless, and must never lead to a wrong
+//! value. `QUORATE_FLIPS` sets the number of flips.
 
 use std::{
     fs,
@@ -43,15 +43,17 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Compares all keys with the twin at some revisions, from the compacted to the current one. Returns false if
-/// a read failed.
+/// Compares all keys with the twin at some revisions, from the compacted to the current one.
+/// Returns false if a read failed.
 fn reads_right(store: &Store, twin: &Store) -> bool {
     let mut complete = true;
     for revision in (twin.compacted()..=twin.revision()).rev().step_by(60) {
         match store.range(&Range { revision, ..all() }) {
             Ok(read) => assert_eq!(
                 read.result,
-                twin.range(&Range { revision, ..all() }).expect("reads").result
+                twin.range(&Range { revision, ..all() })
+                    .expect("reads")
+                    .result
             ),
             Err(ReadError::StoreFault(_)) => complete = false,
             Err(error) => panic!("revision {revision}: {error}"),
@@ -75,7 +77,9 @@ fn flipped_bits_are_found_or_harmless() {
         assert_eq!(store.sync().expect("syncs"), ENTRIES);
     }
     let given = std::env::var("QUORATE_FLIPS").ok();
-    let flips = given.map_or(FLIPS, |flips| flips.parse().expect("QUORATE_FLIPS is a number"));
+    let flips = given.map_or(FLIPS, |flips| {
+        flips.parse().expect("QUORATE_FLIPS is a number")
+    });
     let mut numbers = Numbers::new(7);
     let mut refused = 0;
     let mut faulty = 0;
@@ -87,7 +91,9 @@ fn flipped_bits_are_found_or_harmless() {
         // A third of the flips hits the index, a third the values, and a third any file.
         let data = files.iter().position(|path| match flip % 3 {
             0 => path.ends_with("db"),
-            1 => path.extension().is_some_and(|extension| extension == "values"),
+            1 => path
+                .extension()
+                .is_some_and(|extension| extension == "values"),
             _ => false,
         });
         if let Some(data) = data {
@@ -115,14 +121,22 @@ fn flipped_bits_are_found_or_harmless() {
         }
         fs::remove_dir_all(&bad).expect("removes");
     }
-    println!("{flips} flips: {refused} detected at open, {faulty} detected by reads, {harmless} harmless");
+    println!(
+        "{flips} flips: {refused} detected at open, {faulty} detected by reads, {harmless} harmless"
+    );
     assert!(refused > 0, "some flips are detected at open");
 }
 
 /// Flips a byte of the first value file, in place.
 fn flip_value(dir: &Path, place: impl FnOnce(u64) -> u64) {
-    let is_values = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "values");
-    let path = files(dir).into_iter().find(is_values).expect("a value file");
+    let is_values = |path: &PathBuf| {
+        path.extension()
+            .is_some_and(|extension| extension == "values")
+    };
+    let path = files(dir)
+        .into_iter()
+        .find(is_values)
+        .expect("a value file");
     let file = fs::File::options()
         .read(true)
         .write(true)
@@ -239,6 +253,9 @@ fn whatever_meets_damage_reports_it() {
         flip_value(&dir, |_| 1000);
         assert_eq!(store.damage(), None);
         assert!(fails(&store), "operation {number} succeeds");
-        assert!(store.damage().is_some(), "operation {number} reports nothing");
+        assert!(
+            store.damage().is_some(),
+            "operation {number} reports nothing"
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Golden tests of `Engine`: each script in `tests/engine/` runs on all engines, and all must give the same
-//! answers.
+//! Golden tests of `Engine`: each script in `tests/engine/` runs on all engines, and all must give
+//! the same answers.
 
 use std::{error::Error, fmt::Write as _, ops::Bound, path::Path};
 
@@ -24,11 +24,15 @@ impl Runner {
     }
 
     fn sled() -> Self {
-        Runner::on_disk(|dir| Box::new(SledEngine::open(dir, &SledOptions::default()).expect("opens")))
+        Runner::on_disk(|dir| {
+            Box::new(SledEngine::open(dir, &SledOptions::default()).expect("opens"))
+        })
     }
 
     fn value_log() -> Self {
-        Runner::on_disk(|dir| Box::new(ValueLog::open(dir, &SledOptions::default()).expect("opens")))
+        Runner::on_disk(|dir| {
+            Box::new(ValueLog::open(dir, &SledOptions::default()).expect("opens"))
+        })
     }
 
     fn on_disk(open: Open) -> Self {
@@ -72,7 +76,10 @@ impl Runner {
         args.reject_next()?;
         let mut batch = Batch::default();
         for i in 0..count {
-            batch.put(Bytes::from(format!("{i:04}")), Bytes::from(vec![b'x'; size]));
+            batch.put(
+                Bytes::from(format!("{i:04}")),
+                Bytes::from(vec![b'x'; size]),
+            );
         }
         Ok(self.engine().batch(&batch)?)
     }
@@ -96,7 +103,10 @@ impl Runner {
         };
         let mut out = String::new();
         if command.name == "count" {
-            assert!(pairs.windows(2).all(|two| two[0].0 < two[1].0), "in key order");
+            assert!(
+                pairs.windows(2).all(|two| two[0].0 < two[1].0),
+                "in key order"
+            );
             let bytes: usize = pairs.iter().map(|(_, value)| value.len()).sum();
             writeln!(out, "{} pairs, {bytes} bytes of values", pairs.len())?;
         } else {

@@ -9,8 +9,8 @@ use crate::common::{all, apply_log, sweep, transfer, transfer_in};
 
 const ENTRIES: u64 = 1_000;
 
-/// Options without a background thread, whose timing would decide where batches end, and with that what a
-/// dictionary is learned from.
+/// Options without a background thread, whose timing would decide where batches end, and with that
+/// what a dictionary is learned from.
 fn options() -> Options {
     Options {
         drive: Drive::Caller,
@@ -31,7 +31,10 @@ fn empty_store_of_format_3(dir: &Path) -> Store {
 }
 
 fn assert_equal(a: &Store, b: &Store) {
-    assert_eq!(a.range(&all()).expect("reads"), b.range(&all()).expect("reads"));
+    assert_eq!(
+        a.range(&all()).expect("reads"),
+        b.range(&all()).expect("reads")
+    );
     assert_eq!(a.hash_kv(0).expect("hashes"), b.hash_kv(0).expect("hashes"));
 }
 
@@ -72,14 +75,21 @@ fn nothing_is_compressed_or_saved_before_the_upgrade() {
     let store = Store::open(dir.path(), options()).expect("opens");
     assert!(store.format_is_current());
     assert_equal(&store, &twin);
-    assert_eq!(store.live_bytes(), twin.live_bytes(), "quotas count the same");
+    assert_eq!(
+        store.live_bytes(),
+        twin.live_bytes(),
+        "quotas count the same"
+    );
 }
 
 /// Writes objects that only a dictionary can compress: those of a kind share most of their bytes.
 fn write_objects(store: &Store, kind: u8, count: u64) {
     let noise = |seed: &[u8], bytes: usize| {
         let mut noise = vec![0; bytes];
-        blake3::Hasher::new().update(seed).finalize_xof().fill(&mut noise);
+        blake3::Hasher::new()
+            .update(seed)
+            .finalize_xof()
+            .fill(&mut noise);
         noise
     };
     let first = store.applied().map_or(1, |point| point.index + 1);
@@ -100,8 +110,8 @@ fn write_objects(store: &Store, kind: u8, count: u64) {
     }
 }
 
-/// This many objects take 1.2 MB without a dictionary, and 50 kB with one. They are too few for the store to
-/// learn one from them.
+/// This many objects take 1.2 MB without a dictionary, and 50 kB with one. They are too few for the
+/// store to learn one from them.
 const PROBES: u64 = 500;
 
 /// The size includes sled's file, which grows by up to 300 kB whenever sled decides.
@@ -114,7 +124,8 @@ fn compresses_the_last_kind(store: &Store) -> bool {
 #[test]
 fn a_packed_snapshot_is_as_small_as_the_store_and_fits_either_format() {
     let dirs = [(); 3].map(|()| tempfile::tempdir().expect("a directory"));
-    // Values of format 3, and two dictionaries. The receiver learns one of its own from the former, so the numbers differ.
+    // Values of format 3, and two dictionaries. The receiver learns one of its own from the former,
+    // so the numbers differ.
     let source = empty_store_of_format_3(dirs[0].path());
     write_objects(&source, 1, 600);
     source.upgrade_format().expect("upgrades");
@@ -145,5 +156,8 @@ fn a_packed_snapshot_is_as_small_as_the_store_and_fits_either_format() {
     );
     write_objects(&twin, 3, PROBES);
     drop(current);
-    assert_equal(&Store::open(dirs[1].path(), options()).expect("opens"), &twin);
+    assert_equal(
+        &Store::open(dirs[1].path(), options()).expect("opens"),
+        &twin,
+    );
 }

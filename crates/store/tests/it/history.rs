@@ -34,7 +34,12 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// All of the history from a revision on, in as many calls as necessary.
-fn read_all(store: &Store, from: i64, limits: HistoryLimits, last: u8) -> Option<Vec<(Revision, Record)>> {
+fn read_all(
+    store: &Store,
+    from: i64,
+    limits: HistoryLimits,
+    last: u8,
+) -> Option<Vec<(Revision, Record)>> {
     let mut next = from;
     let mut read = Vec::new();
     loop {

@@ -1,4 +1,5 @@
-//! A sequence of commands has the same results on disk, in memory, after a restart, and from a snapshot.
+//! A sequence of commands has the same results on disk, in memory, after a restart, and from a
+//! snapshot.
 
 use bytes::Bytes;
 use kv_core::{Command, MetadataEntry, Range};
@@ -33,7 +34,10 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn encoding() -> impl Strategy<Value = SnapshotEncoding> {
-    prop_oneof![Just(SnapshotEncoding::Plain), Just(SnapshotEncoding::Packed)]
+    prop_oneof![
+        Just(SnapshotEncoding::Plain),
+        Just(SnapshotEncoding::Packed)
+    ]
 }
 
 /// The result of a read, for comparison. Stores must also return the same errors.

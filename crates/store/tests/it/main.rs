@@ -1,4 +1,5 @@
-//! Tests the store through its API: its laws, its formats, and what it does after crashes and damage.
+//! Tests the store through its API: its laws, its formats, and what it does after crashes and
+//! damage.
 
 mod authors;
 mod common;

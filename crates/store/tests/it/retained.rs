@@ -49,8 +49,20 @@ fn is_readable(store: &Store) -> bool {
         return false;
     };
     let expected = ARCHIVED.revision + 1..=LAST;
-    assert!(changes.records.iter().map(|(at, _)| at.main).eq(expected.clone()));
-    assert!(changes.authors.iter().map(|author| author.revision).eq(expected));
+    assert!(
+        changes
+            .records
+            .iter()
+            .map(|(at, _)| at.main)
+            .eq(expected.clone())
+    );
+    assert!(
+        changes
+            .authors
+            .iter()
+            .map(|author| author.revision)
+            .eq(expected)
+    );
     true
 }
 
@@ -58,12 +70,18 @@ fn is_readable(store: &Store) -> bool {
 fn only_the_archive_reads_retained_revisions_until_they_are_released() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = compacted_store(dir.path());
-    assert_eq!(retained::sweep_step(&store).expect("sweeps"), SweepStep::Pinned);
+    assert_eq!(
+        retained::sweep_step(&store).expect("sweeps"),
+        SweepStep::Pinned
+    );
     assert!(is_readable(&store));
     assert!(store.changes(ARCHIVED, usize::MAX).is_err());
 
     retained::limit_sweeps(&store, LAST);
-    assert_eq!(retained::sweep_step(&store).expect("sweeps"), SweepStep::Removed);
+    assert_eq!(
+        retained::sweep_step(&store).expect("sweeps"),
+        SweepStep::Removed
+    );
     assert!(!is_readable(&store));
 }
 

@@ -1,4 +1,5 @@
-//! Salvages real stores with damaged value files, applies further commands, and compares the result with a store without damage.
+//! Salvages real stores with damaged value files, applies further commands, and compares the result
+//! with a store without damage.
 
 use std::{
     collections::BTreeMap,
@@ -8,8 +9,8 @@ use std::{
 
 use bytes::Bytes;
 use kv_core::{
-    Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, KeyValue, LeaseGrant, LeaseRevoke,
-    Op, Put, Record, Revision, Txn, internals::LogCommand,
+    Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, KeyValue, LeaseGrant,
+    LeaseRevoke, Op, Put, Record, Revision, Txn, internals::LogCommand,
 };
 use kv_store::{
     Drive, Options, Store, SweepStep,
@@ -106,7 +107,8 @@ impl Life {
         let mut remains = Remains::default();
         remains.search(&dir, 1, scratch.path()).expect("searches");
         let mut salvage =
-            Salvage::read(Some(&remains.candidates[0]), scratch.path(), &mut |_, _| {}).expect("reads");
+            Salvage::read(Some(&remains.candidates[0]), scratch.path(), &mut |_, _| {})
+                .expect("reads");
         for command in &self.logged {
             salvage
                 .apply(&LogCommand::Plain(command.clone()))
@@ -169,7 +171,12 @@ fn the_saved_index_names_a_lost_key_and_its_older_value_is_left_out() {
         losses.doubtful.is_empty() && !losses.has_unnamed_keys,
         "{losses:?}"
     );
-    assert!(records.iter().map(|(_, record)| record.key()).eq(["a", "c"]));
+    assert!(
+        records
+            .iter()
+            .map(|(_, record)| record.key())
+            .eq(["a", "c"])
+    );
 }
 
 #[test]
@@ -227,10 +234,15 @@ fn a_wrong_bit_in_the_only_index_costs_nothing() {
         fs::write(&file, wrong).expect("writes");
         let scratch = tempfile::tempdir().expect("a directory");
         let mut remains = Remains::default();
-        remains.search(dir.path(), 1, scratch.path()).expect("searches");
+        remains
+            .search(dir.path(), 1, scratch.path())
+            .expect("searches");
         let salvage = Salvage::read(remains.candidates.first(), scratch.path(), &mut |_, _| {});
         let losses = salvage.expect("reads").losses(true);
-        assert!(losses.is_whole() && losses.keys == 3, "byte {at}: {losses:?}");
+        assert!(
+            losses.is_whole() && losses.keys == 3,
+            "byte {at}: {losses:?}"
+        );
     }
 }
 

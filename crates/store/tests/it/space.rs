@@ -1,6 +1,8 @@
-//! Disk usage stays proportional to the data that can be read, despite overwrites, deletions and compactions.
+//! Disk usage stays proportional to the data that can be read, despite overwrites, deletions and
+//! compactions.
 //!
-//! `QUORATE_SOAK_SECONDS` makes it a soak test of that duration, and `QUORATE_SEED` sets the random choices.
+//! `QUORATE_SOAK_SECONDS` makes it a soak test of that duration, and `QUORATE_SEED` sets the random
+//! choices.
 
 use std::{
     fs,
@@ -24,8 +26,8 @@ const WRITES_PER_ROUND: u64 = 250;
 const VALUE_BYTES_MAX: f64 = 1.5e6;
 /// How much disk space a store may use beyond twice its live bytes.
 const SLACK_BYTES: u64 = 64 << 20;
-/// How soon after a compaction the disk usage must be within its limit. Only the soak test asserts this,
-/// because a busy machine takes longer.
+/// How soon after a compaction the disk usage must be within its limit. Only the soak test asserts
+/// this, because a busy machine takes longer.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(20);
 /// Only ends a test that hangs.
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -34,7 +36,8 @@ const POLL: Duration = Duration::from_millis(20);
 fn number(name: &str, default: u64) -> u64 {
     let given = std::env::var(name).ok();
     given.map_or(default, |text| {
-        text.parse().unwrap_or_else(|_| panic!("{name} must be a number"))
+        text.parse()
+            .unwrap_or_else(|_| panic!("{name} must be a number"))
     })
 }
 
@@ -72,7 +75,11 @@ fn change(numbers: &mut Numbers, noise: &Bytes) -> Command {
 #[test]
 fn disk_use_is_in_proportion_to_what_can_be_read() {
     let seconds = number("QUORATE_SOAK_SECONDS", 0);
-    let settle_time_max = if seconds > 0 { SETTLE_TIME_MAX } else { DEADLINE };
+    let settle_time_max = if seconds > 0 {
+        SETTLE_TIME_MAX
+    } else {
+        DEADLINE
+    };
     let mut numbers = Numbers::new(number("QUORATE_SEED", 1));
     let noise: Bytes = (0..2 * VALUE_BYTES_MAX as usize)
         .map(|_| numbers.next() as u8)

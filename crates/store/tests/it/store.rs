@@ -31,7 +31,13 @@ fn open(dir: &Path) -> Store {
 fn generations(dir: &Path) -> Vec<String> {
     let mut names: Vec<_> = fs::read_dir(dir)
         .expect("a directory")
-        .map(|entry| entry.expect("an entry").file_name().into_string().expect("text"))
+        .map(|entry| {
+            entry
+                .expect("an entry")
+                .file_name()
+                .into_string()
+                .expect("text")
+        })
         .filter(|name| name.starts_with("generation"))
         .collect();
     names.sort();
@@ -143,7 +149,10 @@ fn a_store_knows_its_cluster() {
     ));
     let unknown = Store::in_memory(options()).expect("opens");
     transfer(&store, &unknown, 1000);
-    assert_eq!(unknown.snapshot().expect("a view").header().cluster_id, Some(7));
+    assert_eq!(
+        unknown.snapshot().expect("a view").header().cluster_id,
+        Some(7)
+    );
 }
 
 #[test]
@@ -161,7 +170,9 @@ fn a_store_that_lost_durable_data_is_damaged_and_can_be_set_aside() {
             panic!("opened")
         };
         assert!(
-            error.to_string().contains("log index 50 had been made durable"),
+            error
+                .to_string()
+                .contains("log index 50 had been made durable"),
             "{error}"
         );
         if number == 1 {
@@ -270,9 +281,15 @@ fn a_snapshot_is_consistent_and_replaces_the_old_contents() {
         Bytes::new(),
     )
     .expect("applies");
-    assert_eq!(to.hash_kv(0).expect("hashes"), from.hash_kv(0).expect("hashes"));
+    assert_eq!(
+        to.hash_kv(0).expect("hashes"),
+        from.hash_kv(0).expect("hashes")
+    );
     sweep(&from);
-    assert_eq!(to.hash_kv(0).expect("hashes"), from.hash_kv(0).expect("hashes"));
+    assert_eq!(
+        to.hash_kv(0).expect("hashes"),
+        from.hash_kv(0).expect("hashes")
+    );
 }
 
 #[test]
@@ -350,7 +367,10 @@ fn an_interrupted_transfer_of_a_snapshot_is_resumed() {
         let rest = view.chunks_after(&has, CHUNK_BYTES).expect("reads");
         let rest: Vec<_> = rest.expect("the same chunks").map(whole).collect();
         assert!(rest == sent[taken..], "other chunks after {taken}");
-        assert_eq!(kv_store::chunk_number(&rest[0]).expect("has one"), has.chunks);
+        assert_eq!(
+            kv_store::chunk_number(&rest[0]).expect("has one"),
+            has.chunks
+        );
         push(&mut install, &rest);
         let prepared = install.finish().expect("complete");
         if taken == 64 {
@@ -361,7 +381,11 @@ fn an_interrupted_transfer_of_a_snapshot_is_resumed() {
     // A transfer of chunks that this view did not send is not resumed.
     for (chunks, hash) in [(1, [0; 32]), (10_000, [0; 32])] {
         let has = SnapshotProgress { chunks, hash };
-        assert!(view.chunks_after(&has, CHUNK_BYTES).expect("reads").is_none());
+        assert!(
+            view.chunks_after(&has, CHUNK_BYTES)
+                .expect("reads")
+                .is_none()
+        );
     }
 }
 
@@ -380,7 +404,10 @@ fn readers_see_the_old_content_or_the_new_one() {
                     while !stop.load(Ordering::Relaxed) {
                         let result = store.range(&all()).expect("reads").result;
                         assert!(
-                            result.kvs.windows(2).all(|two| two[0].value == two[1].value),
+                            result
+                                .kvs
+                                .windows(2)
+                                .all(|two| two[0].value == two[1].value),
                             "a mix"
                         );
                         seen += usize::from(!result.kvs.is_empty());
@@ -450,7 +477,10 @@ fn a_full_disk_stops_writes_and_nothing_else() {
         revision: before.header_revision,
         ..all()
     };
-    assert_eq!(store.range(&at_before).expect("reads").result, before.result);
+    assert_eq!(
+        store.range(&at_before).expect("reads").result,
+        before.result
+    );
     assert_eq!(
         store.range(&all()).expect("reads").header_revision,
         store.revision()
@@ -501,7 +531,11 @@ fn a_sweep_frees_space_and_continues_after_a_restart() {
     drop(store);
     let store = open(dir.path());
     assert_eq!(store.hash_kv(0).expect("hashes"), hash);
-    assert!(store.loaded().records < 200, "{} records", store.loaded().records);
+    assert!(
+        store.loaded().records < 200,
+        "{} records",
+        store.loaded().records
+    );
     assert_eq!(
         store.sweep_step().expect("nothing"),
         SweepStep::Clean,
@@ -513,7 +547,9 @@ fn a_sweep_frees_space_and_continues_after_a_restart() {
 fn a_sweep_reports_an_open_snapshot() {
     let store = Store::in_memory(options()).expect("opens");
     let view = store.snapshot().expect("a view");
-    let entries: Vec<_> = (1..=10).map(|index| (index, put("k", Vec::new()))).collect();
+    let entries: Vec<_> = (1..=10)
+        .map(|index| (index, put("k", Vec::new())))
+        .collect();
     store.apply(&entries, Bytes::new()).expect("applies");
     assert_eq!(
         store.sweep_step().expect("nothing"),
@@ -577,7 +613,9 @@ fn a_failed_sync_is_known_before_the_next_write() {
         ..options()
     };
     let store = Store::open_simulated(&dir, options).expect("opens");
-    store.apply(&[(1, put("a", "1"))], Bytes::new()).expect("applies");
+    store
+        .apply(&[(1, put("a", "1"))], Bytes::new())
+        .expect("applies");
     assert!(store.drive().expect("writes"));
     dir.crash(0);
     assert!(store.trouble().is_none());

@@ -1,7 +1,8 @@
 //! Finds the certificates, keys and lists in a file.
 //!
-//! The readers of rustls and Go only know markers at the beginning of a line, and skip everything else as text. So they lose what
-//! follows a byte order mark, is indented, or was joined without a newline. This one finds the markers, and leaves base64 to rustls.
+//! The readers of rustls and Go only know markers at the beginning of a line, and skip everything
+//! else as text. So they lose what follows a byte order mark, is indented, or was joined without a
+//! newline. This one finds the markers, and leaves base64 to rustls.
 
 use rustls::pki_types::{PrivatePkcs8KeyDer, pem::PemObject};
 use x509_parser::{
@@ -115,7 +116,8 @@ impl Blocks {
     }
 
     fn of_pem(bytes: &[u8]) -> Blocks {
-        // Everything that matters is ASCII. Without zeros and byte order marks, UTF-16 is read like UTF-8, also if a bundle has both.
+        // Everything that matters is ASCII. Without zeros and byte order marks, UTF-16 is read like
+        // UTF-8, also if a bundle has both.
         let ascii: Vec<u8> = bytes
             .iter()
             .copied()
@@ -129,7 +131,8 @@ impl Blocks {
         reader.close(false);
         let is_der = |start: &[u8]| matches!(start, [SEQUENCE, 0x82, _, _, SEQUENCE, 0x81 | 0x82]);
         if bytes.windows(6).any(is_der) {
-            reader.blocks.stray = Some("it contains DER that is damaged or joined with text".to_owned());
+            reader.blocks.stray =
+                Some("it contains DER that is damaged or joined with text".to_owned());
         }
         reader.blocks
     }
@@ -198,7 +201,9 @@ impl Reader {
             _ if text.starts_with(PEM_IN_BASE64) => {
                 "is PEM that was encoded again: decode it with `base64 -d`"
             }
-            _ if word.len() >= LINE_CHARS && begins_der_or_pem(text) => "is base64 without a BEGIN marker",
+            _ if word.len() >= LINE_CHARS && begins_der_or_pem(text) => {
+                "is base64 without a BEGIN marker"
+            }
             _ => return,
         };
         self.blocks.stray = Some(format!("line {} {what}", self.line));
@@ -226,9 +231,11 @@ fn is_blank(c: char) -> bool {
     c.is_whitespace() || c == '\u{feff}' || c == '\u{200b}'
 }
 
-/// Decodes base64 as a key, which rustls does in constant time. Its errors are dropped, because they quote the text.
+/// Decodes base64 as a key, which rustls does in constant time. Its errors are dropped, because
+/// they quote the text.
 fn decode(base64: &str) -> Result<Vec<u8>, &'static str> {
     let pem = format!("-----BEGIN PRIVATE KEY-----\n{base64}\n-----END PRIVATE KEY-----\n");
-    let decoded = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| "it is not valid base64")?;
+    let decoded =
+        PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| "it is not valid base64")?;
     Ok(decoded.secret_pkcs8_der().to_vec())
 }

@@ -1,7 +1,8 @@
-//! Reads certificates, keys and revocation lists as people save them: PEM in any encoding and layout, or DER.
+//! Reads certificates, keys and revocation lists as people save them: PEM in any encoding and
+//! layout, or DER.
 //!
-//! Errors have the kind [`io::ErrorKind::InvalidData`] if the contents are at fault, and never quote them. Callers add the flag and
-//! [the path](shown).
+//! Errors have the kind [`io::ErrorKind::InvalidData`] if the contents are at fault, and never
+//! quote them. Callers add the flag and [the path](shown).
 
 mod blocks;
 
@@ -19,7 +20,8 @@ pub const FILE_BYTES_MAX: usize = 16 << 20;
 /// The largest file with revocation lists: a million certificates.
 const LISTS_BYTES_MAX: usize = 64 << 20;
 
-/// The path for a message. Some programs take a key where we take its path, and the key must not be shown.
+/// The path for a message. Some programs take a key where we take its path, and the key must not be
+/// shown.
 #[must_use]
 pub fn shown(path: &Path) -> &Path {
     let text = path.to_string_lossy();
@@ -47,10 +49,12 @@ pub(crate) fn revocation_lists(path: &Path) -> io::Result<Vec<Vec<u8>>> {
 /// Reads the first private key of a file.
 ///
 /// # Errors
-/// If it cannot be read or has none, or the key is damaged, encrypted, weak or of an unsupported kind.
+/// If it cannot be read or has none, or the key is damaged, encrypted, weak or of an unsupported
+/// kind.
 pub fn private_key(path: &Path) -> io::Result<PrivateKeyDer<'static>> {
     let blocks = read(path, FILE_BYTES_MAX)?;
-    // As in Go, the contents decide the format: people who add markers by hand often choose the wrong ones.
+    // As in Go, the contents decide the format: people who add markers by hand often choose the
+    // wrong ones.
     let key = PrivateKeyDer::try_from(contents(first(&blocks, Kind::PrivateKey)?)?.to_vec());
     match key {
         Ok(key) if any_supported_type(&key).is_ok() => Ok(key),
@@ -76,19 +80,26 @@ pub enum PublicKey {
 /// If it cannot be read or has neither, or the key is damaged or weak.
 pub fn public_key(path: &Path) -> io::Result<PublicKey> {
     let blocks = read(path, FILE_BYTES_MAX)?;
-    let block =
-        first(&blocks, Kind::PublicKey).or_else(|none| first(&blocks, Kind::Certificate).or(Err(none)))?;
+    let block = first(&blocks, Kind::PublicKey)
+        .or_else(|none| first(&blocks, Kind::Certificate).or(Err(none)))?;
     let der = contents(block)?;
     let info = match X509Certificate::from_der(der) {
         Ok((_, certificate)) => Some(certificate.tbs_certificate.subject_pki),
-        Err(_) => SubjectPublicKeyInfo::from_der(der).ok().map(|(_, info)| info),
+        Err(_) => SubjectPublicKeyInfo::from_der(der)
+            .ok()
+            .map(|(_, info)| info),
     };
     let (key, weakness) = match (info, der::fields(der).as_deref()) {
         (Some(info), _) => (PublicKey::Info(info.raw.to_vec()), weak::public_key(&info)),
-        (None, Some([modulus, _])) => (PublicKey::Rsa(der.to_vec()), weak::modulus(modulus.contents)),
+        (None, Some([modulus, _])) => (
+            PublicKey::Rsa(der.to_vec()),
+            weak::modulus(modulus.contents),
+        ),
         _ => return Err(invalid("the public key is damaged".to_owned())),
     };
-    weakness.map_or(Ok(key), |weakness| Err(invalid(format!("it is {weakness}"))))
+    weakness.map_or(Ok(key), |weakness| {
+        Err(invalid(format!("it is {weakness}")))
+    })
 }
 
 fn read(path: &Path, bytes_max: usize) -> io::Result<Blocks> {
@@ -109,8 +120,12 @@ fn all_of(path: &Path, bytes_max: usize, kind: Kind) -> io::Result<Vec<Vec<u8>>>
     let all = wanted
         .map(|block| contents(block).map(<[u8]>::to_vec))
         .collect::<io::Result<_>>()?;
-    let is_container =
-        |block: &&Block| matches!(block.kind, Kind::TrustedCertificate | Kind::Pkcs7 | Kind::Pkcs12);
+    let is_container = |block: &&Block| {
+        matches!(
+            block.kind,
+            Kind::TrustedCertificate | Kind::Pkcs7 | Kind::Pkcs12
+        )
+    };
     if let Some(cause) = blocks
         .all
         .iter()
@@ -118,7 +133,8 @@ fn all_of(path: &Path, bytes_max: usize, kind: Kind) -> io::Result<Vec<Vec<u8>>>
         .and_then(advice)
         .or(blocks.stray)
     {
-        // Servers have started with such files before, so they still do. Clients show only messages of this level.
+        // Servers have started with such files before, so they still do. Clients show only messages
+        // of this level.
         tracing::error!("a part of {} is skipped: {cause}", path.display());
     }
     Ok(all)
@@ -126,21 +142,25 @@ fn all_of(path: &Path, bytes_max: usize, kind: Kind) -> io::Result<Vec<Vec<u8>>>
 
 /// The first block of a kind. If there is none, the error says what the file contains instead.
 fn first(blocks: &Blocks, kind: Kind) -> io::Result<&Block> {
-    blocks.all.iter().find(|block| block.kind == kind).ok_or_else(|| {
-        let is_key = |block: &&Block| matches!(block.kind, Kind::EncryptedKey | Kind::SshKey);
-        let key = blocks
-            .all
-            .iter()
-            .find(is_key)
-            .filter(|_| kind == Kind::PrivateKey);
-        let instead = || blocks.all.iter().find_map(advice);
-        let cause = key
-            .and_then(advice)
-            .or_else(|| blocks.stray.clone())
-            .or_else(instead);
-        let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
-        invalid(format!("no PEM {} found{cause}", name(kind)))
-    })
+    blocks
+        .all
+        .iter()
+        .find(|block| block.kind == kind)
+        .ok_or_else(|| {
+            let is_key = |block: &&Block| matches!(block.kind, Kind::EncryptedKey | Kind::SshKey);
+            let key = blocks
+                .all
+                .iter()
+                .find(is_key)
+                .filter(|_| kind == Kind::PrivateKey);
+            let instead = || blocks.all.iter().find_map(advice);
+            let cause = key
+                .and_then(advice)
+                .or_else(|| blocks.stray.clone())
+                .or_else(instead);
+            let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
+            invalid(format!("no PEM {} found{cause}", name(kind)))
+        })
 }
 
 /// The DER of a block, if it is complete.
@@ -177,7 +197,9 @@ fn advice(block: &Block) -> Option<String> {
         Kind::Request => "a certificate request, which a CA has yet to sign",
         Kind::RevocationList => "a revocation list",
         Kind::PrivateKey => "a private key",
-        Kind::EncryptedKey => "an encrypted key: remove its passphrase with `openssl pkey -in FILE -out NEW`",
+        Kind::EncryptedKey => {
+            "an encrypted key: remove its passphrase with `openssl pkey -in FILE -out NEW`"
+        }
         Kind::SshKey => {
             "a key in the format of OpenSSH: convert a copy with `ssh-keygen -p -m PKCS8 -f FILE`"
         }

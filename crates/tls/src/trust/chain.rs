@@ -20,7 +20,8 @@ pub(super) struct Chain<'a> {
 }
 
 impl Chain<'_> {
-    /// Checks that the chain leads to one of the anchors, and everything about its certificates except the host name.
+    /// Checks that the chain leads to one of the anchors, and everything about its certificates
+    /// except the host name.
     pub(super) fn verify(
         self,
         anchors: &[TrustAnchor<'_>],
@@ -35,7 +36,9 @@ impl Chain<'_> {
             .iter()
             .map(|der| StandIn::issuer(der))
             .collect();
-        let changes = std::iter::once(&leaf).chain(&issuers).filter_map(StandIn::change);
+        let changes = std::iter::once(&leaf)
+            .chain(&issuers)
+            .filter_map(StandIn::change);
         let changes = &changes.collect::<Vec<_>>();
         let algorithms = algorithms
             .iter()
@@ -43,10 +46,15 @@ impl Chain<'_> {
         let algorithms: Vec<_> = algorithms.collect();
         let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
             algorithms.iter().map(|a| a as _).collect();
-        let intermediates: Vec<_> = issuers.iter().map(|issuer| issuer.certificate.clone()).collect();
+        let intermediates: Vec<_> = issuers
+            .iter()
+            .map(|issuer| issuer.certificate.clone())
+            .collect();
 
         let unlisted = |path: &VerifiedPath<'_>| {
-            let mut all = path.intermediate_certificates().chain([&**path.end_entity()]);
+            let mut all = path
+                .intermediate_certificates()
+                .chain([&**path.end_entity()]);
             all.try_for_each(|certificate| check_unlisted(certificate, lists))
         };
         EndEntityCert::try_from(&leaf.certificate)?
@@ -68,8 +76,14 @@ impl Chain<'_> {
 ///
 /// webpki's own check reads only the first such list. While a CA is being replaced by one of the
 /// same name, it would reject every certificate of the CA that has not signed that list.
-fn check_unlisted(certificate: &Cert<'_>, lists: &[CertRevocationList<'_>]) -> Result<(), webpki::Error> {
-    for list in lists.iter().filter(|list| list.issuer() == certificate.issuer()) {
+fn check_unlisted(
+    certificate: &Cert<'_>,
+    lists: &[CertRevocationList<'_>],
+) -> Result<(), webpki::Error> {
+    for list in lists
+        .iter()
+        .filter(|list| list.issuer() == certificate.issuer())
+    {
         if list.find_serial(certificate.serial())?.is_some() {
             return Err(webpki::Error::CertRevoked);
         }
@@ -91,7 +105,9 @@ pub(super) fn converted(error: webpki::Error) -> Error {
         E::EndEntityUsedAsCa => because("its issuer is not a CA (CA:TRUE)"),
         E::UnsupportedCertVersion => because("a certificate in its chain needs X.509 version 3"),
         E::NameConstraintViolation => because("its CA may not issue certificates for its names"),
-        E::UnsupportedCriticalExtension => because("it has a critical extension that is not supported"),
+        E::UnsupportedCriticalExtension => {
+            because("it has a critical extension that is not supported")
+        }
         E::UnsupportedSignatureAlgorithmContext(_) => {
             because("it is signed with a weak or unsupported algorithm, such as SHA-1: use SHA-256")
         }

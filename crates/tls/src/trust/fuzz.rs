@@ -1,13 +1,13 @@
 //! Checks the rewriting of certificates (`stand_in`), for the fuzz target and its twin.
 //!
-//! The CAs have fixed Ed25519 keys, whose signatures are deterministic. So a certificate is genuine exactly if signing it again gives
-//! the same bytes, which can be told without the verifier.
+//! The CAs have fixed Ed25519 keys, whose signatures are deterministic. So a certificate is genuine
+//! exactly if signing it again gives the same bytes, which can be told without the verifier.
 
 use std::{sync::LazyLock, time::Duration};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, SigningKey,
+    BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, SigningKey,
 };
 use rustls::{
     crypto::aws_lc_rs::default_provider,
@@ -17,7 +17,8 @@ use rustls::{
 use x509_parser::{
     certificate::X509Certificate,
     oid_registry::{
-        OID_X509_EXT_BASIC_CONSTRAINTS, OID_X509_EXT_CERTIFICATE_POLICIES, OID_X509_EXT_EXTENDED_KEY_USAGE,
+        OID_X509_EXT_BASIC_CONSTRAINTS, OID_X509_EXT_CERTIFICATE_POLICIES,
+        OID_X509_EXT_EXTENDED_KEY_USAGE,
     },
     prelude::FromDer,
 };
@@ -45,13 +46,16 @@ static VERIFIER: LazyLock<ClientVerifier> = LazyLock::new(|| {
         subjects: Vec::new(),
         revoked: Vec::new(),
     };
-    ClientVerifier::new(trusted, Allowed::default(), default_provider().into()).expect("no file is read")
+    ClientVerifier::new(trusted, Allowed::default(), default_provider().into())
+        .expect("no file is read")
 });
 
-/// Presents these certificates, one after the other, as the chain of a client: first unchanged, then with valid signatures.
+/// Presents these certificates, one after the other, as the chain of a client: first unchanged,
+/// then with valid signatures.
 ///
 /// # Panics
-/// If a stand-in says something else than its original, or if a client is accepted that no CA has vouched for.
+/// If a stand-in says something else than its original, or if a client is accepted that no CA has
+/// vouched for.
 pub fn certificate(input: &[u8]) {
     let chain: Vec<Vec<u8>> = match der::elements(input) {
         Some(all) if !all.is_empty() => all.iter().map(|one| one.whole.to_vec()).collect(),
@@ -59,7 +63,11 @@ pub fn certificate(input: &[u8]) {
     };
     for certificate in &chain {
         check_stand_in(certificate, &StandIn::leaf(certificate).certificate, true);
-        check_stand_in(certificate, &StandIn::issuer(certificate).certificate, false);
+        check_stand_in(
+            certificate,
+            &StandIn::issuer(certificate).certificate,
+            false,
+        );
     }
     check_chain(&chain);
     let signed = chain.iter().enumerate().map(|(place, certificate)| {
@@ -77,7 +85,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
     chains.map(|chain| chain.concat()).collect()
 }
 
-/// A stand-in differs from its original only by the version, or by extensions that restrict nothing.
+/// A stand-in differs from its original only by the version, or by extensions that restrict
+/// nothing.
 fn check_stand_in(original: &[u8], copy: &[u8], is_leaf: bool) {
     if original == copy {
         return;
@@ -91,7 +100,8 @@ fn check_stand_in(original: &[u8], copy: &[u8], is_leaf: bool) {
     assert_eq!(original.public_key(), copy.public_key());
     assert_eq!(original.signature_value, copy.signature_value);
     assert!(is_leaf || original.version() == copy.version());
-    let allows_any_use = matches!(original.extended_key_usage(), Ok(Some(usage)) if usage.value.any);
+    let allows_any_use =
+        matches!(original.extended_key_usage(), Ok(Some(usage)) if usage.value.any);
     let mut kept = copy.extensions().iter().peekable();
     for extension in original.extensions() {
         let may_be_missing = extension.oid == OID_X509_EXT_CERTIFICATE_POLICIES
@@ -109,11 +119,13 @@ fn check_chain(chain: &[Vec<u8>]) {
     if !is_accepted(chain) {
         return;
     }
-    let is_signed =
-        |certificate: &Vec<u8>, key: &KeyPair| signed_again(certificate, key).as_ref() == Some(certificate);
+    let is_signed = |certificate: &Vec<u8>, key: &KeyPair| {
+        signed_again(certificate, key).as_ref() == Some(certificate)
+    };
     // x509-parser refuses some fields that webpki has no need to read.
-    let may_issue =
-        |issuer: &Vec<u8>| parsed(issuer).is_none_or(|issuer| is_ca(&issuer) && allows_clients(&issuer));
+    let may_issue = |issuer: &Vec<u8>| {
+        parsed(issuer).is_none_or(|issuer| is_ca(&issuer) && allows_clients(&issuer))
+    };
     let has_issuer = chain[1..]
         .iter()
         .any(|issuer| is_signed(issuer, &ROOT) && may_issue(issuer));
@@ -136,9 +148,14 @@ fn allows_clients(certificate: &X509Certificate<'_>) -> bool {
 }
 
 fn is_accepted(chain: &[Vec<u8>]) -> bool {
-    let chain: Vec<_> = chain.iter().map(|one| CertificateDer::from(&one[..])).collect();
+    let chain: Vec<_> = chain
+        .iter()
+        .map(|one| CertificateDer::from(&one[..]))
+        .collect();
     let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW_S.into()));
-    VERIFIER.verify_client_cert(&chain[0], &chain[1..], now).is_ok()
+    VERIFIER
+        .verify_client_cert(&chain[0], &chain[1..], now)
+        .is_ok()
 }
 
 fn parsed(certificate: &[u8]) -> Option<X509Certificate<'_>> {
@@ -153,7 +170,11 @@ fn sign(signed: &[u8], key: &KeyPair) -> Vec<u8> {
     let signature = key.sign(signed).expect("Ed25519 signs anything");
     der::element(
         SEQUENCE,
-        &[signed, ED25519, &der::element(BIT_STRING, &[&[0], &signature])],
+        &[
+            signed,
+            ED25519,
+            &der::element(BIT_STRING, &[&[0], &signature]),
+        ],
     )
 }
 
@@ -186,7 +207,8 @@ fn with_critical_policy(mut params: CertificateParams) -> CertificateParams {
     params
 }
 
-/// A certificate for the key of the intermediate CA, so that it can be tried in either place of a chain.
+/// A certificate for the key of the intermediate CA, so that it can be tried in either place of a
+/// chain.
 fn by_root(params: &CertificateParams) -> Vec<u8> {
     let certificate = params.signed_by(&*INTERMEDIATE, &Issuer::new(ca("root"), &*ROOT));
     certificate.expect("valid parameters").der().to_vec()
@@ -218,7 +240,10 @@ fn accepted_chains() -> Vec<Vec<Vec<u8>>> {
             ca("ca"),
             ExtendedKeyUsagePurpose::ClientAuth,
         ))],
-        vec![by_root(&with_usage(named("any"), ExtendedKeyUsagePurpose::Any))],
+        vec![by_root(&with_usage(
+            named("any"),
+            ExtendedKeyUsagePurpose::Any,
+        ))],
         vec![by_root(&with_critical_policy(named("policy")))],
         vec![
             by_intermediate(&rewritten("leaf")),

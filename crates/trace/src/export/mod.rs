@@ -7,8 +7,8 @@
 //! | `transport` | the connection to the collector |
 //! | `queue` | spans that wait, and what the log says when they are lost |
 //!
-//! The export runs on threads of its own, over our TLS connector. JSON is the default protocol, because collectors that work
-//! with earlier releases may accept nothing else.
+//! The export runs on threads of its own, over our TLS connector. JSON is the default protocol,
+//! because collectors that work with earlier releases may accept nothing else.
 
 mod queue;
 mod settings;
@@ -43,7 +43,8 @@ pub(crate) struct Pipeline {
     pub(crate) value_chars_max: usize,
     provider: SdkTracerProvider,
     backlog: Arc<Backlog>,
-    /// Drives the connection. That of the program would delay requests, and may end while spans are being sent.
+    /// Drives the connection. That of the program would delay requests, and may end while spans are
+    /// being sent.
     _runtime: Runtime,
 }
 
@@ -62,12 +63,14 @@ pub(crate) fn pipeline() -> Option<&'static Pipeline> {
     PIPELINE.get()?.as_ref()
 }
 
-/// Exports spans if OpenTelemetry's variables ask for it: `OTEL_EXPORTER_OTLP_ENDPOINT`, `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` or
-/// `OTEL_TRACES_EXPORTER=otlp`. The other variables of its SDKs apply, but the default protocol is `http/json`. `service` is the default of
+/// Exports spans if OpenTelemetry's variables ask for it: `OTEL_EXPORTER_OTLP_ENDPOINT`,
+/// `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` or `OTEL_TRACES_EXPORTER=otlp`. The other variables of its
+/// SDKs apply, but the default protocol is `http/json`. `service` is the default of
 /// `OTEL_SERVICE_NAME`. Further calls have no effect.
 ///
 /// # Errors
-/// Never, because a program is more useful without traces than not at all. Problems are logged as warnings.
+/// Never, because a program is more useful without traces than not at all. Problems are logged as
+/// warnings.
 pub fn export_from_env(service: &str) -> Result<(), ExportError> {
     if let Err(error) = start(service, &|name| std::env::var_os(name)) {
         tracing::warn!("not exporting traces: {error}");
@@ -75,8 +78,8 @@ pub fn export_from_env(service: &str) -> Result<(), ExportError> {
     Ok(())
 }
 
-/// Exports spans as JSON to the collector at this URL, from now on. OpenTelemetry's variables set everything but the URL, the protocol and the
-/// name of the service. Further calls have no effect.
+/// Exports spans as JSON to the collector at this URL, from now on. OpenTelemetry's variables set
+/// everything but the URL, the protocol and the name of the service. Further calls have no effect.
 ///
 /// # Errors
 /// See [`ExportError`].
@@ -92,8 +95,8 @@ pub fn export(url: &str, service: &str) -> Result<(), ExportError> {
     })
 }
 
-/// Sends the spans that still wait, and ends the export. Call it when the program ends. It blocks for up to two seconds, but not at all if the
-/// collector is known to fail.
+/// Sends the spans that still wait, and ends the export. Call it when the program ends. It blocks
+/// for up to two seconds, but not at all if the collector is known to fail.
 pub fn shutdown() {
     if let Some(pipeline) = pipeline()
         && !pipeline.backlog.is_failing()
@@ -111,8 +114,15 @@ fn start(service: &str, lookup: variables::Lookup<'_>) -> Result<(), ExportError
         // In one line, because a log may limit how often a warning repeats.
         tracing::warn!("{}", variables.warnings.join(". "));
     }
-    let Some(settings) = settings? else { return Ok(()) };
-    let tls = settings.collector.tls.clone().map(ClientTls::load).transpose()?;
+    let Some(settings) = settings? else {
+        return Ok(());
+    };
+    let tls = settings
+        .collector
+        .tls
+        .clone()
+        .map(ClientTls::load)
+        .transpose()?;
     PIPELINE.get_or_init(|| {
         let started = Pipeline::start(settings, tls);
         started
@@ -123,7 +133,10 @@ fn start(service: &str, lookup: variables::Lookup<'_>) -> Result<(), ExportError
 }
 
 impl Pipeline {
-    fn start(settings: Settings, tls: Option<ClientTls>) -> Result<Pipeline, Box<dyn std::error::Error>> {
+    fn start(
+        settings: Settings,
+        tls: Option<ClientTls>,
+    ) -> Result<Pipeline, Box<dyn std::error::Error>> {
         let mut runtime = Builder::new_multi_thread();
         let runtime = runtime
             .worker_threads(1)
@@ -140,7 +153,12 @@ impl Pipeline {
         };
         let url = settings.collector.shown_url();
         let protocol = settings.collector.protocol_name();
-        tracing::info!(url, protocol, service = settings.service, "exporting traces");
+        tracing::info!(
+            url,
+            protocol,
+            service = settings.service,
+            "exporting traces"
+        );
         let resource = Resource::builder_empty()
             .with_detector(Box::new(TelemetryResourceDetector))
             .with_attributes(settings.resource)
@@ -152,7 +170,8 @@ impl Pipeline {
             .with_max_attributes_per_span(settings.attributes_max)
             .with_resource(resource.build())
             .build();
-        let scope = InstrumentationScope::builder("quorate").with_version(env!("CARGO_PKG_VERSION"));
+        let scope =
+            InstrumentationScope::builder("quorate").with_version(env!("CARGO_PKG_VERSION"));
         Ok(Pipeline {
             tracer: provider.tracer_with_scope(scope.build()),
             value_chars_max: settings.value_chars_max,

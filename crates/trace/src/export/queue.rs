@@ -1,7 +1,8 @@
-//! Spans that wait for the collector. The SDK sends them in batches from a thread of its own, so a request never waits for that.
+//! Spans that wait for the collector. The SDK sends them in batches from a thread of its own, so a
+//! request never waits for that.
 //!
-//! The SDK's own log is not compiled in: it has two lines for every failed batch, and repeats URLs and responses with their secrets. This
-//! module warns instead, once for each outage.
+//! The SDK's own log is not compiled in: it has two lines for every failed batch, and repeats URLs
+//! and responses with their secrets. This module warns instead, once for each outage.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -61,8 +62,8 @@ impl Backlog {
         let mut outage = self.outage.lock();
         if lost > 0 {
             if outage.is_none() {
-                let problem =
-                    problem.unwrap_or("the queue is full: sample fewer, or raise OTEL_BSP_MAX_QUEUE_SIZE");
+                let problem = problem
+                    .unwrap_or("the queue is full: sample fewer, or raise OTEL_BSP_MAX_QUEUE_SIZE");
                 tracing::warn!(url, problem, "cannot export traces");
             }
             *outage = Some(Outage {

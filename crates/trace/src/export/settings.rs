@@ -1,4 +1,5 @@
-//! What OpenTelemetry's variables mean (<https://opentelemetry.io/docs/specs/otel/configuration/sdk-environment-variables/>).
+//! What OpenTelemetry's variables mean
+//! (<https://opentelemetry.io/docs/specs/otel/configuration/sdk-environment-variables/>).
 
 use std::time::Duration;
 
@@ -62,14 +63,19 @@ pub(super) struct Batches {
 
 impl Settings {
     /// `None` if nothing is to be exported.
-    pub(super) fn read(variables: &mut Variables, service: &str) -> Result<Option<Settings>, ExportError> {
+    pub(super) fn read(
+        variables: &mut Variables,
+        service: &str,
+    ) -> Result<Option<Settings>, ExportError> {
         if !is_enabled(variables) {
             return Ok(None);
         }
         let resource = variables.pairs("OTEL_RESOURCE_ATTRIBUTES", |name, value| {
             Some(KeyValue::new(name.to_owned(), value.to_owned()))
         });
-        let named = resource.iter().rfind(|pair| pair.key.as_str() == "service.name");
+        let named = resource
+            .iter()
+            .rfind(|pair| pair.key.as_str() == "service.name");
         let named = named.map(|pair| pair.value.to_string());
         variables.parsed("OTEL_PROPAGATORS", "a list with tracecontext", |list| {
             list.contains("tracecontext").then_some(())
@@ -80,12 +86,14 @@ impl Settings {
         };
         Ok(Some(Settings {
             attributes_max: limit("ATTRIBUTE_COUNT", "attributes").unwrap_or(128),
-            // The specification has no limit, but clients choose paths and headers, and thousands of spans may wait.
+            // The specification has no limit, but clients choose paths and headers, and thousands
+            // of spans may wait.
             value_chars_max: limit("ATTRIBUTE_VALUE_LENGTH", "characters").unwrap_or(1024) as usize,
             collector: Collector::read(variables)?,
             batches: Batches::read(variables),
             sampler: sampler(variables),
-            service: (variables.text("OTEL_SERVICE_NAME").or(named)).unwrap_or_else(|| service.to_owned()),
+            service: (variables.text("OTEL_SERVICE_NAME").or(named))
+                .unwrap_or_else(|| service.to_owned()),
             resource,
         }))
     }
@@ -117,7 +125,12 @@ fn sampler(variables: &mut Variables) -> Sampler {
     });
     let (mut sampler, follows_parent) = named.unwrap_or((Sampler::AlwaysOn, true));
     if let Sampler::TraceIdRatioBased(ratio) = &mut sampler {
-        let parse = |value: &str| value.parse().ok().filter(|ratio| (0.0..=1.0).contains(ratio));
+        let parse = |value: &str| {
+            value
+                .parse()
+                .ok()
+                .filter(|ratio| (0.0..=1.0).contains(ratio))
+        };
         let given = variables.parsed(
             "OTEL_TRACES_SAMPLER_ARG",
             "a number from 0 to 1, such as 0.25",
@@ -134,10 +147,18 @@ fn sampler(variables: &mut Variables) -> Sampler {
 
 impl Batches {
     fn read(variables: &mut Variables) -> Batches {
-        let mut spans = |name, default| variables.number(name, "spans", 1..=SPANS_MAX).unwrap_or(default);
+        let mut spans = |name, default| {
+            variables
+                .number(name, "spans", 1..=SPANS_MAX)
+                .unwrap_or(default)
+        };
         let queue_max = spans("OTEL_BSP_MAX_QUEUE_SIZE", 2048) as usize;
         let batch_max = spans("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 512) as usize;
-        let delay = variables.number("OTEL_BSP_SCHEDULE_DELAY", "milliseconds", 0..=MILLISECONDS_MAX);
+        let delay = variables.number(
+            "OTEL_BSP_SCHEDULE_DELAY",
+            "milliseconds",
+            0..=MILLISECONDS_MAX,
+        );
         Batches {
             queue_max,
             batch_max,
@@ -149,7 +170,8 @@ impl Batches {
 
 impl Collector {
     fn read(variables: &mut Variables) -> Result<Collector, ExportError> {
-        // The specification prefers protobuf, but lets an exporter keep the default that its users' collectors rely on.
+        // The specification prefers protobuf, but lets an exporter keep the default that its users'
+        // collectors rely on.
         let protocol = variables.choice(&variables.of_exporter("PROTOCOL"), &PROTOCOLS);
         let protocol = protocol.unwrap_or(Protocol::HttpJson);
         let (url, login) = endpoint(variables, protocol)?;
@@ -173,7 +195,8 @@ impl Collector {
         Ok(Collector {
             protocol,
             headers,
-            is_compressed: variables.choice(&compression, &[("gzip", true), ("none", false)]) == Some(true),
+            is_compressed: variables.choice(&compression, &[("gzip", true), ("none", false)])
+                == Some(true),
             timeout: exporter_timeout.min(timeout(variables, "OTEL_BSP_EXPORT_TIMEOUT", 30_000)),
             tls: (url.scheme_str() == Some("https")).then(|| certificates(variables)),
             url,
@@ -187,7 +210,9 @@ impl Collector {
     }
 
     pub(super) fn protocol_name(&self) -> &'static str {
-        let known = PROTOCOLS.iter().find(|(_, protocol)| *protocol == self.protocol);
+        let known = PROTOCOLS
+            .iter()
+            .find(|(_, protocol)| *protocol == self.protocol);
         known.expect("the protocol is one of these").0
     }
 }
@@ -201,7 +226,11 @@ fn timeout(variables: &mut Variables, name: &str, default: u32) -> Duration {
 }
 
 fn certificates(variables: &Variables) -> ClientFiles {
-    let file = |option| variables.text(&variables.of_exporter(option)).map(Into::into);
+    let file = |option| {
+        variables
+            .text(&variables.of_exporter(option))
+            .map(Into::into)
+    };
     ClientFiles {
         ca: file("CERTIFICATE"),
         allowed: Allowed::default(),
@@ -223,7 +252,8 @@ fn endpoint(
         _ => ("http://localhost:4318", Some("/v1/traces")),
     };
     let written = variables.text(&name).unwrap_or_else(|| default.to_owned());
-    // The specification has this rule for gRPC. Guessing `http` would send the keys in the headers unencrypted.
+    // The specification has this rule for gRPC. Guessing `http` would send the keys in the headers
+    // unencrypted.
     let is_insecure = variables.is_true(&variables.of_exporter("INSECURE"));
     let guess = (if is_insecure { "http" } else { "https" }, written.as_str());
     let (scheme, rest) = written.split_once("://").unwrap_or(guess);
@@ -232,16 +262,23 @@ fn endpoint(
     parsed.ok_or_else(|| ExportError::Url(hide_in_url(&written)))
 }
 
-fn parse_url(scheme: &str, rest: &str, appended: Option<&str>) -> Option<(Uri, Option<HeaderValue>)> {
+fn parse_url(
+    scheme: &str,
+    rest: &str,
+    appended: Option<&str>,
+) -> Option<(Uri, Option<HeaderValue>)> {
     let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     let (user, server) = authority.rsplit_once('@').unzip();
     let server = server.unwrap_or(authority);
     let (path, query) = target.split_at(target.find('?').unwrap_or(target.len()));
-    let path = appended.map_or(path.to_owned(), |end| [path.trim_end_matches('/'), end].concat());
+    let path = appended.map_or(path.to_owned(), |end| {
+        [path.trim_end_matches('/'), end].concat()
+    });
     let url: Uri = format!("{scheme}://{server}{path}{query}").parse().ok()?;
     let host = url.host().filter(|host| !host.is_empty())?;
     // `Uri` takes an invalid port for none.
-    let is_valid = matches!(scheme, "http" | "https") && (host == server || url.port_u16().is_some());
+    let is_valid =
+        matches!(scheme, "http" | "https") && (host == server || url.port_u16().is_some());
     let login = user.and_then(|user| {
         let mut login: Vec<u8> = percent_decode_str(user).collect();
         login.extend((!user.contains(':')).then_some(b':'));

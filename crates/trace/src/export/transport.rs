@@ -1,6 +1,7 @@
 //! OpenTelemetry's exporter on our connections, which use the same TLS as all others.
 //!
-//! The exporter adds the headers from the variables as they were written, after any that it is given. So the clean ones replace them last.
+//! The exporter adds the headers from the variables as they were written, after any that it is
+//! given. So the clean ones replace them last.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -74,15 +75,22 @@ impl Exporter {
             Ok(Ok(())) => Ok(()),
             Ok(Err(OTelSdkError::InternalFailure(problem))) => Err(cause.unwrap_or(problem)),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("no response within {} ms", self.timeout.as_millis())),
+            Err(_) => Err(format!(
+                "no response within {} ms",
+                self.timeout.as_millis()
+            )),
         }
     }
 }
 
-fn over_grpc(collector: &Collector, connector: Connector) -> Result<SpanExporter, ExporterBuildError> {
+fn over_grpc(
+    collector: &Collector,
+    connector: Connector,
+) -> Result<SpanExporter, ExporterBuildError> {
     let channel = Endpoint::from(collector.url.clone())
         .connect_timeout(collector.timeout)
-        // A connection to a machine that has vanished would otherwise be used until TCP gives up. gRPC's servers allow no more pings.
+        // A connection to a machine that has vanished would otherwise be used until TCP gives up.
+        // gRPC's servers allow no more pings.
         .http2_keep_alive_interval(Duration::from_secs(300))
         .connect_with_connector_lazy(connector);
     let metadata = MetadataMap::from_headers(collector.headers.clone());
@@ -136,11 +144,17 @@ impl HttpClient for Client {
         let given = std::mem::replace(request.headers_mut(), self.headers.clone());
         for name in [CONTENT_TYPE, CONTENT_ENCODING, USER_AGENT] {
             if let Some(value) = given.get(&name) {
-                request.headers_mut().entry(name).or_insert_with(|| value.clone());
+                request
+                    .headers_mut()
+                    .entry(name)
+                    .or_insert_with(|| value.clone());
             }
         }
         let response = self.hyper.send_bytes(request).await;
-        *self.cause.lock() = response.as_ref().err().map(|error| root_cause(error.as_ref()));
+        *self.cause.lock() = response
+            .as_ref()
+            .err()
+            .map(|error| root_cause(error.as_ref()));
         response
     }
 }

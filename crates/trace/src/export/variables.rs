@@ -1,7 +1,8 @@
-//! The values of OpenTelemetry's variables. As its specification demands, an empty one counts as missing, and so does an invalid one, with
-//! a warning.
+//! The values of OpenTelemetry's variables. As its specification demands, an empty one counts as
+//! missing, and so does an invalid one, with a warning.
 //!
-//! The SDK can read most of them itself, but takes stray quotes and line ends literally, and ignores what it does not understand.
+//! The SDK can read most of them itself, but takes stray quotes and line ends literally, and
+//! ignores what it does not understand.
 
 use std::ffi::OsString;
 use std::ops::RangeInclusive;
@@ -31,7 +32,8 @@ impl<'a> Variables<'a> {
         Some(clean(&written.to_string_lossy()).to_owned()).filter(|value| !value.is_empty())
     }
 
-    /// The variable for an option of the exporter: the one for traces if it is set, or else the one for all signals.
+    /// The variable for an option of the exporter: the one for traces if it is set, or else the one
+    /// for all signals.
     pub(super) fn of_exporter(&self, option: &str) -> String {
         let own = format!("OTEL_EXPORTER_OTLP_TRACES_{option}");
         match self.text(&own) {
@@ -66,15 +68,28 @@ impl<'a> Variables<'a> {
         self.choice(name, &[("true", true), ("false", false)]) == Some(true)
     }
 
-    pub(super) fn number(&mut self, name: &str, unit: &str, range: RangeInclusive<u32>) -> Option<u32> {
-        let expected = format!("a number of {unit} from {} to {}", range.start(), range.end());
+    pub(super) fn number(
+        &mut self,
+        name: &str,
+        unit: &str,
+        range: RangeInclusive<u32>,
+    ) -> Option<u32> {
+        let expected = format!(
+            "a number of {unit} from {} to {}",
+            range.start(),
+            range.end()
+        );
         self.parsed(name, &expected, |value| {
             value.parse().ok().filter(|number| range.contains(number))
         })
     }
 
     /// The entries of a list such as `a=1,b=x%20y` that `accept` returns something for.
-    pub(super) fn pairs<T>(&mut self, name: &str, accept: impl Fn(&str, &str) -> Option<T>) -> Vec<T> {
+    pub(super) fn pairs<T>(
+        &mut self,
+        name: &str,
+        accept: impl Fn(&str, &str) -> Option<T>,
+    ) -> Vec<T> {
         let list = self.text(name).unwrap_or_default();
         let pair = |entry: &str| {
             let (key, value) = entry.split_once('=')?;

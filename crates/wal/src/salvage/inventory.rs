@@ -10,8 +10,8 @@ use crate::correction::{correct_header, correct_record};
 use crate::disk::{Disk, DiskFile};
 use crate::error::OpenError;
 use crate::format::{
-    FORMAT_VERSION, HEADER_BLOCK_BYTES, HeaderError, PAGE_BYTES, RECORD_HEADER_BYTES, SegmentHeader,
-    encoded_bytes, segment_seed,
+    FORMAT_VERSION, HEADER_BLOCK_BYTES, HeaderError, PAGE_BYTES, RECORD_HEADER_BYTES,
+    SegmentHeader, encoded_bytes, segment_seed,
 };
 use crate::names::file_name;
 use crate::options::MAX_SEGMENT_BYTES;
@@ -61,11 +61,17 @@ impl Inventory {
 
     pub(super) fn note(&mut self, segment: u32, offset: u32, what: impl Display) {
         let name = file_name(segment);
-        self.damage.push(format!("segment {name}, byte {offset}: {what}"));
+        self.damage
+            .push(format!("segment {name}, byte {offset}: {what}"));
     }
 
     /// Reads the next segment.
-    pub(super) fn segment(&mut self, disk: &dyn Disk, number: u32, is_newest: bool) -> Result<(), OpenError> {
+    pub(super) fn segment(
+        &mut self,
+        disk: &dyn Disk,
+        number: u32,
+        is_newest: bool,
+    ) -> Result<(), OpenError> {
         self.tail = Tail::Lost;
         let (mut bytes, unreadable_end) = match self.load(disk, number) {
             Ok(loaded) => loaded,
@@ -103,7 +109,8 @@ impl Inventory {
         }
     }
 
-    /// The contents of a segment, with zeros for the pages that cannot be read, and the end of the last of those.
+    /// The contents of a segment, with zeros for the pages that cannot be read, and the end of the
+    /// last of those.
     fn load(&mut self, disk: &dyn Disk, number: u32) -> io::Result<(Vec<u8>, u32)> {
         let file = disk.open(&file_name(number))?;
         let mut bytes = vec![0; file.size()?.min(MAX_SEGMENT_BYTES) as usize];
@@ -129,20 +136,25 @@ impl Inventory {
         if let Some(at) = correct_header(bytes) {
             self.corrected(number, bytes, at);
         }
-        let header = match SegmentHeader::decode(&bytes[..bytes.len().min(HEADER_BLOCK_BYTES as usize)]) {
-            Ok(header) if header.log_id == self.log_id && header.segment == number => header,
-            Err(HeaderError::NewerVersion(found)) => {
-                return Err(OpenError::NewerVersion {
-                    segment: file_name(number),
-                    found,
-                    supported: FORMAT_VERSION,
-                });
-            }
-            _ => {
-                self.note(number, 0, "the header is damaged, or belongs to another segment");
-                return Ok(None);
-            }
-        };
+        let header =
+            match SegmentHeader::decode(&bytes[..bytes.len().min(HEADER_BLOCK_BYTES as usize)]) {
+                Ok(header) if header.log_id == self.log_id && header.segment == number => header,
+                Err(HeaderError::NewerVersion(found)) => {
+                    return Err(OpenError::NewerVersion {
+                        segment: file_name(number),
+                        found,
+                        supported: FORMAT_VERSION,
+                    });
+                }
+                _ => {
+                    self.note(
+                        number,
+                        0,
+                        "the header is damaged, or belongs to another segment",
+                    );
+                    return Ok(None);
+                }
+            };
         if header.previous_end == 0 && self.reached.take().is_some() {
             self.note(
                 number,
@@ -159,13 +171,17 @@ impl Inventory {
         Ok(Some(header.segment_bytes))
     }
 
-    /// Replays the records. Returns whether some were left out, because they belong to a torn write.
+    /// Replays the records. Returns whether some were left out, because they belong to a torn
+    /// write.
     fn records(&mut self, number: u32, bytes: &mut [u8], is_newest: bool) -> bool {
         let seed = segment_seed(self.log_id, number);
         let mut offset = HEADER_BLOCK_BYTES;
         while let Some(rest) = bytes.get_mut(offset as usize..) {
             if let Some(record) = ScannedRecord::parse(rest, seed, offset) {
-                self.skip_to(record.sequence, self.reached_in(number).map(|end| offset - end));
+                self.skip_to(
+                    record.sequence,
+                    self.reached_in(number).map(|end| offset - end),
+                );
                 self.trace.record(number, offset, &record);
                 offset += encoded_bytes(record.payload.len() as u32);
                 self.reached = Some((number, offset));
@@ -173,7 +189,9 @@ impl Inventory {
                 self.corrected(number, bytes, offset as usize + at);
             } else {
                 let mut later = records_from(bytes, seed, offset).peekable();
-                let Some(&(next, _)) = later.peek() else { break };
+                let Some(&(next, _)) = later.peek() else {
+                    break;
+                };
                 if is_newest && !later.any(|(_, record)| record.durable > offset) {
                     return true;
                 }
@@ -206,7 +224,11 @@ impl Inventory {
 }
 
 /// All intact records of a segment from `start` on, with their offsets.
-fn records_from(bytes: &[u8], seed: u32, start: u32) -> impl Iterator<Item = (u32, ScannedRecord<'_>)> {
+fn records_from(
+    bytes: &[u8],
+    seed: u32,
+    start: u32,
+) -> impl Iterator<Item = (u32, ScannedRecord<'_>)> {
     let offsets = (start..bytes.len() as u32).step_by(8);
     offsets.filter_map(move |at| Some((at, ScannedRecord::parse(&bytes[at as usize..], seed, at)?)))
 }

@@ -1,5 +1,6 @@
-//! Reads a damaged log without changing it: `inventory` finds the intact records, and `trace` infers what the lost ones may have
-//! been. From the result, `repair` writes a log that opens again.
+//! Reads a damaged log without changing it: `inventory` finds the intact records, and `trace`
+//! infers what the lost ones may have been. From the result, `repair` writes a log that opens
+//! again.
 
 mod inventory;
 pub(crate) mod repair;
@@ -15,8 +16,8 @@ use crate::correction::{correct_header, correct_record};
 use crate::disk::Disk;
 use crate::error::OpenError;
 use crate::format::{
-    ENTRY_PREFIX_BYTES, HEADER_BLOCK_BYTES, SegmentHeader, checksum_ok, decode_position, encoded_bytes,
-    segment_seed,
+    ENTRY_PREFIX_BYTES, HEADER_BLOCK_BYTES, SegmentHeader, checksum_ok, decode_position,
+    encoded_bytes, segment_seed,
 };
 use crate::names::{file_name, parse_name};
 use crate::newest::noted;
@@ -34,7 +35,8 @@ pub struct Salvaged {
     pub committed: Option<Bytes>,
     /// The last purge that can be read.
     pub purged: Option<Position>,
-    /// The last entry that is known to exist, or `purged`. If it cannot be read, its term may be higher.
+    /// The last entry that is known to exist, or `purged`. If it cannot be read, its term may be
+    /// higher.
     pub last: Option<Position>,
     /// The indexes between `purged` and `last` whose entries cannot be read, in ascending order.
     pub gaps: Vec<Range<u64>>,
@@ -52,7 +54,8 @@ pub struct Salvaged {
 /// Reads the log in a directory. Opens nothing for writing.
 ///
 /// # Errors
-/// If there is no segment, the directory cannot be listed, or a newer release has written the log. Damage is no error.
+/// If there is no segment, the directory cannot be listed, or a newer release has written the log.
+/// Damage is no error.
 pub fn salvage(dir: &Path) -> Result<Salvaged, OpenError> {
     salvage_of(dir, log_id(dir).unwrap_or_default())
 }
@@ -68,12 +71,15 @@ pub fn salvage_of(dir: &Path, log_id: u64) -> Result<Salvaged, OpenError> {
 /// The ID of the log in a directory, if the header of any segment can be read.
 pub fn log_id(dir: &Path) -> Option<u64> {
     let disk = RealDisk::read_only(dir);
-    numbers(&disk.list().ok()?).into_iter().rev().find_map(|number| {
-        let file = disk.open(&file_name(number)).ok()?;
-        let mut block = file.read_vec_at(HEADER_BLOCK_BYTES as usize, 0).ok()?;
-        correct_header(&mut block);
-        Some(SegmentHeader::decode(&block).ok()?.log_id)
-    })
+    numbers(&disk.list().ok()?)
+        .into_iter()
+        .rev()
+        .find_map(|number| {
+            let file = disk.open(&file_name(number)).ok()?;
+            let mut block = file.read_vec_at(HEADER_BLOCK_BYTES as usize, 0).ok()?;
+            correct_header(&mut block);
+            Some(SegmentHeader::decode(&block).ok()?.log_id)
+        })
 }
 
 fn numbers(names: &[String]) -> Vec<u32> {
@@ -119,7 +125,8 @@ impl Salvaged {
         if trace.is_contradictory {
             damage.push("records contradict each other".to_string());
         }
-        let is_anchored = trace.lost == 0 && !trace.is_contradictory && inventory.tail != Tail::Lost;
+        let is_anchored =
+            trace.lost == 0 && !trace.is_contradictory && inventory.tail != Tail::Lost;
         let mut doubtful = trace.indexes();
         if is_anchored {
             doubtful.end = trace.doubtful_end;
@@ -151,10 +158,13 @@ impl Salvaged {
     }
 
     fn entry(&self, position: Position, location: Location) -> io::Result<Entry> {
-        let Location { segment, offset, .. } = location;
+        let Location {
+            segment, offset, ..
+        } = location;
         let seed = segment_seed(self.inventory.log_id, segment);
         let size = encoded_bytes(ENTRY_PREFIX_BYTES + location.payload_bytes);
-        let mut bytes = self.inventory.files[&segment].read_vec_at(size as usize, u64::from(offset))?;
+        let mut bytes =
+            self.inventory.files[&segment].read_vec_at(size as usize, u64::from(offset))?;
         if !checksum_ok(seed, offset, &bytes) {
             correct_record(&mut bytes, seed, offset);
         }

@@ -1,8 +1,9 @@
 //! Repairs a damaged log, provided that it has lost nothing that is still needed.
 //!
-//! Single flipped bits are corrected in place. For other damage, the vote and the unapplied entries are copied to a new segment,
-//! whose header marks all earlier entries as purged. The old segments are removed once the new one is durable. The new segment
-//! does not link to them, so after an interruption the log still counts as damaged, and is repaired again.
+//! Single flipped bits are corrected in place. For other damage, the vote and the unapplied entries
+//! are copied to a new segment, whose header marks all earlier entries as purged. The old segments
+//! are removed once the new one is durable. The new segment does not link to them, so after an
+//! interruption the log still counts as damaged, and is repaired again.
 
 use std::io;
 
@@ -48,7 +49,8 @@ pub struct Rewrite<'a> {
 }
 
 impl Salvaged {
-    /// Writes the corrected bits to disk, and returns their number. This completes the repair if `damage` is empty.
+    /// Writes the corrected bits to disk, and returns their number. This completes the repair if
+    /// `damage` is empty.
     ///
     /// # Errors
     /// Any I/O error.
@@ -61,11 +63,16 @@ impl Salvaged {
         Ok(self.inventory.corrections.len())
     }
 
-    /// Plans a rewrite that purges the log up to `applied`. Uses `spare_vote` if the latest vote may be lost. Does no I/O.
+    /// Plans a rewrite that purges the log up to `applied`. Uses `spare_vote` if the latest vote
+    /// may be lost. Does no I/O.
     ///
     /// # Errors
     /// If the rewritten log might lack a vote or an entry that is still needed.
-    pub fn plan(&self, applied: Option<Position>, spare_vote: Option<Bytes>) -> Result<Rewrite<'_>, Loss> {
+    pub fn plan(
+        &self,
+        applied: Option<Position>,
+        spare_vote: Option<Bytes>,
+    ) -> Result<Rewrite<'_>, Loss> {
         let purged = std::cmp::max_by_key(self.purged, applied, |position| after(*position));
         self.check_entries_after(purged)?;
         let trace = &self.inventory.trace;
@@ -76,11 +83,14 @@ impl Salvaged {
         };
         let entry_bytes: u64 = self
             .slots(after(purged))
-            .map(|(_, location)| u64::from(encoded_bytes(ENTRY_PREFIX_BYTES + location.payload_bytes)))
+            .map(|(_, location)| {
+                u64::from(encoded_bytes(ENTRY_PREFIX_BYTES + location.payload_bytes))
+            })
             .sum();
-        // No larger than necessary, because the disk may be nearly full until the old segments are gone.
-        let bytes =
-            entry_bytes.next_multiple_of(PAGE_BYTES.into()) + u64::from(HEADER_BLOCK_BYTES + PAGE_BYTES);
+        // No larger than necessary, because the disk may be nearly full until the old segments are
+        // gone.
+        let bytes = entry_bytes.next_multiple_of(PAGE_BYTES.into())
+            + u64::from(HEADER_BLOCK_BYTES + PAGE_BYTES);
         let newest = self.segments[self.segments.len() - 1];
         if bytes > MAX_SEGMENT_BYTES || newest >= SEGMENT_MAX {
             return Err(Loss::SegmentLimit);
@@ -109,15 +119,22 @@ impl Salvaged {
         if trace.is_contradictory || self.inventory.tail == Tail::Lost || trace.lost > 1 {
             return Err(Loss::End);
         }
-        let ends = self.gaps.iter().chain(&self.doubtful).map(|range| range.end);
-        let needed_end = ends.chain((trace.lost == 1).then(|| after(self.last) + 1)).max();
+        let ends = self
+            .gaps
+            .iter()
+            .chain(&self.doubtful)
+            .map(|range| range.end);
+        let needed_end = ends
+            .chain((trace.lost == 1).then(|| after(self.last) + 1))
+            .max();
         if let Some(end) = needed_end.filter(|end| *end > after(purged)) {
             return Err(Loss::Entry(end - 1));
         }
         let Some(purged) = purged.filter(|purged| Some(*purged) != self.purged) else {
             return Ok(());
         };
-        // An entry of the same term, at that index or the next, shows that the log contained the applied one.
+        // An entry of the same term, at that index or the next, shows that the log contained the
+        // applied one.
         let mut entries = self.slots(purged.index.max(trace.doubtful_end));
         match entries.next() {
             Some((position, _)) if position.term != purged.term => Err(Loss::Continuity),
@@ -132,7 +149,9 @@ impl Rewrite<'_> {
     /// # Errors
     /// Any I/O error. Nothing that is needed is lost then.
     pub fn run(&self, disk: &dyn Disk) -> io::Result<()> {
-        SPARE_NAMES.iter().try_for_each(|name| remove_spare(disk, name))?;
+        SPARE_NAMES
+            .iter()
+            .try_for_each(|name| remove_spare(disk, name))?;
         let file = disk.create(SPARE_NAMES[0])?;
         self.fill(file.as_ref())?;
         disk.rename(SPARE_NAMES[0], &file_name(self.header.segment))?;
@@ -163,7 +182,10 @@ impl Rewrite<'_> {
         };
         for entry in self.log.entries(after(header.state.purged)) {
             let entry = entry?;
-            append(Kind::Entry, &[&encode_position(entry.position), &entry.payload])?;
+            append(
+                Kind::Entry,
+                &[&encode_position(entry.position), &entry.payload],
+            )?;
         }
         append(Kind::Durable, &[])?;
         file.sync_data()

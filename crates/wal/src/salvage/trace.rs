@@ -1,9 +1,10 @@
 //! Replays records of which some are lost, and keeps track of what those may have been. No I/O.
 //!
-//! Sequence numbers say how many records are lost. A later vote or header replaces any vote among them. A later entry,
-//! truncation or header is an *anchor*: it says where the log ended. The entries before the loss are still part of the
-//! log if only one record is lost, because replacing an entry takes two, or if the last of them has the term of the
-//! anchor, because a leader never replaces its own entries.
+//! Sequence numbers say how many records are lost. A later vote or header replaces any vote among
+//! them. A later entry, truncation or header is an *anchor*: it says where the log ended. The
+//! entries before the loss are still part of the log if only one record is lost, because replacing
+//! an entry takes two, or if the last of them has the term of the anchor, because a leader never
+//! replaces its own entries.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -12,7 +13,8 @@ use bytes::Bytes;
 
 use crate::correction::SHORT_RECORD_BYTES;
 use crate::format::{
-    ENTRY_PREFIX_BYTES, Kind, LogState, MAX_STATE_BYTES, NUMBER_MAX, RECORD_HEADER_BYTES, decode_position,
+    ENTRY_PREFIX_BYTES, Kind, LogState, MAX_STATE_BYTES, NUMBER_MAX, RECORD_HEADER_BYTES,
+    decode_position,
 };
 use crate::scan::ScannedRecord;
 use crate::types::{Location, Position};
@@ -50,7 +52,8 @@ pub(super) fn after(position: Option<Position>) -> u64 {
 }
 
 impl Trace {
-    /// Continues at the record with this number. `bytes` have been skipped, if that is known. Returns whether records are lost.
+    /// Continues at the record with this number. `bytes` have been skipped, if that is known.
+    /// Returns whether records are lost.
     pub(super) fn skip_to(&mut self, sequence: u64, bytes: Option<u32>) -> bool {
         let expected = std::mem::replace(&mut self.state.next_sequence, sequence.min(NUMBER_MAX));
         let count = self.state.next_sequence.saturating_sub(expected);
@@ -60,7 +63,8 @@ impl Trace {
             return false;
         }
         let is_entry = count == 1 && bytes > Some(SHORT_RECORD_BYTES);
-        let are_empty = bytes.map(u64::from) == Some(count.saturating_mul(RECORD_HEADER_BYTES.into()));
+        let are_empty =
+            bytes.map(u64::from) == Some(count.saturating_mul(RECORD_HEADER_BYTES.into()));
         if !is_entry && !are_empty {
             self.vote_doubt = self.vote_doubt.max(VoteDoubt::SinceAnchor);
         }
@@ -98,8 +102,12 @@ impl Trace {
                 self.state.vote = Some(Bytes::copy_from_slice(payload));
                 self.vote_doubt = VoteDoubt::None;
             }
-            (Kind::Committed, _) if is_short => self.state.committed = Some(Bytes::copy_from_slice(payload)),
-            (Kind::Truncate, last) if last.is_some() || payload.is_empty() => self.anchor(last, after(last)),
+            (Kind::Committed, _) if is_short => {
+                self.state.committed = Some(Bytes::copy_from_slice(payload))
+            }
+            (Kind::Truncate, last) if last.is_some() || payload.is_empty() => {
+                self.anchor(last, after(last))
+            }
             (Kind::Purge, Some(upto)) => {
                 self.state.purged = Some(upto);
                 if after(self.state.last) <= after(Some(upto)) {
@@ -130,7 +138,11 @@ impl Trace {
 
     /// The log ends at `last`. Of the entries so far, those below `kept_end` remain.
     fn anchor(&mut self, last: Option<Position>, kept_end: u64) {
-        while self.slots.back().is_some_and(|(kept, _)| kept.index >= kept_end) {
+        while self
+            .slots
+            .back()
+            .is_some_and(|(kept, _)| kept.index >= kept_end)
+        {
             self.slots.pop_back();
         }
         self.doubtful_end = self.doubtful_end.min(kept_end);
@@ -147,20 +159,29 @@ impl Trace {
 
     fn drop_purged(&mut self) {
         let start = after(self.state.purged);
-        let purged = self.slots.partition_point(|(position, _)| position.index < start);
+        let purged = self
+            .slots
+            .partition_point(|(position, _)| position.index < start);
         self.slots.drain(..purged);
     }
 
     /// The indexes of all entries, whether they can be read or not.
     pub(super) fn indexes(&self) -> Range<u64> {
-        self.state.purged.map_or(self.first, |purged| purged.index + 1)..after(self.state.last)
+        self.state
+            .purged
+            .map_or(self.first, |purged| purged.index + 1)..after(self.state.last)
     }
 
     /// The indexes of the entries that cannot be read.
     pub(super) fn gaps(&self) -> Vec<Range<u64>> {
         let Range { mut start, end } = self.indexes();
         let mut gaps = Vec::new();
-        for index in self.slots.iter().map(|(position, _)| position.index).chain([end]) {
+        for index in self
+            .slots
+            .iter()
+            .map(|(position, _)| position.index)
+            .chain([end])
+        {
             if start < index {
                 gaps.push(start..index);
             }

@@ -1,4 +1,5 @@
-//! A simulated file: its visible contents, its durable contents, and the unsynced writes between the two.
+//! A simulated file: its visible contents, its durable contents, and the unsynced writes between
+//! the two.
 
 use super::Crash;
 use super::random::Random;

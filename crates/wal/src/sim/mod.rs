@@ -1,12 +1,12 @@
 //! A disk in memory that can lose power, fail, fill up, and flip bits.
 //!
-//! The simulation separates visible data from durable data. [`SimDisk::crash`] discards unsynced changes, all
-//! or some of them: each write is kept, lost, cut short, or torn into sectors of 512 bytes. Files that were
-//! created, renamed or removed without a sync of the directory may have their old or new names. The same
-//! calls with the same [`Crash`] always produce the same disk.
+//! The simulation separates visible data from durable data. [`SimDisk::crash`] discards unsynced
+//! changes, all or some of them: each write is kept, lost, cut short, or torn into sectors of 512
+//! bytes. Files that were created, renamed or removed without a sync of the directory may have
+//! their old or new names. The same calls with the same [`Crash`] always produce the same disk.
 //!
-//! A failed sync behaves as on Linux: the data stays visible and the next sync succeeds, but the data never
-//! reaches the disk.
+//! A failed sync behaves as on Linux: the data stays visible and the next sync succeeds, but the
+//! data never reaches the disk.
 
 mod file;
 mod names;
@@ -46,8 +46,8 @@ pub enum Fault {
 
 /// A simulated disk. Clones share it; [`SimDisk::fork`] copies it.
 ///
-/// Programs that die in a crash should use a [`SimDisk::mount`]: threads that they leave behind must not access
-/// the disk after the next boot.
+/// Programs that die in a crash should use a [`SimDisk::mount`]: threads that they leave behind
+/// must not access the disk after the next boot.
 #[derive(Clone, Default)]
 pub struct SimDisk {
     world: Arc<Mutex<World>>,
@@ -113,7 +113,8 @@ impl SimDisk {
         self.world.lock().faults.insert(operation, fault);
     }
 
-    /// Simulates a power cut and a restart. Open handles stop working, and planned faults are cleared.
+    /// Simulates a power cut and a restart. Open handles stop working, and planned faults are
+    /// cleared.
     pub fn crash(&self, crash: Crash) {
         self.world.lock().crash(crash);
     }
@@ -123,8 +124,8 @@ impl SimDisk {
         self.world.lock().capacity_bytes = bytes;
     }
 
-    /// Makes every write fail because the disk is full, even to allocated space, as on a copy-on-write file
-    /// system.
+    /// Makes every write fail because the disk is full, even to allocated space, as on a
+    /// copy-on-write file system.
     pub fn refuse_writes(&self, refuse: bool) {
         self.world.lock().refuse_writes = refuse;
     }

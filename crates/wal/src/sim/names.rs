@@ -1,4 +1,5 @@
-//! A simulated directory: its visible names, its durable names, and the unsynced changes between the two.
+//! A simulated directory: its visible names, its durable names, and the unsynced changes between
+//! the two.
 
 use std::collections::BTreeMap;
 use std::io;

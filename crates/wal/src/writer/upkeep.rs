@@ -1,5 +1,5 @@
-//! Work that the writer does after a batch: recycles purged segments, allocates and clears space ahead, and
-//! writes the mark and the watermark that prove the batch durable.
+//! Work that the writer does after a batch: recycles purged segments, allocates and clears space
+//! ahead, and writes the mark and the watermark that prove the batch durable.
 
 use std::time::Instant;
 
@@ -13,7 +13,8 @@ use crate::state::State;
 use crate::types::Record;
 use crate::watermark::{Keeper, Watermark};
 
-/// How much of a segment is cleared at once. The next sync has to wait for this write, so it must be small.
+/// How much of a segment is cleared at once. The next sync has to wait for this write, so it must
+/// be small.
 const CLEAR_BYTES: u32 = 256 << 10;
 
 impl Writer {
@@ -29,16 +30,17 @@ impl Writer {
         self.mark()
     }
 
-    /// Frees what it can of a full disk. The spares did not help, as on a copy-on-write file system, so their space
-    /// is freed. A purged segment needs no pause now: it becomes the next spare, or is deleted the next time.
+    /// Frees what it can of a full disk. The spares did not help, as on a copy-on-write file
+    /// system, so their space is freed. A purged segment needs no pause now: it becomes the next
+    /// spare, or is deleted the next time.
     pub(super) fn make_room(&mut self, shared: &Mutex<State>) -> std::io::Result<()> {
         self.spares.release(self.disk.as_ref())?;
         self.removed_at = None;
         self.remove_purged(shared)
     }
 
-    /// Recycles or deletes segments whose entries are all purged, with a pause between them: the file system needs
-    /// milliseconds for each, and a batch that arrives meanwhile has to wait.
+    /// Recycles or deletes segments whose entries are all purged, with a pause between them: the
+    /// file system needs milliseconds for each, and a batch that arrives meanwhile has to wait.
     pub(super) fn remove_purged(&mut self, shared: &Mutex<State>) -> std::io::Result<()> {
         while self.removal_due().is_some_and(|at| at <= Instant::now()) {
             let oldest = &self.segments[0];
@@ -58,8 +60,8 @@ impl Writer {
         self.removal_due().into_iter().chain(watermark).min()
     }
 
-    /// Called once `records` are durable. A lost vote harms other members too, so the watermark covers it before it is
-    /// acknowledged.
+    /// Called once `records` are durable. A lost vote harms other members too, so the watermark
+    /// covers it before it is acknowledged.
     pub(super) fn advance_watermark(&mut self, records: &[Record]) {
         let watermark = Watermark {
             segment: self.active().number,
@@ -69,7 +71,10 @@ impl Writer {
             return;
         };
         keeper.advance(watermark);
-        if records.iter().any(|record| matches!(record, Record::Vote(_))) {
+        if records
+            .iter()
+            .any(|record| matches!(record, Record::Vote(_)))
+        {
             keeper.write(self.disk.as_ref());
         }
     }
@@ -91,8 +96,8 @@ impl Writer {
         is_oldest_purged(&self.segments, self.purged).then(due)
     }
 
-    /// Allocates the next segment once the active one is half full, so that a full disk is noticed here and not
-    /// in the middle of a batch.
+    /// Allocates the next segment once the active one is half full, so that a full disk is noticed
+    /// here and not in the middle of a batch.
     fn allocate_ahead(&mut self, shared: &Mutex<State>) -> std::io::Result<()> {
         let early = self.end.written < self.active().bytes / 2;
         if !early && self.spares.is_empty() {
@@ -117,8 +122,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Clears the next part of a new segment once the previous one is half used. Errors are ignored: a write to
-    /// the same part would report them.
+    /// Clears the next part of a new segment once the previous one is half used. Errors are
+    /// ignored: a write to the same part would report them.
     fn clear_ahead(&mut self) {
         let written = self.end.written;
         let bytes = self.active().bytes;
@@ -132,8 +137,8 @@ impl Writer {
         }
     }
 
-    /// Writes a durability mark after the last batch: a record that proves that the batch is durable. It is not
-    /// synced. If a crash loses it, only the proof is lost.
+    /// Writes a durability mark after the last batch: a record that proves that the batch is
+    /// durable. It is not synced. If a crash loses it, only the proof is lost.
     pub(crate) fn mark(&mut self) -> std::io::Result<()> {
         let room = self.active().bytes - self.end.written;
         let nothing_to_prove = self.end.marked || self.end.written == HEADER_BLOCK_BYTES;
@@ -166,8 +171,8 @@ impl Writer {
         }
     }
 
-    /// Writes a last durability mark and syncs it, when the log is closed. Also deletes the recycled spares, which
-    /// an earlier release would leave in place.
+    /// Writes a last durability mark and syncs it, when the log is closed. Also deletes the
+    /// recycled spares, which an earlier release would leave in place.
     pub(crate) fn seal(&mut self) -> std::io::Result<()> {
         if let Some(keeper) = &mut self.watermark {
             keeper.write(self.disk.as_ref());

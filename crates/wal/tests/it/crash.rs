@@ -1,5 +1,5 @@
-//! Cuts the power at every disk operation, with every kind of data loss. Acknowledged requests must survive in
-//! order, and the log must remain usable, even if the power fails again during recovery.
+//! Cuts the power at every disk operation, with every kind of data loss. Acknowledged requests must
+//! survive in order, and the log must remain usable, even if the power fails again during recovery.
 
 use std::sync::atomic::Ordering;
 
@@ -16,8 +16,15 @@ fn open(disk: &SimDisk) -> Wal {
         .0
 }
 
-/// Runs requests until the power fails at the given operation. `None`: it failed before the log was open.
-fn run_until(disk: &SimDisk, operation: u64, start: &Model, seed: u64, requests: usize) -> Option<Run> {
+/// Runs requests until the power fails at the given operation. `None`: it failed before the log was
+/// open.
+fn run_until(
+    disk: &SimDisk,
+    operation: u64,
+    start: &Model,
+    seed: u64,
+    requests: usize,
+) -> Option<Run> {
     disk.fail_at(operation, Fault::PowerOff);
     let (wal, _) = Wal::open(disk.mount(), driven(SEGMENT_BYTES)).ok()?;
     let mut run = Run::new(wal, start.clone(), seed);
@@ -66,7 +73,10 @@ fn a_power_cut_at_any_operation_loses_nothing_acknowledged() {
         for operation in 1..=operations {
             let disk = SimDisk::new();
             let run = run_until(&disk, operation, &Model::default(), seed, REQUESTS);
-            acknowledged = acknowledged.max(run.as_ref().map_or(0, |run| run.acked.load(Ordering::SeqCst)));
+            acknowledged = acknowledged.max(
+                run.as_ref()
+                    .map_or(0, |run| run.acked.load(Ordering::SeqCst)),
+            );
             for crash in choices(seed * 1000 + operation) {
                 let after = disk.fork();
                 after.crash(crash);
@@ -90,7 +100,9 @@ fn a_power_cut_at_any_operation_loses_nothing_acknowledged() {
             }
         }
     }
-    println!("{cuts} power cuts, {torn} with a torn end, up to {acknowledged} acknowledged changes");
+    println!(
+        "{cuts} power cuts, {torn} with a torn end, up to {acknowledged} acknowledged changes"
+    );
     assert!(
         cuts > 1000 && torn > 100 && acknowledged > 50 && rolled,
         "the test has become trivial"
@@ -99,7 +111,8 @@ fn a_power_cut_at_any_operation_loses_nothing_acknowledged() {
 
 #[test]
 fn leftovers_of_a_torn_batch_never_come_back() {
-    // A batch is torn so that its end survives. Then shorter batches are written over it and lost again.
+    // A batch is torn so that its end survives. Then shorter batches are written over it and lost
+    // again.
     for seed in 0..300 {
         let disk = SimDisk::new();
         let mut model = Model::default();

@@ -36,9 +36,16 @@ fn a_full_disk_loses_nothing_and_continues_when_there_is_space() {
         }
         while run.wal.drive() == Driven::Worked {}
         assert_eq!(run.wal.drive(), Driven::Full);
-        assert_eq!(&Model::of(&run.wal).unwrap(), run.model(), "all can be read");
+        assert_eq!(
+            &Model::of(&run.wal).unwrap(),
+            run.model(),
+            "all can be read"
+        );
         let acked = run.acked.load(Ordering::SeqCst);
-        assert!(acked < run.history.len() - 1, "not everything is acknowledged");
+        assert!(
+            acked < run.history.len() - 1,
+            "not everything is acknowledged"
+        );
         assert!(run.wal.stats().stalled_for.is_some());
         assert!(run.wal.stats().no_room_ahead);
         let spare = disk.contents("spare").is_some();
@@ -103,7 +110,10 @@ fn closing_on_a_full_disk_notifies_the_waiters() {
     let (done, result) = reply();
     wal.append(vec![entry(1, 0, b"waits")], done);
     wal.close();
-    assert_eq!(result.recv().unwrap().unwrap_err().kind(), ErrorKind::StorageFull);
+    assert_eq!(
+        result.recv().unwrap().unwrap_err().kind(),
+        ErrorKind::StorageFull
+    );
     disk.refuse_writes(false);
     assert_eq!(open(&disk, small(SEGMENT_BYTES)).last(), None);
 }
@@ -122,7 +132,8 @@ fn an_error_at_any_operation_ends_the_log_and_keeps_what_was_acknowledged() {
         let mut run = Run::new(wal, Model::default(), 9);
         run.drive(40);
         if run.wal.stats().failed.is_none() {
-            // The error occurred while the log was being closed, or when a spare segment was removed.
+            // The error occurred while the log was being closed, or when a spare segment was
+            // removed.
             continue;
         }
         failed += 1;
@@ -154,7 +165,10 @@ fn after_a_failed_sync_all_waiters_are_notified_in_order() {
     disk.fail_at(disk.operations() + 2, Fault::Error(ErrorKind::Other));
     assert_eq!(wal.drive(), Driven::Failed);
     let reported: Vec<(u64, bool)> = results.try_iter().collect();
-    assert_eq!(reported, (0..5).map(|index| (index, false)).collect::<Vec<_>>());
+    assert_eq!(
+        reported,
+        (0..5).map(|index| (index, false)).collect::<Vec<_>>()
+    );
     assert!(
         wal.stats()
             .failed
@@ -171,7 +185,8 @@ fn what_only_the_page_cache_had_is_written_again_after_a_restart() {
     disk.fail_at(disk.operations() + 2, Fault::Error(ErrorKind::Other));
     assert_eq!(wal.drive(), Driven::Failed);
     drop(wal);
-    // The process restarts without a power cut: the entry is visible, although it never reached the disk.
+    // The process restarts without a power cut: the entry is visible, although it never reached the
+    // disk.
     let wal = open(&disk, driven(SEGMENT_BYTES));
     assert_eq!(wal.last(), Some(Position::new(1, 0)));
     disk.crash(Crash::LoseAll);
@@ -218,7 +233,8 @@ fn requests_that_do_not_fit_are_refused_and_change_nothing() {
         purge.1,
         "a purge up to 1/3 would leave a gap: the first entry is 5"
     );
-    let beyond = "entry 1/18446744073709551615 exceeds the largest possible index, 4611686018427387904";
+    let beyond =
+        "entry 1/18446744073709551615 exceeds the largest possible index, 4611686018427387904";
     let far = refused(&|done| wal.purge(Position::new(1, u64::MAX), done));
     assert_eq!(far, (ErrorKind::InvalidInput, beyond.to_string()));
     assert_eq!(
@@ -226,7 +242,10 @@ fn requests_that_do_not_fit_are_refused_and_change_nothing() {
         (Some(Position::new(1, 5)), None, None, None)
     );
 
-    wal.append(vec![entry(1, 6, &[0; 2000]), entry(1, 7, &[0; 2000])], |_| {});
+    wal.append(
+        vec![entry(1, 6, &[0; 2000]), entry(1, 7, &[0; 2000])],
+        |_| {},
+    );
     let full = refused(&|done| wal.append(vec![entry(1, 8, &[0; 2000])], done));
     assert_eq!(full.0, ErrorKind::QuotaExceeded);
     assert!(wal.queued_bytes() > 4000);
@@ -235,7 +254,10 @@ fn requests_that_do_not_fit_are_refused_and_change_nothing() {
 
     wal.close();
     let closed = refused(&|done| wal.append(vec![entry(1, 8, b"")], done));
-    assert_eq!(closed, (ErrorKind::NotConnected, "the log is closed".to_string()));
+    assert_eq!(
+        closed,
+        (ErrorKind::NotConnected, "the log is closed".to_string())
+    );
     assert_eq!(
         wal.read(5..9, 1 << 20).unwrap().len(),
         3,
@@ -281,7 +303,10 @@ fn the_last_batch_gets_its_durability_mark_when_the_log_is_idle() {
     disk.crash(Crash::KeepAll);
     disk.flip_bit(&name, (4096 + 40) * 8);
     let refused = Wal::open(disk.mount(), small(SEGMENT_BYTES)).map(|_| ());
-    assert!(matches!(refused, Err(OpenError::Damaged { .. })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(OpenError::Damaged { .. })),
+        "{refused:?}"
+    );
 }
 
 #[test]
@@ -355,7 +380,10 @@ fn purged_segments_are_deleted_and_the_vote_outlives_them() {
     wal.purge(Position::new(1, 97), |_| {});
     assert_eq!(wal.drive(), Driven::Worked);
     let after = wal.stats();
-    assert!(before.segments > 5 && after.segments <= 2, "{before:?} {after:?}");
+    assert!(
+        before.segments > 5 && after.segments <= 2,
+        "{before:?} {after:?}"
+    );
     assert_eq!(
         (after.entries, after.disk_bytes),
         (2, SEGMENT_BYTES * after.segments as u64)
@@ -380,7 +408,8 @@ fn purged_segments_are_deleted_and_the_vote_outlives_them() {
     );
 }
 
-/// A background thread deletes purged segments one after another, with pauses, even without new writes.
+/// A background thread deletes purged segments one after another, with pauses, even without new
+/// writes.
 #[test]
 fn purged_segments_are_deleted_automatically() {
     let disk = SimDisk::new();

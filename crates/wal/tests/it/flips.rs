@@ -15,8 +15,8 @@ fn open(disk: &SimDisk) -> Result<(Wal, Recovery), OpenError> {
     Wal::open(disk.mount(), driven(SEGMENT_BYTES))
 }
 
-/// A log of at least three segments, with all requests acknowledged. Tries seeds until the purges leave enough
-/// segments.
+/// A log of at least three segments, with all requests acknowledged. Tries seeds until the purges
+/// leave enough segments.
 fn filled(first_seed: u64) -> (SimDisk, Run) {
     for seed in first_seed.. {
         let disk = SimDisk::new();
@@ -47,7 +47,8 @@ fn used(disk: &SimDisk) -> BTreeMap<String, u64> {
     segments(disk).into_iter().map(with_end).collect()
 }
 
-/// Bits to flip: one in every `step` bytes of each file, and every bit near the end of the used part.
+/// Bits to flip: one in every `step` bytes of each file, and every bit near the end of the used
+/// part.
 fn bits(disk: &SimDisk, step: u64) -> Vec<(String, u64)> {
     let mut bits = Vec::new();
     for (name, end) in used(disk) {
@@ -93,8 +94,8 @@ fn flip_in_closed_log(disk: &SimDisk, run: &Run, step: u64) {
             Ok((wal, recovery)) => {
                 let model = Model::of(&wal).expect("it can be read");
                 assert_eq!(&model, run.model(), "{name} bit {bit}");
-                // Only flips in the durability mark (the last 24 bytes) and after the records may go
-                // undetected.
+                // Only flips in the durability mark (the last 24 bytes) and after the records may
+                // go undetected.
                 let mark = if name == last { 24 } else { 0 };
                 assert!(
                     bit / 8 + mark >= end,
@@ -120,7 +121,8 @@ fn a_flip_after_a_power_cut_costs_at_most_the_last_batch_and_is_reported() {
 }
 
 fn flip_after_power_cut(disk: &SimDisk, run: &Run, step: u64) {
-    // The durability mark after the last batch was never synced, so nothing proves that the batch was durable.
+    // The durability mark after the last batch was never synced, so nothing proves that the batch
+    // was durable.
     disk.crash(Crash::LoseAll);
     let mut found = 0;
     let mut cut = 0;
@@ -178,7 +180,10 @@ fn files_that_are_missing_short_or_from_elsewhere_are_refused() {
 
     let missing = disk.fork();
     missing.remove(&names[1]).unwrap();
-    assert!(refused(&missing).contains(&format!("segment {}, byte 0: the segment is missing", names[1])));
+    assert!(refused(&missing).contains(&format!(
+        "segment {}, byte 0: the segment is missing",
+        names[1]
+    )));
 
     let short = disk.fork();
     short.cut_file(&names[0], 8000);
@@ -265,5 +270,9 @@ fn damage_under_a_running_log_is_found_when_it_is_read() {
             .starts_with(&format!("entry 1/0 at byte 4096 of segment {name}")),
         "{error}"
     );
-    assert_eq!(wal.read(1..20, 1 << 20).unwrap().len(), 19, "the others are fine");
+    assert_eq!(
+        wal.read(1..20, 1 << 20).unwrap().len(),
+        19,
+        "the others are fine"
+    );
 }

@@ -56,7 +56,9 @@ impl Pair {
     }
 
     fn open(disk: &SimDisk) -> Wal {
-        Wal::open(disk.mount(), small(12 << 10)).expect("it opens").0
+        Wal::open(disk.mount(), small(12 << 10))
+            .expect("it opens")
+            .0
     }
 
     fn run(&mut self, step: &Step) {
@@ -143,7 +145,8 @@ impl Pair {
 }
 
 fn good(result: std::io::Result<()>) {
-    // Requests may only fail if the log is killed while they are queued, which does not happen here.
+    // Requests may only fail if the log is killed while they are queued, which does not happen
+    // here.
     result.expect("acknowledged");
 }
 

@@ -99,5 +99,8 @@ fn many_threads_share_syncs() {
     let vote = wal.vote().unwrap();
     assert!(wal.stats().syncs <= 400);
     drop(wal);
-    assert_eq!(open(directory.path(), Options::default()).0.vote(), Some(vote));
+    assert_eq!(
+        open(directory.path(), Options::default()).0.vote(),
+        Some(vote)
+    );
 }

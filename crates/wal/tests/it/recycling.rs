@@ -63,7 +63,10 @@ fn a_power_cut_or_an_error_at_any_operation_loses_nothing_acknowledged() {
         let first = whole.operations() + 1;
         let newest = segments(&whole).pop();
         run.drive(70);
-        assert!(segments(&whole).first() > newest.as_ref(), "nothing was recycled");
+        assert!(
+            segments(&whole).first() > newest.as_ref(),
+            "nothing was recycled"
+        );
         for operation in first..=whole.operations() {
             for fault in [Fault::PowerOff, Fault::Error(std::io::ErrorKind::Other)] {
                 let (disk, mut run) = recycled(seed);
@@ -106,7 +109,10 @@ fn a_lost_write_is_damage_or_reported() {
         file.write_all_at(&before[..12 << 10], 0).unwrap();
         Wal::open(crashed.mount(), driven(SEGMENT_BYTES)).map(|(_, recovery)| recovery)
     };
-    assert!(matches!(lose(Crash::KeepAll), Err(OpenError::Damaged { .. })));
+    assert!(matches!(
+        lose(Crash::KeepAll),
+        Err(OpenError::Damaged { .. })
+    ));
     // Without the durability mark, nothing proves that the batch was acknowledged.
     let torn = lose(Crash::LoseAll).unwrap().torn.unwrap();
     assert_eq!(torn.offset, records_end(&before) as u64);
@@ -145,7 +151,8 @@ fn a_segment_in_which_an_entry_imitates_a_record_is_not_recycled() {
             append(&wal, 20);
             purge_all(&wal);
             let files = disk.list().unwrap();
-            let has_it = |name: &String| disk.contents(name).unwrap()[4096 + 40..].starts_with(payload);
+            let has_it =
+                |name: &String| disk.contents(name).unwrap()[4096 + 40..].starts_with(payload);
             assert_eq!(files.iter().any(has_it), is_recycled, "{files:?}");
         }
     }
@@ -167,7 +174,12 @@ fn spares_are_deleted_if_overwriting_needs_space() {
     }
     assert_eq!(run.wal.drive(), Driven::Full);
     assert_eq!(spares(&disk), 1, "only the newly allocated one stays");
-    assert!(disk.contents("spare").unwrap().iter().all(|byte| *byte == 0));
+    assert!(
+        disk.contents("spare")
+            .unwrap()
+            .iter()
+            .all(|byte| *byte == 0)
+    );
     let crashed = disk.fork();
     crashed.refuse_writes(false);
     crashed.crash(Crash::Random(1));

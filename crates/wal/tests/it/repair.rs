@@ -96,7 +96,10 @@ fn every_wrong_bit_of_a_header_or_a_short_record_is_corrected() {
     for bit in (0..100 * 8).chain(4090 * 8..records_end(&intact) as u64 * 8) {
         disk.flip_bit(name, bit);
         let log = read(&disk);
-        assert_eq!(log.entries(0).next().unwrap().unwrap(), entry(1, 0, &[0; 5]));
+        assert_eq!(
+            log.entries(0).next().unwrap().unwrap(),
+            entry(1, 0, &[0; 5])
+        );
         assert_eq!(log.correct(&disk).unwrap(), 1);
         assert!(disk.contents(name).unwrap() == intact, "bit {bit}");
     }
@@ -139,7 +142,10 @@ fn whatever_is_called_certain_after_any_damage_is_true() {
                 let entry = entry.unwrap();
                 let index = entry.position.index;
                 let is_doubtful = log.doubtful.iter().any(|range| range.contains(&index));
-                assert!(is_doubtful || model.entries.get(&index) == Some(&entry), "{seed}");
+                assert!(
+                    is_doubtful || model.entries.get(&index) == Some(&entry),
+                    "{seed}"
+                );
             }
             let applied = points[random.below(points.len() as u64) as usize];
             outcomes.push(repair_log(&disk, &model, applied));
@@ -167,7 +173,8 @@ fn a_rewrite_can_fail_at_any_operation_and_again_when_it_is_repeated() {
     };
     let errors = [ErrorKind::StorageFull, ErrorKind::Other].map(Fault::Error);
     for fault in errors.into_iter().chain([Fault::PowerOff]) {
-        for (first, second) in (0..23).flat_map(|first| (0..25).step_by(3).map(move |second| (first, second)))
+        for (first, second) in
+            (0..23).flat_map(|first| (0..25).step_by(3).map(move |second| (first, second)))
         {
             let disk = damaged.fork();
             disk.fail_at(disk.operations() + first, fault);
@@ -177,7 +184,11 @@ fn a_rewrite_can_fail_at_any_operation_and_again_when_it_is_repeated() {
             attempt(&disk);
             disk.crash(Crash::Random(first));
             assert!(open(&disk).is_ok() || attempt(&disk));
-            assert_eq!(contents(&disk), expected, "{fault:?} at {first} and {second}");
+            assert_eq!(
+                contents(&disk),
+                expected,
+                "{fault:?} at {first} and {second}"
+            );
         }
     }
 }
@@ -197,7 +208,11 @@ fn the_loss_of_the_newest_segment_is_noticed() {
 fn a_lost_page_hides_no_vote_once_that_has_been_repeated() {
     for (count, expected) in [(30, Err(Loss::Vote)), (200, Ok(()))] {
         let disk = SimDisk::new();
-        fill(&Wal::open(disk.mount(), driven(256 << 10)).unwrap().0, count, 500);
+        fill(
+            &Wal::open(disk.mount(), driven(256 << 10)).unwrap().0,
+            count,
+            500,
+        );
         let model = contents(&disk);
         overwrite(&disk, &segments(&disk)[0], 8192, &[0; 4096]);
         assert_eq!(repair_log(&disk, &model, model.last()), expected);
@@ -209,7 +224,10 @@ fn entries_of_another_history_are_not_attached_to_the_store() {
     let disk = plain_log(20, 1500);
     disk.remove(&segments(&disk)[0]).unwrap();
     let applied = Some(Position::new(2, 10));
-    assert_eq!(read(&disk).plan(applied, None).err(), Some(Loss::Continuity));
+    assert_eq!(
+        read(&disk).plan(applied, None).err(),
+        Some(Loss::Continuity)
+    );
 }
 
 #[test]

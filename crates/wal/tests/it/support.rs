@@ -81,7 +81,8 @@ pub(crate) fn records_end(segment: &[u8]) -> usize {
     end
 }
 
-/// Whether something follows the records of the newest segment. Without a crash, it is left from an earlier use.
+/// Whether something follows the records of the newest segment. Without a crash, it is left from an
+/// earlier use.
 pub(crate) fn has_leftovers(disk: &SimDisk) -> bool {
     let newest = segments(disk).pop().and_then(|name| disk.contents(&name));
     newest.is_some_and(|bytes| bytes[records_end(&bytes)..].iter().any(|byte| *byte != 0))
@@ -230,7 +231,9 @@ impl Run {
             _ => {
                 self.marks.push(self.history.len() - 1);
                 let changes = self.history.len() as u64 - 1;
-                let mark = [self.seed.to_le_bytes(), changes.to_le_bytes()].concat().into();
+                let mark = [self.seed.to_le_bytes(), changes.to_le_bytes()]
+                    .concat()
+                    .into();
                 // Rejected only after a power cut.
                 self.wal.save_committed(mark).ok();
             }
@@ -256,14 +259,20 @@ impl Run {
 
     fn truncate(&mut self) {
         let back = self.random.below(10);
-        let last = self.model().last().map_or(0, |last| last.index).checked_sub(back);
+        let last = self
+            .model()
+            .last()
+            .map_or(0, |last| last.index)
+            .checked_sub(back);
         self.term += 1;
         self.change(&Change::Truncate(last));
         self.wal.truncate_after(last, self.ack());
     }
 
     fn purge(&mut self) {
-        let Some(last) = self.model().last() else { return };
+        let Some(last) = self.model().last() else {
+            return;
+        };
         let upto = match self.random.below(5) {
             0 => Position::new(self.term, last.index + self.random.below(4)),
             _ => {
@@ -281,8 +290,8 @@ impl Run {
         self.wal.purge(upto, self.ack());
     }
 
-    /// Appends and purges until the newest segment is a recycled one with some records, and with old ones after
-    /// them. Everything is acknowledged then.
+    /// Appends and purges until the newest segment is a recycled one with some records, and with
+    /// old ones after them. Everything is acknowledged then.
     pub(crate) fn recycle(&mut self, disk: &SimDisk) {
         loop {
             self.append();
@@ -294,7 +303,8 @@ impl Run {
         }
     }
 
-    /// Sends `count` random requests, or fewer if the log fails, and drives the log after every few of them.
+    /// Sends `count` random requests, or fewer if the log fails, and drives the log after every few
+    /// of them.
     pub(crate) fn drive(&mut self, count: usize) {
         for _ in 0..count {
             self.request();
@@ -309,13 +319,13 @@ impl Run {
         while self.wal.drive() == Driven::Worked {}
     }
 
-    /// Checks a log that was opened after a crash: it must contain all acknowledged changes, then some of the
-    /// following ones, in order. Returns its contents.
+    /// Checks a log that was opened after a crash: it must contain all acknowledged changes, then
+    /// some of the following ones, in order. Returns its contents.
     pub(crate) fn check_recovered(&self, wal: &Wal) -> Model {
         let found = Model::of(wal).expect("what was recovered can be read");
         let acked = self.acked.load(Ordering::SeqCst);
-        // If several states in a row are equal (a vote saved twice, an empty truncation), the last one allows
-        // the most.
+        // If several states in a row are equal (a vote saved twice, an empty truncation), the last
+        // one allows the most.
         let at = (acked..self.history.len())
             .rev()
             .find(|at| self.history[*at] == found);
@@ -329,8 +339,8 @@ impl Run {
         found
     }
 
-    /// Checks the committed mark: it must not be older than the last one requested before an acknowledged
-    /// change, nor refer to lost changes.
+    /// Checks the committed mark: it must not be older than the last one requested before an
+    /// acknowledged change, nor refer to lost changes.
     fn check_mark(&self, wal: &Wal, acked: usize, at: usize) {
         let mark = wal.committed().map(|bytes| {
             let (run, changes) = bytes.split_at(8);
@@ -345,7 +355,15 @@ impl Run {
             mine.is_none_or(|changes| changes <= at),
             "the mark {mine:?} refers to lost changes: {at}"
         );
-        let at_least = self.marks.iter().rev().find(|changes| **changes < acked).copied();
-        assert!(mine >= at_least, "the mark {mine:?} is older than {at_least:?}");
+        let at_least = self
+            .marks
+            .iter()
+            .rev()
+            .find(|changes| **changes < acked)
+            .copied();
+        assert!(
+            mine >= at_least,
+            "the mark {mine:?} is older than {at_least:?}"
+        );
     }
 }

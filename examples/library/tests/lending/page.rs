@@ -60,7 +60,10 @@ async fn begins(browser: &Browser) {
     let focused = browser.run("return document.activeElement.ariaLabel").await;
     assert_eq!(focused, "Return Villette");
     browser.press("Dismiss").await;
-    assert_eq!(browser.run("return document.activeElement.id").await, "catalogue");
+    assert_eq!(
+        browser.run("return document.activeElement.id").await,
+        "catalogue"
+    );
 }
 
 /// Another user cannot get the only copy, and sees that its loan is overdue.
@@ -102,9 +105,12 @@ async fn shows_any_text(library: &Library, browser: &Browser) {
 
 async fn searches(browser: &Browser) {
     let search = "//input[@type='search']";
-    browser.act(search, "value", json!({"text": "bronte"})).await;
+    browser
+        .act(search, "value", json!({"text": "bronte"}))
+        .await;
     shows(browser, "count", "1 match").await;
-    // After a reload, the search is still there, and so is the title of a loan that it does not find.
+    // After a reload, the search is still there, and so is the title of a loan that it does not
+    // find.
     let address = browser.run("return location.href").await;
     browser.go("about:blank").await;
     browser.go(address.as_str().unwrap()).await;
@@ -124,7 +130,12 @@ async fn asks_before_adding_a_duplicate(browser: &Browser) {
             &[("title", "VILLETTE"), ("author", "charlotte  bronte")],
         )
         .await;
-    shows(browser, "new-book-problem", "The library already has 1 copy").await;
+    shows(
+        browser,
+        "new-book-problem",
+        "The library already has 1 copy",
+    )
+    .await;
     shows(browser, "count", "2 books").await;
     browser
         .act("//*[@id='new-book']//*[@name='anyway']", "click", json!({}))
@@ -136,11 +147,16 @@ async fn asks_before_adding_a_duplicate(browser: &Browser) {
     browser.fill("New user", &[("name", "ada")]).await;
     shows(browser, "new-user-problem", "There is already a user named").await;
     browser
-        .act("//*[@id='new-user']//button[.='Cancel']", "click", json!({}))
+        .act(
+            "//*[@id='new-user']//button[.='Cancel']",
+            "click",
+            json!({}),
+        )
         .await;
 }
 
-/// The page never calls an unknown outcome a failure, names a service that is missing, and recovers.
+/// The page never calls an unknown outcome a failure, names a service that is missing, and
+/// recovers.
 async fn survives_failures(library: &Library, browser: &Browser) {
     browser.run(LOSE_RESPONSE).await;
     press(browser, "Borrow Villette").await;
@@ -148,8 +164,16 @@ async fn survives_failures(library: &Library, browser: &Browser) {
     shows(browser, "own", "Villette").await;
 
     let services: Documents<Value> = Documents::new(&library.store, "services/");
-    services.create("other", json!({"path": "/books"})).await.unwrap();
-    shows(browser, "problems", "The service for books is not available").await;
+    services
+        .create("other", json!({"path": "/books"}))
+        .await
+        .unwrap();
+    shows(
+        browser,
+        "problems",
+        "The service for books is not available",
+    )
+    .await;
     shows(browser, "own", "Villette").await;
     let freed = vec![services.remove("other")];
     library.store.change_if(vec![], freed).await.unwrap();

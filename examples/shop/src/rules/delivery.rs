@@ -29,7 +29,8 @@ pub(crate) struct Delivery {
 
 /// Staff see the message beside the field.
 fn pieces<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u32>, D::Error> {
-    Option::deserialize(input).map_err(|_| D::Error::custom("expected a number of pieces, such as 20"))
+    Option::deserialize(input)
+        .map_err(|_| D::Error::custom("expected a number of pieces, such as 20"))
 }
 
 fn missing(field: &str) -> Problem {
@@ -54,7 +55,11 @@ impl Delivery {
                 name: self.name.clone(),
                 category: self.category.clone().ok_or_else(|| missing("category"))?,
                 price: self.price.ok_or_else(|| missing("price"))?,
-                picture: self.picture.as_deref().unwrap_or(NEUTRAL_PICTURE).to_owned(),
+                picture: self
+                    .picture
+                    .as_deref()
+                    .unwrap_or(NEUTRAL_PICTURE)
+                    .to_owned(),
                 ..Product::default()
             },
         };
@@ -63,7 +68,8 @@ impl Delivery {
             product.description = description.trim().replace("\r\n", "\n");
         }
         if let Some(url) = self.image_url.as_deref().map(str::trim) {
-            // A client that sends back what it has read has not chosen an image, which would hide the next picture.
+            // A client that sends back what it has read has not chosen an image, which would hide
+            // the next picture.
             product.image_url = if url == product.picture { "" } else { url }.to_owned();
         }
         product.check()?;
@@ -72,7 +78,10 @@ impl Delivery {
 
     fn updated(&self, known: &Product) -> Result<Product, Problem> {
         if !known.has_name(&self.name) {
-            let message = format!("this is too similar to \"{}\": choose another name", known.name);
+            let message = format!(
+                "this is too similar to \"{}\": choose another name",
+                known.name
+            );
             return Err(Problem::conflict("name", message));
         }
         let mut product = known.clone();
@@ -90,7 +99,9 @@ impl Delivery {
     /// The stock after this delivery.
     pub(crate) fn stock(&self, known: Option<Stock>) -> Result<Stock, Problem> {
         match self.quantity {
-            Some(quantity) => known.unwrap_or_default().count(quantity, self.expected_quantity),
+            Some(quantity) => known
+                .unwrap_or_default()
+                .count(quantity, self.expected_quantity),
             None => known.ok_or_else(|| missing("quantity")),
         }
     }
@@ -102,7 +113,10 @@ mod tests {
 
     use super::*;
 
-    fn deliver(fields: &Value, known: Option<&(Product, Stock)>) -> Result<(Product, Stock), Problem> {
+    fn deliver(
+        fields: &Value,
+        known: Option<&(Product, Stock)>,
+    ) -> Result<(Product, Stock), Problem> {
         let delivery: Delivery = serde_json::from_value(fields.clone()).unwrap();
         let product = delivery.product(known.map(|(product, _)| product))?;
         Ok((product, delivery.stock(known.map(|(_, stock)| *stock))?))
@@ -129,7 +143,10 @@ mod tests {
         for subset in 0..1 << changes.len() {
             let mut update = json!({"name": "Hat"});
             let mut expected = hat();
-            let chosen = changes.iter().enumerate().filter(|(at, _)| subset >> at & 1 == 1);
+            let chosen = changes
+                .iter()
+                .enumerate()
+                .filter(|(at, _)| subset >> at & 1 == 1);
             for (_, (field, value)) in chosen {
                 update[field] = value.clone();
                 expected[field] = value.clone();
@@ -153,7 +170,9 @@ mod tests {
         ] {
             let mut fields = hat();
             fields.as_object_mut().unwrap().remove(field);
-            let wrong = deliver(&fields, None).err().and_then(|problem| problem.field);
+            let wrong = deliver(&fields, None)
+                .err()
+                .and_then(|problem| problem.field);
             let is_needed = ["category", "price", "quantity"].contains(&field);
             assert_eq!(wrong.as_deref(), is_needed.then_some(field));
         }

@@ -1,7 +1,7 @@
 //! The goods: products, and how many pieces of each are in stock.
 //!
-//! Prices and stock are in separate documents because different services write them: prices belong to the
-//! catalogue, and every order changes the stock.
+//! Prices and stock are in separate documents because different services write them: prices belong
+//! to the catalogue, and every order changes the stock.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -40,7 +40,8 @@ pub(crate) struct Product {
     /// Plain text, which may be empty.
     #[serde(default)]
     pub(crate) description: String,
-    /// Where its image is. Empty in the store if it has none; an [`Item`] then has the picture here.
+    /// Where its image is. Empty in the store if it has none; an [`Item`] then has the picture
+    /// here.
     #[serde(default)]
     pub(crate) image_url: String,
 }
@@ -79,7 +80,8 @@ impl Item {
     }
 }
 
-/// What somebody is looking for: the query of the home page and of `GET /products`. Case does not matter.
+/// What somebody is looking for: the query of the home page and of `GET /products`. Case does not
+/// matter.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Filter {
@@ -113,13 +115,16 @@ impl Filter {
     /// The query of the page with this filter.
     pub(crate) fn query(&self) -> String {
         let all = [("q", &self.q), ("category", &self.category)];
-        let set: Vec<_> = all.into_iter().filter(|(_, value)| !value.is_empty()).collect();
+        let set: Vec<_> = all
+            .into_iter()
+            .filter(|(_, value)| !value.is_empty())
+            .collect();
         serde_urlencoded::to_string(set).unwrap_or_default()
     }
 }
 
-/// The value of a field after staff have entered `new` on a page that has shown `seen`. What they left alone stays as it is `now`.
-/// Fails if somebody else has changed it as well.
+/// The value of a field after staff have entered `new` on a page that has shown `seen`. What they
+/// left alone stays as it is `now`. Fails if somebody else has changed it as well.
 pub(crate) fn edited<T>(field: &str, now: T, seen: Option<T>, new: T) -> Result<T, Problem>
 where
     T: PartialEq + Display,
@@ -140,7 +145,8 @@ pub(crate) fn categories(items: &[Item]) -> BTreeSet<String> {
     categories.cloned().collect()
 }
 
-/// The ID of a product: its name in lower case with hyphens, so that `T-shirt` and `t shirt` are the same product.
+/// The ID of a product: its name in lower case with hyphens, so that `T-shirt` and `t shirt` are
+/// the same product.
 pub(crate) fn id_of(name: &str) -> String {
     let name = name.to_lowercase();
     let words = name.split(|c: char| !c.is_alphanumeric());
@@ -153,8 +159,9 @@ pub(crate) fn id_of(name: &str) -> String {
 /// Checks the name of a product.
 pub(crate) fn check_name(name: &str) -> Result<(), Problem> {
     if !is_label(name) || id_of(name).is_empty() {
-        let message =
-            format!("expected up to {NAME_CHARS_MAX} characters, with letters or digits, without < and >");
+        let message = format!(
+            "expected up to {NAME_CHARS_MAX} characters, with letters or digits, without < and >"
+        );
         return Err(Problem::invalid("name", message));
     }
     Ok(())
@@ -169,7 +176,8 @@ fn is_label(text: &str) -> bool {
 
 /// Whether browsers take this for a path of the shop, or for the URL of a web server.
 fn is_image_url(text: &str) -> bool {
-    // Browsers skip tabs and line breaks, and read a backslash as a slash: `/\host` is another server.
+    // Browsers skip tabs and line breaks, and read a backslash as a slash: `/\host` is another
+    // server.
     let is_forbidden = |c: char| c.is_whitespace() || is_control(c) || "\\<>\"".contains(c);
     if text.len() > URL_BYTES_MAX || text.contains(is_forbidden) {
         return false;
@@ -188,7 +196,8 @@ fn is_image_url(text: &str) -> bool {
 }
 
 impl Product {
-    /// Whether this is its name, apart from case, spaces and hyphens. `C++ shirt` and `C# shirt` have the same ID, but not the same name.
+    /// Whether this is its name, apart from case, spaces and hyphens. `C++ shirt` and `C# shirt`
+    /// have the same ID, but not the same name.
     pub(crate) fn has_name(&self, name: &str) -> bool {
         let plain = |name: &str| name.to_lowercase().replace([' ', '-'], "");
         plain(&self.name) == plain(name)
@@ -208,10 +217,12 @@ impl Product {
             return Err(Problem::invalid("picture", message));
         }
         let is_forbidden = |c: char| c.is_control() && c != '\n' && c != '\t';
-        if self.description.chars().count() > DESCRIPTION_CHARS_MAX || self.description.contains(is_forbidden)
+        if self.description.chars().count() > DESCRIPTION_CHARS_MAX
+            || self.description.contains(is_forbidden)
         {
-            let message =
-                format!("expected up to {DESCRIPTION_CHARS_MAX} characters, without control characters");
+            let message = format!(
+                "expected up to {DESCRIPTION_CHARS_MAX} characters, without control characters"
+            );
             return Err(Problem::invalid("description", message));
         }
         if !self.image_url.is_empty() && !is_image_url(&self.image_url) {
@@ -226,7 +237,8 @@ impl Product {
 }
 
 impl Stock {
-    /// The stock as staff have counted it. `seen` is what they took for the old stock, so that sales in the meantime are not lost.
+    /// The stock as staff have counted it. `seen` is what they took for the old stock, so that
+    /// sales in the meantime are not lost.
     pub(crate) fn count(self, quantity: u32, seen: Option<u32>) -> Result<Stock, Problem> {
         if quantity > QUANTITY_MAX {
             let message = format!("expected 0 to {QUANTITY_MAX} pieces");
@@ -236,7 +248,8 @@ impl Stock {
         Ok(Stock { quantity })
     }
 
-    /// What is left after a sale. If there are too few pieces, the problem concerns this field of the order.
+    /// What is left after a sale. If there are too few pieces, the problem concerns this field of
+    /// the order.
     pub(crate) fn sell(self, pieces: u32, name: &str, field: &str) -> Result<Stock, Problem> {
         let message = match self.quantity.checked_sub(pieces) {
             Some(quantity) => return Ok(Stock { quantity }),
@@ -274,7 +287,11 @@ mod tests {
 
         assert_eq!(stock(3).count(20, None), Ok(stock(20)));
         assert_eq!(stock(3).count(20, Some(3)), Ok(stock(20)));
-        assert_eq!(stock(3).count(4, Some(4)), Ok(stock(3)), "staff left it alone");
+        assert_eq!(
+            stock(3).count(4, Some(4)),
+            Ok(stock(3)),
+            "staff left it alone"
+        );
         for (quantity, seen) in [(QUANTITY_MAX + 1, None), (20, Some(4))] {
             let problem = stock(3).count(quantity, seen).unwrap_err();
             assert_eq!(problem.field.as_deref(), Some("quantity"));

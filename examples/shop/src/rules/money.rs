@@ -5,7 +5,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// The largest amount, a million. Sums over a whole order stay far below the limits of `u64` and of JSON numbers.
+/// The largest amount, a million. Sums over a whole order stay far below the limits of `u64` and of
+/// JSON numbers.
 pub(crate) const MAX: Cents = Cents(100_000_000);
 
 /// An amount in cents.
@@ -37,15 +38,19 @@ impl FromStr for Cents {
 }
 
 impl Cents {
-    /// Reads a price as people write it, such as `19,99`, `€19.99` or `1.299,00`. The error says why it is refused.
+    /// Reads a price as people write it, such as `19,99`, `€19.99` or `1.299,00`. The error says
+    /// why it is refused.
     pub(crate) fn from_typed(text: &str) -> Result<Cents, String> {
         let text = text.trim_matches(|c: char| c.is_whitespace() || c == '€');
         if text.starts_with(['-', '−']) {
             return Err("it cannot be negative".to_owned());
         }
-        let malformed = || "expected euros with up to two decimals, such as 19.99 or 19,99".to_owned();
+        let malformed =
+            || "expected euros with up to two decimals, such as 19.99 or 19,99".to_owned();
         let (whole, mark, part) = match text.rfind(['.', ',']) {
-            Some(at) if text.len() - at <= 3 => (&text[..at], text[at..].chars().next(), &text[at + 1..]),
+            Some(at) if text.len() - at <= 3 => {
+                (&text[..at], text[at..].chars().next(), &text[at + 1..])
+            }
             _ => (text, None, "0"),
         };
         let digits = ungrouped(whole, mark)
@@ -66,12 +71,14 @@ fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|digit| digit.is_ascii_digit())
 }
 
-/// The digits of a whole number, which may be in groups of three. The decimal mark cannot also separate groups.
+/// The digits of a whole number, which may be in groups of three. The decimal mark cannot also
+/// separate groups.
 fn ungrouped(whole: &str, mark: Option<char>) -> Option<String> {
     let Some(separator) = whole.chars().find(|c| !c.is_ascii_digit()) else {
         return is_digits(whole).then(|| whole.to_owned());
     };
-    let is_separator = (separator.is_whitespace() || ".,".contains(separator)) && mark != Some(separator);
+    let is_separator =
+        (separator.is_whitespace() || ".,".contains(separator)) && mark != Some(separator);
     let (first, rest) = whole.split_once(separator)?;
     let is_grouped = (1..=3).contains(&first.len())
         && !first.starts_with('0')
@@ -90,8 +97,8 @@ impl Serialize for Cents {
 
 impl<'de> Deserialize<'de> for Cents {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Cents, D::Error> {
-        let number =
-            serde_json::Number::deserialize(deserializer).map_err(|_| de::Error::custom(NotAnAmount))?;
+        let number = serde_json::Number::deserialize(deserializer)
+            .map_err(|_| de::Error::custom(NotAnAmount))?;
         let text = number.to_string();
         text.strip_suffix(".0")
             .unwrap_or(&text)

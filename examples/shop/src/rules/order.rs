@@ -7,8 +7,9 @@
 //!              └───────────► return the stock ───► cancelled
 //! ```
 //!
-//! An order is three documents under the same name, `USER/ORDER`: the order itself, which never changes, its status, and the
-//! [`Task`] that is due next. Services follow the tasks, so that they only see orders that need work.
+//! An order is three documents under the same name, `USER/ORDER`: the order itself, which never
+//! changes, its status, and the [`Task`] that is due next. Services follow the tasks, so that they
+//! only see orders that need work.
 
 use std::fmt;
 
@@ -152,14 +153,20 @@ pub(crate) fn check(wishes: &[Wish]) -> Result<(), Problem> {
     for (at, wish) in wishes.iter().enumerate() {
         if wish.quantity == 0 || wish.quantity > PIECES_MAX {
             let message = format!("expected 1 to {PIECES_MAX} pieces of a product");
-            return Err(Problem::invalid(format!("products[{at}].quantity"), message));
+            return Err(Problem::invalid(
+                format!("products[{at}].quantity"),
+                message,
+            ));
         }
         if wishes[..at]
             .iter()
             .any(|other| other.product_id == wish.product_id)
         {
             let message = "this product is listed twice: add up the quantities";
-            return Err(Problem::invalid(format!("products[{at}].product_id"), message));
+            return Err(Problem::invalid(
+                format!("products[{at}].product_id"),
+                message,
+            ));
         }
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! The cart, kept in a cookie. So it survives the loss of any service, and visitors need no account to fill it.
+//! The cart, kept in a cookie. So it survives the loss of any service, and visitors need no account
+//! to fill it.
 
 use example_service::{Problem, new_id};
 use http::{HeaderMap, HeaderValue, StatusCode};
@@ -14,8 +15,8 @@ const BYTES_MAX: usize = 3800;
 /// What a visitor wants to buy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Cart {
-    /// The ID of the order that this cart becomes. It stays the same until the order is confirmed, so that buying again after an error
-    /// makes no second order.
+    /// The ID of the order that this cart becomes. It stays the same until the order is confirmed,
+    /// so that buying again after an error makes no second order.
     pub(crate) order_id: String,
     pub(crate) wishes: Vec<Wish>,
 }
@@ -29,9 +30,10 @@ impl Cart {
             None => (new_id(), &*text),
         };
         let pairs: Vec<(String, u32)> = serde_urlencoded::from_str(pairs).unwrap_or_default();
-        let wishes = pairs
-            .into_iter()
-            .map(|(product_id, quantity)| Wish { product_id, quantity });
+        let wishes = pairs.into_iter().map(|(product_id, quantity)| Wish {
+            product_id,
+            quantity,
+        });
         Cart {
             order_id,
             wishes: wishes.take(LINES_MAX).collect(),
@@ -53,7 +55,11 @@ impl Cart {
                 format!("you can buy up to {PIECES_MAX} pieces at once"),
             ));
         }
-        match self.wishes.iter_mut().find(|wish| wish.product_id == product_id) {
+        match self
+            .wishes
+            .iter_mut()
+            .find(|wish| wish.product_id == product_id)
+        {
             Some(wish) => wish.quantity = quantity,
             None => self.wishes.push(Wish {
                 product_id: product_id.to_owned(),
@@ -77,7 +83,10 @@ impl Cart {
 
     /// Pieces of a product in the cart.
     pub(crate) fn quantity(&self, product_id: &str) -> u32 {
-        let known = self.wishes.iter().find(|wish| wish.product_id == product_id);
+        let known = self
+            .wishes
+            .iter()
+            .find(|wish| wish.product_id == product_id);
         known.map_or(0, |wish| wish.quantity)
     }
 
@@ -87,7 +96,10 @@ impl Cart {
     }
 
     fn text(&self) -> String {
-        let pairs = self.wishes.iter().map(|wish| (&*wish.product_id, wish.quantity));
+        let pairs = self
+            .wishes
+            .iter()
+            .map(|wish| (&*wish.product_id, wish.quantity));
         match serde_urlencoded::to_string(pairs.collect::<Vec<_>>()) {
             Ok(pairs) if !pairs.is_empty() => format!("{}.{pairs}", self.order_id),
             _ => String::new(),
@@ -95,7 +107,8 @@ impl Cart {
     }
 }
 
-/// The form on the page of the cart. All its buttons send all lines, so that no typed quantity is lost.
+/// The form on the page of the cart. All its buttons send all lines, so that no typed quantity is
+/// lost.
 #[derive(Debug)]
 pub(super) struct CartForm(pub(super) Vec<(String, String)>);
 
@@ -130,7 +143,10 @@ impl CartForm {
             return Err(unreadable());
         };
         total.parse::<Cents>().map_err(|advice| {
-            Problem::invalid("total_price", format!("the total price is not valid: {advice}"))
+            Problem::invalid(
+                "total_price",
+                format!("the total price is not valid: {advice}"),
+            )
         })
     }
 
@@ -159,7 +175,13 @@ mod tests {
         cart.set("shoes", 0).unwrap();
         assert_eq!(cart.pieces(), 5);
         let cookie = cart.cookie().unwrap();
-        let pair = cookie.to_str().unwrap().split(';').next().unwrap().to_owned();
+        let pair = cookie
+            .to_str()
+            .unwrap()
+            .split(';')
+            .next()
+            .unwrap()
+            .to_owned();
         let mut headers = HeaderMap::new();
         headers.insert("cookie", format!("a=b; {pair}").parse().unwrap());
         assert_eq!(Cart::of(&headers), cart);
@@ -171,7 +193,12 @@ mod tests {
             let wishes = CartForm(serde_urlencoded::from_str(form).unwrap())
                 .wishes()
                 .ok()?;
-            Some(wishes.iter().map(|wish| wish.quantity).collect::<Vec<u32>>())
+            Some(
+                wishes
+                    .iter()
+                    .map(|wish| wish.quantity)
+                    .collect::<Vec<u32>>(),
+            )
         };
         for (form, expected) in [
             ("quantity=3&product_id=hat", Some(vec![3])),

@@ -8,8 +8,9 @@
 //! | `/my-orders`, `/my-orders/{id}` | what became of orders |
 //! | `/events` | an event for each change of the goods, as a stream |
 //!
-//! Goods come from memory, so visitors can browse even if nothing else works. Everything else is done by other services, and a page
-//! says what is missing while one of them is gone. All pages work without JavaScript.
+//! Goods come from memory, so visitors can browse even if nothing else works. Everything else is
+//! done by other services, and a page says what is missing while one of them is gone. All pages
+//! work without JavaScript.
 
 mod cart;
 
@@ -80,7 +81,8 @@ pub(crate) async fn run(mut service: Service, args: backend::Args) -> anyhow::Re
         .nest("/assets", files())
         .nest("/pictures", files())
         .with_state(storefront);
-    // Streams of events have a path of their own, so that they do not use up the limit on requests for pages.
+    // Streams of events have a path of their own, so that they do not use up the limit on requests
+    // for pages.
     service.serve(&["/", "/events"], router).await
 }
 
@@ -99,7 +101,11 @@ impl FromRequestParts<Storefront> for Guest {
         Ok(Guest {
             web: shop.web.clone(),
             goods: shop.goods.clone(),
-            visitor: parts.extensions.get::<Visitor>().cloned().unwrap_or_default(),
+            visitor: parts
+                .extensions
+                .get::<Visitor>()
+                .cloned()
+                .unwrap_or_default(),
             headers: parts.headers.clone(),
         })
     }
@@ -137,7 +143,8 @@ async fn home(
     Query(filter): Query<Filter>,
 ) -> Result<Response, Problem> {
     if !guest.goods.have(version) {
-        // Another instance has told the page of a change that has not arrived here yet. The page's script asks again.
+        // Another instance has told the page of a change that has not arrived here yet. The page's
+        // script asks again.
         let message = "these goods have not arrived yet: try again in a moment";
         return Err(Problem::new(StatusCode::CONFLICT, message));
     }
@@ -158,7 +165,8 @@ async fn home(
     if guest.headers.contains_key(COOKIE) {
         return Ok(page(&home));
     }
-    // All visitors without a login and a cart see the same. The balancer asks for it only once a second.
+    // All visitors without a login and a cart see the same. The balancer asks for it only once a
+    // second.
     let shared = [(CACHE_CONTROL, "max-age=0, s-maxage=1"), (VARY, "cookie")];
     Ok((AppendHeaders(shared), page(&home)).into_response())
 }
@@ -167,8 +175,11 @@ async fn home(
 async fn events(State(shop): State<Storefront>) -> impl IntoResponse {
     let changes = futures::stream::unfold((shop.goods, shop.stop), async |(mut goods, stop)| {
         stop.run_until_cancelled(goods.changed()).await?;
-        stop.run_until_cancelled(tokio::time::sleep(EVENT_PAUSE)).await?;
-        let event = Event::default().event("goods").data(goods.version().query());
+        stop.run_until_cancelled(tokio::time::sleep(EVENT_PAUSE))
+            .await?;
+        let event = Event::default()
+            .event("goods")
+            .data(goods.version().query());
         Some((Ok::<_, Infallible>(event), (goods, stop)))
     });
     // Otherwise nginx holds events back until a buffer is full.
@@ -215,9 +226,14 @@ async fn add_to_cart(guest: Guest, Form(addition): Form<Addition>) -> Result<Res
     let mut cart = guest.cart();
     cart.add(&addition.product_id)?;
     let filter: Filter = serde_urlencoded::from_str(&addition.from).unwrap_or_default();
-    // The fragment keeps the visitor's place. It is encoded, because IDs can have letters of any script.
+    // The fragment keeps the visitor's place. It is encoded, because IDs can have letters of any
+    // script.
     let id = serde_urlencoded::to_string([("", addition.product_id.as_str())]).unwrap_or_default();
-    let back = format!("/?{}#product-{}", filter.query(), id.trim_start_matches('='));
+    let back = format!(
+        "/?{}#product-{}",
+        filter.query(),
+        id.trim_start_matches('=')
+    );
     Ok(with_cookies(Redirect::to(&back), cart.cookie()))
 }
 
@@ -230,7 +246,10 @@ async fn set_quantities(
         return Err(unreadable());
     }
     let cart = guest.cart_with(&wishes)?;
-    Ok(with_cookies(Redirect::to("/cart?after=update"), cart.cookie()))
+    Ok(with_cookies(
+        Redirect::to("/cart?after=update"),
+        cart.cookie(),
+    ))
 }
 
 async fn show_cart(guest: Guest, Query(query): Query<CartQuery>) -> Result<Response, Problem> {
@@ -262,7 +281,11 @@ impl Guest {
         Ok(cart)
     }
 
-    fn cart_page(&self, notice: Option<&'static str>, problem: Option<Problem>) -> Result<Response, Problem> {
+    fn cart_page(
+        &self,
+        notice: Option<&'static str>,
+        problem: Option<Problem>,
+    ) -> Result<Response, Problem> {
         let mut lines = Vec::new();
         for wish in self.cart().wishes {
             if let Some(item) = self.goods.item(&wish.product_id)? {
@@ -309,7 +332,10 @@ fn ordering<'a>(visitor: &'a Visitor, idempotency_key: Option<&'a str>) -> Call<
     }
 }
 
-async fn check_out(guest: Guest, Form(fields): Form<Vec<(String, String)>>) -> Result<Response, Problem> {
+async fn check_out(
+    guest: Guest,
+    Form(fields): Form<Vec<(String, String)>>,
+) -> Result<Response, Problem> {
     let form = CartForm(fields);
     let total_price = form.total_price()?;
     let stored = guest.cart();
@@ -325,7 +351,10 @@ async fn check_out(guest: Guest, Form(fields): Form<Vec<(String, String)>>) -> R
     }
     let mut cart = guest.cart_with(&form.wishes()?)?;
     let Some(user) = &guest.visitor.user else {
-        return Ok(with_cookies(Redirect::to("/account?next=cart"), cart.cookie()));
+        return Ok(with_cookies(
+            Redirect::to("/account?next=cart"),
+            cart.cookie(),
+        ));
     };
     if cart.wishes != stored.wishes {
         // Nobody pays a total that no page has shown.
@@ -418,13 +447,17 @@ async fn register(guest: Guest, Form(typed): Form<Typed>) -> Response {
     let account = serde_json::json!({
         "username": typed.username, "password": typed.password, "email": typed.email,
     });
-    let registered = guest.web.backend.post("/register", &account, call("Registering"));
+    let registered = guest
+        .web
+        .backend
+        .post("/register", &account, call("Registering"));
     let registered: Result<serde_json::Value, Problem> = registered.await;
     if let Err(problem) = registered {
         return guest.account_page(typed, Some(&problem));
     }
     guest.log_in(&typed).await.unwrap_or_else(|problem| {
-        let message = "your account has been created, but we could not log you in: log in again in a moment";
+        let message =
+            "your account has been created, but we could not log you in: log in again in a moment";
         guest.account_page(typed, Some(&Problem::new(problem.status, message)))
     })
 }
@@ -445,7 +478,10 @@ impl Guest {
             password: typed.password.clone(),
         };
         let next = if typed.next == "cart" { "/cart" } else { "/" };
-        Ok(with_cookies(Redirect::to(next), self.web.log_in(&login).await?))
+        Ok(with_cookies(
+            Redirect::to(next),
+            self.web.log_in(&login).await?,
+        ))
     }
 
     fn account_page(&self, typed: Typed, problem: Option<&Problem>) -> Response {

@@ -14,7 +14,12 @@ use crate::goods;
 use crate::shop::{Customer, Shop, wait_until};
 
 fn fields(value: &Value) -> BTreeSet<&str> {
-    value.as_object().unwrap().keys().map(String::as_str).collect()
+    value
+        .as_object()
+        .unwrap()
+        .keys()
+        .map(String::as_str)
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -69,8 +74,10 @@ async fn programs_can_buy() {
     let path = format!("/orders/{}", declined["order_id"].as_str().unwrap());
     shop.until(&path, Some(&ada), |order| order["status"] == "cancelled")
         .await;
-    shop.until("/products/leather-shoes", None, |shoes| shoes["quantity"] == 10)
-        .await;
+    shop.until("/products/leather-shoes", None, |shoes| {
+        shoes["quantity"] == 10
+    })
+    .await;
 
     customers_do_not_share_keys(&shop, &ada).await;
     errors_change_nothing(&shop).await;
@@ -81,7 +88,8 @@ async fn programs_can_buy() {
 /// Mallory can neither take Ada's name, nor log in as her, nor read her order.
 async fn accounts_are_private(shop: &Shop, order_of_ada: &str) {
     let register = async |name: &str| {
-        let account = json!({"username": name, "password": "wrong horse", "email": "mallory@example.com"});
+        let account =
+            json!({"username": name, "password": "wrong horse", "email": "mallory@example.com"});
         shop.post("/register", None, account).await.unwrap()
     };
     let log_in = async |name: &str| {
@@ -125,25 +133,38 @@ async fn customers_do_not_share_keys(shop: &Shop, ada: &Customer) {
         let token = format!("Bearer {}", customer.access_token);
         let headers = [("authorization", &*token), ("idempotency-key", "same")];
         let order = customer.order(&[(product, 1)]);
-        shop.send(Method::POST, "/orders", &headers, order).await.unwrap()
+        shop.send(Method::POST, "/orders", &headers, order)
+            .await
+            .unwrap()
     };
     for customer in [ada, &bob] {
         let (status, placed) = order(customer, "silk-scarf").await;
-        assert_eq!((status, &placed["order_id"]), (201, &json!("same")), "{placed}");
+        assert_eq!(
+            (status, &placed["order_id"]),
+            (201, &json!("same")),
+            "{placed}"
+        );
     }
     let (status, problem) = order(ada, "merino-socks").await;
-    assert_eq!((status, &problem["field"]), (409, &json!("Idempotency-Key")));
+    assert_eq!(
+        (status, &problem["field"]),
+        (409, &json!("Idempotency-Key"))
+    );
     for customer in [ada, &bob] {
         shop.until("/orders/same", Some(customer), |order| {
             order["status"] == "shipped"
         })
         .await;
         let charges = shop.charges().await;
-        assert_eq!(charges[format!("{}/same", customer.id)]["verdict"], "approved");
+        assert_eq!(
+            charges[format!("{}/same", customer.id)]["verdict"],
+            "approved"
+        );
     }
 }
 
-/// Staff change the price on a page that is older than the last sale, and the quantity on one that is older than the last price.
+/// Staff change the price on a page that is older than the last sale, and the quantity on one that
+/// is older than the last price.
 async fn price_and_quantity_are_independent(shop: &Shop) {
     let staff = shop.log_in("staff", &shop.password("staff")).await;
     let save = async |price: f64, quantity: u32, seen: u32| {
@@ -151,7 +172,9 @@ async fn price_and_quantity_are_independent(shop: &Shop) {
             "name": "Rain jacket", "category": "Jackets", "picture": "/pictures/jacket.svg",
             "price": price, "quantity": quantity, "expected_price": 149, "expected_quantity": seen,
         });
-        shop.post("/admin/products", Some(&staff), row).await.unwrap()
+        shop.post("/admin/products", Some(&staff), row)
+            .await
+            .unwrap()
     };
     let until = async |price: f64, quantity: u32| {
         let is_saved = |jacket: &Value| jacket["price"] == price && jacket["quantity"] == quantity;
@@ -168,7 +191,8 @@ async fn price_and_quantity_are_independent(shop: &Shop) {
     }
 }
 
-/// Waits until a catalogue finds a product in its memory ("hit"), or has to ask the store for it ("miss").
+/// Waits until a catalogue finds a product in its memory ("hit"), or has to ask the store for it
+/// ("miss").
 async fn until_x_cache(shop: &Shop, expected: &str) {
     let url = format!("{}/products/straw-hat", shop.url);
     let is_expected = async || {
@@ -240,9 +264,17 @@ async fn malformed_requests_get_json(shop: &Shop, customer: &Customer) {
         (Method::POST, "/admin/products/straw-hat", 404),
     ] {
         let request = reqwest::Client::new().request(method, format!("{}{path}", shop.url));
-        let response = request.header("authorization", &token).send().await.unwrap();
+        let response = request
+            .header("authorization", &token)
+            .send()
+            .await
+            .unwrap();
         assert_eq!(response.status(), status, "{path}");
-        assert_eq!(response.headers().contains_key("allow"), status == 405, "{path}");
+        assert_eq!(
+            response.headers().contains_key("allow"),
+            status == 405,
+            "{path}"
+        );
         let problem: Value = response.json().await.expect(path);
         assert_eq!(fields(&problem), BTreeSet::from(["error"]), "{path}");
     }
@@ -258,7 +290,9 @@ async fn bad_forms_change_nothing(shop: &Shop, ada: &Customer) {
         .await;
     let before = state().await;
     let rejects = async |customer: &Customer, path: &str, form: &str, status: u16, part: &str| {
-        let response = shop.submit(path, customer, "cart-1.straw-hat=1", form).await;
+        let response = shop
+            .submit(path, customer, "cart-1.straw-hat=1", form)
+            .await;
         let found = (
             response.status().as_u16(),
             response.headers().contains_key("set-cookie"),
@@ -293,8 +327,18 @@ async fn bad_forms_change_nothing(shop: &Shop, ada: &Customer) {
             422,
             "We do not sell",
         ),
-        ("/cart/quantity", "product_id=straw-hat&quantity=-1", 422, pieces),
-        ("/cart/quantity", "product_id=straw-hat&quantity=abc", 422, pieces),
+        (
+            "/cart/quantity",
+            "product_id=straw-hat&quantity=-1",
+            422,
+            pieces,
+        ),
+        (
+            "/cart/quantity",
+            "product_id=straw-hat&quantity=abc",
+            422,
+            pieces,
+        ),
         (
             "/cart/quantity",
             "product_id=straw-hat&quantity=1001",
@@ -313,13 +357,23 @@ async fn bad_forms_change_nothing(shop: &Shop, ada: &Customer) {
     }
     let nobody = Customer::default();
     rejects(&nobody, "/account/login", "", 401, "Wrong user name").await;
-    rejects(&nobody, "/account/register", "username=<b>", 422, "Username: ").await;
+    rejects(
+        &nobody,
+        "/account/register",
+        "username=<b>",
+        422,
+        "Username: ",
+    )
+    .await;
     for (fields, part) in [
         ("price=abc&quantity=1", "Price: "),
         ("price=1.000&quantity=1", "Price: 1.000 is ambiguous"),
         ("price=1&quantity=-1", "Quantity: "),
         ("price=1&quantity=1&expected_price=abc", "Expected price: "),
-        ("price=1&quantity=1&expected_quantity=abc", "Expected quantity: "),
+        (
+            "price=1&quantity=1&expected_quantity=abc",
+            "Expected quantity: ",
+        ),
         ("price=1&image_url=javascript:alert(1)", "Image URL: "),
         ("price=1&price=2", unreadable),
     ] {
@@ -336,13 +390,19 @@ async fn an_account_is_created_without_a_login(shop: &Shop) {
         key: "shop/sessions/".into(),
         range_end: prefix_end(b"shop/sessions/"),
     };
-    shop.store("root").role_revoke_permission(sessions).await.unwrap();
+    shop.store("root")
+        .role_revoke_permission(sessions)
+        .await
+        .unwrap();
     let form = "username=grace&password=correct+horse&email=grace@example.com";
     let response = shop
         .submit("/account/register", &Customer::default(), "", form)
         .await;
     let page = response.text().await.unwrap();
-    assert!(page.contains("Your account has been created, but"), "{page}");
+    assert!(
+        page.contains("Your account has been created, but"),
+        "{page}"
+    );
 }
 
 /// Wherever people go, there is a page that says what to do.
@@ -360,7 +420,10 @@ async fn people_find_pages(shop: &Shop, customer: &Customer) {
         ("/?products=999999999", 409, "try again in a moment"),
     ] {
         let (found, page) = shop.page(path, customer).await;
-        assert!(found == status && page.contains(part), "{path}: {found} {page}");
+        assert!(
+            found == status && page.contains(part),
+            "{path}: {found} {page}"
+        );
     }
 }
 
@@ -383,8 +446,16 @@ async fn errors_change_nothing(shop: &Shop) {
         (wrong(json!(-1)), 422, "products[0].quantity"),
         (wrong(json!(0)), 422, "products[0].quantity"),
         (wrong(json!("many")), 422, "products[0].quantity"),
-        (ada.order(&[("no-such-thing", 1)]), 422, "products[0].product_id"),
-        (ada.order(&[("straw-hat", 999)]), 409, "products[0].quantity"),
+        (
+            ada.order(&[("no-such-thing", 1)]),
+            422,
+            "products[0].product_id",
+        ),
+        (
+            ada.order(&[("straw-hat", 999)]),
+            409,
+            "products[0].quantity",
+        ),
         (ada.order(&[]), 422, "products"),
         (
             json!({"user_id": ada.id, "products": [{"product_id": "straw-hat", "quantity": 1}], "total_price": 1}),
@@ -394,14 +465,18 @@ async fn errors_change_nothing(shop: &Shop) {
         (ada.order(&[("straw-hat", 1); 10_000]), 422, "products"),
         (eve.order(&[("straw-hat", 1)]), 403, "user_id"),
     ] {
-        let (found, problem) = shop.post("/orders", Some(&ada), body.clone()).await.unwrap();
+        let (found, problem) = shop
+            .post("/orders", Some(&ada), body.clone())
+            .await
+            .unwrap();
         assert_eq!(
             (found, problem["field"].as_str()),
             (status, Some(field)),
             "{body}: {problem}"
         );
     }
-    // Only slightly too large: a service that leaves much unread could close the connection before its response arrives.
+    // Only slightly too large: a service that leaves much unread could close the connection before
+    // its response arrives.
     let huge = ada.order(&[("straw-hat", 1); 13_120]);
     let (status, problem) = shop.post("/orders", Some(&ada), huge).await.unwrap();
     assert!(status == 413 && problem["error"].is_string(), "{problem}");
@@ -434,12 +509,19 @@ async fn errors_change_nothing(shop: &Shop) {
         );
     }
     let (status, _) = shop
-        .post("/admin/products", Some(&eve), product("Cap", json!(1), json!(1)))
+        .post(
+            "/admin/products",
+            Some(&eve),
+            product("Cap", json!(1), json!(1)),
+        )
         .await
         .unwrap();
     assert_eq!(status, 403);
     let similar = product("Straw hat++", json!(1), json!(1));
-    let (status, problem) = shop.post("/admin/products", Some(&staff), similar).await.unwrap();
+    let (status, problem) = shop
+        .post("/admin/products", Some(&staff), similar)
+        .await
+        .unwrap();
     assert_eq!((status, problem["field"].as_str()), (409, Some("name")));
     assert_eq!(shop.get("/products", None).await.unwrap().1, before);
     price_and_quantity_are_independent(shop).await;
@@ -471,9 +553,13 @@ async fn sessions_end(shop: &Shop) {
     let (status, new) = refresh(&ada.refresh_token).await;
     assert_eq!(
         (status, fields(&new)),
-        (200, BTreeSet::from(["access_token", "refresh_token", "user_id"]))
+        (
+            200,
+            BTreeSet::from(["access_token", "refresh_token", "user_id"])
+        )
     );
-    // The old token works for some more seconds, for requests that were sent at the same time. It starts no other session.
+    // The old token works for some more seconds, for requests that were sent at the same time. It
+    // starts no other session.
     wait_until("the old token ends", async || {
         let (status, again) = refresh(&ada.refresh_token).await;
         assert!(

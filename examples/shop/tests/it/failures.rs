@@ -16,12 +16,14 @@ const BUYERS: u32 = 200;
 const PIECES: usize = 50;
 /// Customers who buy on the pages while an instance dies.
 const CHECKOUTS: u32 = 24;
-/// How many of them buy at the same time. With more, a busy machine can make some wait for longer than a page may take.
+/// How many of them buy at the same time. With more, a busy machine can make some wait for longer
+/// than a page may take.
 const AT_ONCE: usize = 4;
 /// Pause before a buyer tries again.
 const INTERVAL: Duration = Duration::from_millis(25);
 
-/// Orders as a program would. True if the order was placed, false if the hats are sold out, and none without a clear answer.
+/// Orders as a program would. True if the order was placed, false if the hats are sold out, and
+/// none without a clear answer.
 async fn order_hat(shop: &Shop, customer: &Customer, key: &str) -> Option<bool> {
     let token = format!("Bearer {}", customer.access_token);
     let headers = [("authorization", &*token), ("idempotency-key", key)];
@@ -45,8 +47,9 @@ async fn check_out_hat(shop: &Shop, customer: &Customer, key: &str) -> Option<bo
     (is_placed || page.contains("Straw hat is sold out")).then_some(is_placed)
 }
 
-/// Buyers come several at a time, half of them as programs and half on the pages, and try until they have a clear answer. When the first
-/// one has it, the victims are killed. Returns the orders that were confirmed, as `USER/ORDER`.
+/// Buyers come several at a time, half of them as programs and half on the pages, and try until
+/// they have a clear answer. When the first one has it, the victims are killed. Returns the orders
+/// that were confirmed, as `USER/ORDER`.
 async fn rush(
     shop: &Shop,
     [program, person]: &[Customer; 2],
@@ -87,7 +90,10 @@ fn is_shipped(order: &Value) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_sold_or_charged_twice() {
     let shop = Shop::open().await;
-    let customers = [shop.customer("program").await, shop.customer("person").await];
+    let customers = [
+        shop.customer("program").await,
+        shop.customer("person").await,
+    ];
 
     // The first two groups are small, so that there are hats left at every failure.
     let mut confirmed = BTreeSet::new();
@@ -105,11 +111,15 @@ async fn nothing_is_sold_or_charged_twice() {
     for customer in &customers {
         let all_shipped = |orders: &Value| orders.as_array().unwrap().iter().all(is_shipped);
         let history = shop.until("/orders", Some(customer), all_shipped).await;
-        let name = |order: &Value| format!("{}/{}", customer.id, order["order_id"].as_str().unwrap());
+        let name =
+            |order: &Value| format!("{}/{}", customer.id, order["order_id"].as_str().unwrap());
         shipped.extend(history.as_array().unwrap().iter().map(name));
     }
     assert_eq!(shipped, confirmed);
-    let mut amounts: BTreeMap<_, _> = confirmed.into_iter().map(|order| (order, json!(29.9))).collect();
+    let mut amounts: BTreeMap<_, _> = confirmed
+        .into_iter()
+        .map(|order| (order, json!(29.9)))
+        .collect();
     assert_eq!(approved(&shop).await, amounts);
 
     let socks = payments_are_paused_halfway(&shop, &customers[0]).await;
@@ -127,8 +137,8 @@ async fn approved(shop: &Shop) -> BTreeMap<String, Value> {
     charges.as_object().unwrap().iter().map(amount).collect()
 }
 
-/// The leader is paused after it has sent a charge, and before it gets the answer. The other instance takes over, and then the first
-/// wakes up. Returns the order as `USER/ORDER`.
+/// The leader is paused after it has sent a charge, and before it gets the answer. The other
+/// instance takes over, and then the first wakes up. Returns the order as `USER/ORDER`.
 async fn payments_are_paused_halfway(shop: &Shop, customer: &Customer) -> String {
     shop.signal("provider", Signal::STOP);
     let order = customer.order(&[("merino-socks", 1)]);
@@ -136,10 +146,16 @@ async fn payments_are_paused_halfway(shop: &Shop, customer: &Customer) -> String
     assert_eq!(status, 201, "{placed}");
     let id = placed["order_id"].as_str().unwrap();
     let path = format!("/orders/{id}");
-    wait_until("the charge is sent", async || shop.provider_has_unread_request()).await;
+    wait_until("the charge is sent", async || {
+        shop.provider_has_unread_request()
+    })
+    .await;
     let paused = shop.leading_payments("").await;
     shop.signal(&paused, Signal::STOP);
-    assert_eq!(shop.get(&path, Some(customer)).await.unwrap().1["status"], "new");
+    assert_eq!(
+        shop.get(&path, Some(customer)).await.unwrap().1["status"],
+        "new"
+    );
 
     shop.signal("provider", Signal::CONT);
     shop.until(&path, Some(customer), is_shipped).await;
@@ -152,7 +168,8 @@ async fn payments_are_paused_halfway(shop: &Shop, customer: &Customer) -> String
     format!("{}/{id}", customer.id)
 }
 
-/// People who buy on the pages do not notice that one of two instances dies while it works on their orders.
+/// People who buy on the pages do not notice that one of two instances dies while it works on their
+/// orders.
 async fn every_checkout_succeeds(shop: &Shop, customer: &Customer) {
     let buy = async |number: u32| shop.check_out(customer, &format!("hat-{number}")).await;
     let kill = async {
@@ -161,7 +178,9 @@ async fn every_checkout_succeeds(shop: &Shop, customer: &Customer) {
             .await;
         shop.signal("orders-1", Signal::KILL);
     };
-    let checkouts = futures::stream::iter(0..CHECKOUTS).map(buy).buffered(AT_ONCE);
+    let checkouts = futures::stream::iter(0..CHECKOUTS)
+        .map(buy)
+        .buffered(AT_ONCE);
     let (pages, ()) = tokio::join!(checkouts.collect::<Vec<_>>(), kill);
     for (number, (path, page)) in pages.iter().enumerate() {
         assert_eq!(*path, format!("/my-orders/hat-{number}"), "{page}");
@@ -187,7 +206,9 @@ async fn the_others_continue_without_a_service() {
     let (_, waiting) = shop.get(&path, Some(&ada)).await.unwrap();
     assert_eq!(waiting["status"], "new");
     wait_until("the page says that payments are missing", async || {
-        let (_, page) = shop.page(&path.replace("/orders", "/my-orders"), &ada).await;
+        let (_, page) = shop
+            .page(&path.replace("/orders", "/my-orders"), &ada)
+            .await;
         page.contains("Payments are delayed") && page.contains("Your order is safe")
     })
     .await;

@@ -17,7 +17,9 @@ pub(crate) async fn can_be_searched(shop: &Shop) {
     ] {
         let (status, found) = shop.get(&format!("/products?{query}"), None).await.unwrap();
         let products = found["products"].as_array().unwrap().iter();
-        let ids: Vec<&str> = products.map(|it| it["product_id"].as_str().unwrap()).collect();
+        let ids: Vec<&str> = products
+            .map(|it| it["product_id"].as_str().unwrap())
+            .collect();
         assert_eq!((status, &ids[..]), (200, expected), "{query}");
     }
     let too_long = format!("/products?q={}", "x".repeat(201));
@@ -37,7 +39,10 @@ pub(crate) async fn keep_what_an_update_leaves_out(shop: &Shop) {
     };
     let url = "https://example.com/scarf.jpg?w=1&h=2";
     let update = json!({"name": "Silk scarf", "image_url": url});
-    let (status, saved) = shop.post("/admin/products", Some(&staff), update).await.unwrap();
+    let (status, saved) = shop
+        .post("/admin/products", Some(&staff), update)
+        .await
+        .unwrap();
     assert_eq!(status, 200, "{saved}");
     changes(json!({"image_url": url})).await;
 

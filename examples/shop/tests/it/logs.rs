@@ -18,7 +18,9 @@ async fn an_order_can_be_followed() {
         let lines = lines(&shop, name);
         assert!(!lines.is_empty(), "{name}");
         for line in lines {
-            let has_all = ["ts", "level", "msg"].iter().all(|field| line[field].is_string());
+            let has_all = ["ts", "level", "msg"]
+                .iter()
+                .all(|field| line[field].is_string());
             assert!(has_all && line["host"] == name, "{line}");
             assert_ne!(line["path"], "/readyz");
         }
@@ -32,7 +34,9 @@ async fn an_order_can_be_followed() {
 fn lines(shop: &Shop, name: &str) -> Vec<Value> {
     let log = shop.log(name);
     // The last line may be written just now.
-    let complete = log.split_inclusive('\n').filter(|line| line.ends_with('\n'));
+    let complete = log
+        .split_inclusive('\n')
+        .filter(|line| line.ends_with('\n'));
     complete
         .map(|line| serde_json::from_str(line).expect(line))
         .collect()
@@ -83,11 +87,17 @@ async fn a_declined_order_keeps_its_id(shop: &Shop) {
     let order = ada.order(&[("leather-shoes", 9)]);
     let placed = shop.send(reqwest::Method::POST, "/orders", &headers, order);
     assert_eq!(placed.await.unwrap().0, 201);
-    wait_until("the return of the goods is logged with the ID", async || {
-        let mut all = lines(shop, "orders-1").into_iter().chain(lines(shop, "orders-2"));
-        all.any(|line| {
-            line["msg"] == "cancelled, and the goods returned" && line["request_id"] == "nine-pairs"
-        })
-    })
+    wait_until(
+        "the return of the goods is logged with the ID",
+        async || {
+            let mut all = lines(shop, "orders-1")
+                .into_iter()
+                .chain(lines(shop, "orders-2"));
+            all.any(|line| {
+                line["msg"] == "cancelled, and the goods returned"
+                    && line["request_id"] == "nine-pairs"
+            })
+        },
+    )
     .await;
 }

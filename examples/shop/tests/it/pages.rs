@@ -10,14 +10,16 @@ const PHONE_WIDTH: u32 = 390;
 const NOTE_APPEARANCE: &str = "new MutationObserver(() => { \
                                    if (document.body.textContent.includes('Night cap')) window.appearedAt ??= Date.now() \
                                }).observe(document.body, {childList: true, subtree: true})";
-/// The first stream of events gets an error response, after which a browser does not reconnect by itself.
+/// The first stream of events gets an error response, after which a browser does not reconnect by
+/// itself.
 const FAIL_FIRST_STREAM: &str = "const Source = EventSource;
     window.EventSource = function () {
         window.EventSource = Source;
         return new Source('/events/missing');
     }";
 /// Notes when a form is sent.
-const NOTE_SUBMISSION: &str = "addEventListener('submit', () => sessionStorage.sentAt = Date.now())";
+const NOTE_SUBMISSION: &str =
+    "addEventListener('submit', () => sessionStorage.sentAt = Date.now())";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn people_can_buy() {
@@ -84,7 +86,11 @@ async fn people_can_buy() {
     visitor.sees("It is on its way to you").await;
     // Only the page to which the checkout has led follows a redirect.
     let redirects = "return performance.getEntriesByType('navigation')[0].redirectCount";
-    assert_eq!(visitor.run(redirects).await, 1, "the order page was reloaded");
+    assert_eq!(
+        visitor.run(redirects).await,
+        1,
+        "the order page was reloaded"
+    );
 
     with_a_phone_without_scripts(&shop).await;
 }
@@ -111,7 +117,10 @@ async fn forms_keep_what_was_typed_and_the_place_on_the_page() {
     type_quantity(&browser, "2").await;
     browser.press("Log in and buy").await;
     browser
-        .fill("Log in", &[("username", "ada"), ("password", "correct horse")])
+        .fill(
+            "Log in",
+            &[("username", "ada"), ("password", "correct horse")],
+        )
         .await;
     browser.sees("Your cart").await;
     browser.finds("//*[@class='badge'][.='2']").await;
@@ -128,7 +137,11 @@ async fn adding_keeps_the_place(browser: &Browser) {
     let note = "addEventListener('submit', () => sessionStorage.before = scrollY)";
     browser.run(note).await;
     browser
-        .act("//ul[@class='goods']/li[last()]//button", "click", json!({}))
+        .act(
+            "//ul[@class='goods']/li[last()]//button",
+            "click",
+            json!({}),
+        )
         .await;
     browser.sees("1 in cart").await;
     let is_kept = "const before = Number(sessionStorage.before); \
@@ -153,7 +166,10 @@ async fn saving_is_confirmed_in_the_list(browser: &Browser, shop: &Shop) {
     browser.go(&format!("{}/admin", shop.url)).await;
     let password = shop.password("staff");
     browser
-        .fill("Staff login", &[("username", "staff"), ("password", &password)])
+        .fill(
+            "Staff login",
+            &[("username", "staff"), ("password", &password)],
+        )
         .await;
     let row = "//li[.//input[@value='Straw hat']]";
     let price = format!("{row}//input[@name='price']");
@@ -169,13 +185,17 @@ async fn saving_is_confirmed_in_the_list(browser: &Browser, shop: &Shop) {
 
 /// The description stays text, and an image from another server passes the content security policy.
 async fn staff_describe_a_product(staff: &Browser, visitor: &Browser, shop: &Shop) {
-    let url = format!("{}/pictures/hat.svg", shop.url.replace("127.0.0.1", "localhost"));
+    let url = format!(
+        "{}/pictures/hat.svg",
+        shop.url.replace("127.0.0.1", "localhost")
+    );
     staff.press("Edit Night cap").await;
     let fields = [("description", "<b>Warm</b> & soft"), ("image_url", &url)];
     staff.fill("Edit Night cap", &fields).await;
     visitor.sees("<b>Warm</b> & soft").await;
-    let image =
-        format!("const image = document.querySelector('img[src=\"{url}\"]'); image.loading = 'eager'");
+    let image = format!(
+        "const image = document.querySelector('img[src=\"{url}\"]'); image.loading = 'eager'"
+    );
     let is_loaded = format!("{image}; return image.naturalWidth > 0");
     wait_until("the image is shown", async || {
         visitor.run(&is_loaded).await == true
@@ -185,7 +205,10 @@ async fn staff_describe_a_product(staff: &Browser, visitor: &Browser, shop: &Sho
     // The form as the browser sends it, with its empty fields.
     staff.sees("Add or update").await;
     staff
-        .fill("Add or update", &[("name", "Straw hat"), ("quantity", "60")])
+        .fill(
+            "Add or update",
+            &[("name", "Straw hat"), ("quantity", "60")],
+        )
         .await;
     let hat = shop
         .until("/products/straw-hat", None, |hat| hat["quantity"] == 60)
@@ -195,7 +218,8 @@ async fn staff_describe_a_product(staff: &Browser, visitor: &Browser, shop: &Sho
 
 /// Pictures, the script and its requests must not take the turns of the page.
 async fn reloading_alternates(shopper: &Browser, shop: &Shop) {
-    // A busy machine can make a storefront miss its health checks for a moment, so one series without a repetition is enough.
+    // A busy machine can make a storefront miss its health checks for a moment, so one series
+    // without a repetition is enough.
     wait_until(
         "six pages in a row come from the storefronts in turn",
         async || {
@@ -219,13 +243,18 @@ async fn with_a_phone_without_scripts(shop: &Shop) {
     let phone = Browser::open(PHONE_WIDTH, false).await;
     phone.go(&format!("{}/account", shop.url)).await;
     phone
-        .fill("Log in", &[("username", "grace"), ("password", "correct horse")])
+        .fill(
+            "Log in",
+            &[("username", "grace"), ("password", "correct horse")],
+        )
         .await;
     phone.sees("grace").await;
     phone.tab_to("Search").await;
     phone.type_keys("straw").await;
     phone.type_keys(ENTER).await;
-    phone.finds("//input[@name='from' and @value='q=straw']").await;
+    phone
+        .finds("//input[@name='from' and @value='q=straw']")
+        .await;
     phone.tab_to("Add Straw hat to the cart").await;
     phone.type_keys(ENTER).await;
     phone.sees("Cart 1").await;

@@ -35,7 +35,12 @@ pub(crate) const SERVICES: [&str; 13] = [
 
 /// Waits until something is true.
 pub(crate) async fn wait_until(what: &str, is_true: impl AsyncFn() -> bool) {
-    let attempt = || async { is_true().await.then_some(()).ok_or_else(|| "false".to_owned()) };
+    let attempt = || async {
+        is_true()
+            .await
+            .then_some(())
+            .ok_or_else(|| "false".to_owned())
+    };
     eventually_within(what, WITHIN, attempt).await;
 }
 
@@ -81,14 +86,21 @@ impl Shop {
                 .chain(flags)
                 .map(|word| (*word).to_owned())
                 .collect(),
-            environment: vec![("EXAMPLE_BINARIES".to_owned(), binaries.display().to_string())],
+            environment: vec![(
+                "EXAMPLE_BINARIES".to_owned(),
+                binaries.display().to_string(),
+            )],
             ..Program::default()
         };
         let log = File::create(dir.path().join("script.log")).unwrap();
         let shop = Shop {
             url: format!("http://127.0.0.1:{}", port + 1),
             port,
-            http: Client::builder().no_proxy().timeout(WITHIN).build().unwrap(),
+            http: Client::builder()
+                .no_proxy()
+                .timeout(WITHIN)
+                .build()
+                .unwrap(),
             script: program.start(log).unwrap(),
             dir,
         };
@@ -100,16 +112,22 @@ impl Shop {
         let is_open = async || {
             // The script is content with one instance of each service.
             let is_announced = |name: &&str| shop.log(name).contains("announced");
-            (shop.output().contains("Ready after") && instances.iter().all(is_announced)).then_some(())?;
+            (shop.output().contains("Ready after") && instances.iter().all(is_announced))
+                .then_some(())?;
             let (status, goods) = shop.get("/products", None).await.ok()?;
             let is_full = status == 200 && goods["products"].as_array()?.len() >= 12;
             // Customers can log in as soon as there is a key for tokens.
             let (status, _) = shop
-                .post("/login", None, json!({"username": "nobody", "password": "x"}))
+                .post(
+                    "/login",
+                    None,
+                    json!({"username": "nobody", "password": "x"}),
+                )
                 .await
                 .ok()?;
             let can_log_in = status == 401;
-            // Requests go to the instances in turn. Each of them rejects a wrong token as soon as it has that key.
+            // Requests go to the instances in turn. Each of them rejects a wrong token as soon as
+            // it has that key.
             for _ in 0..2 {
                 let wrong = [("authorization", "Bearer wrong")];
                 let answer = shop.send(Method::GET, "/orders", &wrong, Value::Null).await;
@@ -154,7 +172,11 @@ impl Shop {
         Ok((status.as_u16(), response.json().await?))
     }
 
-    pub(crate) async fn get(&self, path: &str, customer: Option<&Customer>) -> reqwest::Result<(u16, Value)> {
+    pub(crate) async fn get(
+        &self,
+        path: &str,
+        customer: Option<&Customer>,
+    ) -> reqwest::Result<(u16, Value)> {
         let token = customer.map(Customer::header);
         let headers: Vec<_> = token
             .iter()
@@ -180,7 +202,11 @@ impl Shop {
     /// The status and the text of a page, for a customer who is logged in.
     pub(crate) async fn page(&self, path: &str, customer: &Customer) -> (u16, String) {
         let request = self.http.get(format!("{}{path}", self.url));
-        let response = request.header("cookie", customer.cookies()).send().await.unwrap();
+        let response = request
+            .header("cookie", customer.cookies())
+            .send()
+            .await
+            .unwrap();
         (response.status().as_u16(), response.text().await.unwrap())
     }
 
@@ -199,13 +225,17 @@ impl Shop {
         request.body(form.to_owned()).send().await.unwrap()
     }
 
-    /// Buys a straw hat on the page of the cart. Returns the path and the text of the page that follows.
+    /// Buys a straw hat on the page of the cart. Returns the path and the text of the page that
+    /// follows.
     pub(crate) async fn check_out(&self, customer: &Customer, order_id: &str) -> (String, String) {
         let cart = format!("{order_id}.straw-hat=1");
         let response = self
             .submit("/checkout", customer, &cart, "total_price=29.90")
             .await;
-        (response.url().path().to_owned(), response.text().await.unwrap())
+        (
+            response.url().path().to_owned(),
+            response.text().await.unwrap(),
+        )
     }
 
     /// The data directory.
@@ -227,7 +257,9 @@ impl Shop {
             .any(|socket| {
                 // The local address, the state (01 is "established"), and the bytes in both queues.
                 let columns: Vec<&str> = socket.split_whitespace().collect();
-                columns[1].ends_with(&port) && columns[3] == "01" && !columns[4].ends_with(":00000000")
+                columns[1].ends_with(&port)
+                    && columns[3] == "01"
+                    && !columns[4].ends_with(":00000000")
             })
     }
 
@@ -238,8 +270,7 @@ impl Shop {
 
     /// Registers a customer and logs in.
     pub(crate) async fn customer(&self, name: &str) -> Customer {
-        let account =
-            json!({"username": name, "password": "correct horse", "email": format!("{name}@example.com")});
+        let account = json!({"username": name, "password": "correct horse", "email": format!("{name}@example.com")});
         let (status, registered) = self.post("/register", None, account).await.unwrap();
         assert_eq!(status, 201, "{registered}");
         self.log_in(name, "correct horse").await
@@ -261,7 +292,14 @@ impl Shop {
     /// All charges, by order, as the payment provider has them in its books.
     pub(crate) async fn charges(&self) -> Value {
         let url = format!("http://127.0.0.1:{}/charges", self.port + 5);
-        self.http.get(url).send().await.unwrap().json().await.unwrap()
+        self.http
+            .get(url)
+            .send()
+            .await
+            .unwrap()
+            .json()
+            .await
+            .unwrap()
     }
 
     /// Waits until a request has a response that is as expected.
@@ -282,19 +320,30 @@ impl Shop {
 
     /// Sends a signal to the process of this name, such as `storefront-1` or `n2`.
     pub(crate) fn signal(&self, name: &str, signal: Signal) {
-        let pid = self.pid(name).unwrap_or_else(|| panic!("{name} does not run"));
-        rustix::process::kill_process(rustix::process::Pid::from_raw(pid).unwrap(), signal).unwrap();
+        let pid = self
+            .pid(name)
+            .unwrap_or_else(|| panic!("{name} does not run"));
+        rustix::process::kill_process(rustix::process::Pid::from_raw(pid).unwrap(), signal)
+            .unwrap();
     }
 
     pub(crate) fn pid(&self, name: &str) -> Option<i32> {
-        let data = self.dir.path().join("cluster").join(name).display().to_string();
+        let data = self
+            .dir
+            .path()
+            .join("cluster")
+            .join(name)
+            .display()
+            .to_string();
         let store = format!("http://127.0.0.1:{}", self.port);
         let is_it = |path: &PathBuf| {
             let command = fs::read_to_string(path.join("cmdline")).unwrap_or_default();
             let words: Vec<&str> = command.split('\0').collect();
             words.contains(&&*data) || words.contains(&name) && words.contains(&&*store)
         };
-        let processes = fs::read_dir("/proc").unwrap().map(|entry| entry.unwrap().path());
+        let processes = fs::read_dir("/proc")
+            .unwrap()
+            .map(|entry| entry.unwrap().path());
         let mut found = processes
             .filter(is_it)
             .filter_map(|path| path.file_name()?.to_str()?.parse().ok());
@@ -331,8 +380,19 @@ impl Shop {
     pub(crate) async fn leading_node(&self) -> String {
         for node in 1..=3 {
             let url = format!("http://127.0.0.1:{}/metrics", self.port + 10 * node);
-            let metrics = self.http.get(url).send().await.unwrap().text().await.unwrap();
-            if metrics.lines().any(|line| line == "etcd_server_is_leader 1") {
+            let metrics = self
+                .http
+                .get(url)
+                .send()
+                .await
+                .unwrap()
+                .text()
+                .await
+                .unwrap();
+            if metrics
+                .lines()
+                .any(|line| line == "etcd_server_is_leader 1")
+            {
                 return format!("n{node}");
             }
         }
@@ -398,7 +458,10 @@ impl Customer {
     }
 
     fn cookies(&self) -> String {
-        format!("access={}; refresh={}", self.access_token, self.refresh_token)
+        format!(
+            "access={}; refresh={}",
+            self.access_token, self.refresh_token
+        )
     }
 
     /// The JSON of an order.

@@ -1,4 +1,5 @@
-//! The shop opens what earlier builds have stored, and continues to sell. tests/fixtures/README.md describes the data.
+//! The shop opens what earlier builds have stored, and continues to sell. tests/fixtures/README.md
+//! describes the data.
 
 use std::fs;
 
@@ -56,7 +57,8 @@ async fn nobody_pays_twice(shop: &Shop) {
     assert_eq!(charged, [&format!("{}/new", customer.id)]);
 }
 
-/// A browser is still logged in, and buys the cart that it has filled. A session that had ended stays so.
+/// A browser is still logged in, and buys the cart that it has filled. A session that had ended
+/// stays so.
 async fn an_old_cart_is_bought(shop: &Shop, cookies: &Value) {
     let refresh = |name: &str| shop.post("/refresh", None, json!({"refresh_token": cookies[name]}));
     assert_eq!(refresh("logged_out").await.unwrap().0, 401);
@@ -69,10 +71,13 @@ async fn an_old_cart_is_bought(shop: &Shop, cookies: &Value) {
         refresh_token: String::new(),
         ..customer.clone()
     };
-    wait_until("the storefront knows the goods and the customer", async || {
-        let (status, page) = shop.page("/", &visitor).await;
-        status == 200 && page.contains("Béret") && page.contains("customer-1")
-    })
+    wait_until(
+        "the storefront knows the goods and the customer",
+        async || {
+            let (status, page) = shop.page("/", &visitor).await;
+            status == 200 && page.contains("Béret") && page.contains("customer-1")
+        },
+    )
     .await;
     let cart = cookies["cart"].as_str().unwrap();
     let (order_id, _) = cart.split_once('.').unwrap();
@@ -98,7 +103,10 @@ async fn staff_change_a_price(shop: &Shop, password: &str) {
     let hat = json!({
         "name": "Béret", "category": "Accessories", "price": 26, "picture": "/pictures/hat.svg", "quantity": 9,
     });
-    let (status, saved) = shop.post("/admin/products", Some(&staff), hat).await.unwrap();
+    let (status, saved) = shop
+        .post("/admin/products", Some(&staff), hat)
+        .await
+        .unwrap();
     assert_eq!(status, 200, "{saved}");
     let is_changed = |item: &Value| item["price"] == 26.0 && item["quantity"] == 9;
     shop.until("/products/béret", None, is_changed).await;

@@ -9,7 +9,8 @@ use kv_process::errln;
 use super::shortfall::end_of;
 use crate::exit::{Exit, Failure};
 
-/// Fails if only the operator can know which timeline is meant, and warns if the default passes over another lineage.
+/// Fails if only the operator can know which timeline is meant, and warns if the default passes
+/// over another lineage.
 pub(super) fn check_default(timelines: &[Timeline], point: Point) -> Result<(), Failure> {
     let Some(chosen) = timeline_for(timelines, point) else {
         return Ok(());
@@ -39,6 +40,7 @@ pub(super) fn check_default(timelines: &[Timeline], point: Point) -> Result<(), 
 /// The timeline from which the newest point is restored without `--timeline`, if there is one.
 pub(super) fn default_of(timelines: &[Timeline]) -> Option<u32> {
     let last = timelines.last()?;
-    let is_clear = last.rivals().is_empty() && alternatives(timelines, last, Point::Newest).is_empty();
+    let is_clear =
+        last.rivals().is_empty() && alternatives(timelines, last, Point::Newest).is_empty();
     is_clear.then_some(last.number)
 }

@@ -1,7 +1,7 @@
 //! `archive verify --against-cluster`: whether the archive keeps up with the cluster.
 //!
-//! The lag is the age of the first write that the archive lacks. The age of its newest point would mislead, because an idle
-//! cluster uploads nothing.
+//! The lag is the age of the first write that the archive lacks. The age of its newest point would
+//! mislead, because an idle cluster uploads nothing.
 
 use std::time::Duration;
 
@@ -34,7 +34,8 @@ impl Due {
     pub(super) async fn of(client: &Client, max_lag: Duration) -> Result<Due, Failure> {
         let (revision, grace) = match client.revision_at(When::Ago(max_lag)).await {
             Ok(moment) => (moment.revision, Duration::ZERO),
-            // The time is compacted, unrecorded or ambiguous. Waiting for the current revision needs no recorded time.
+            // The time is compacted, unrecorded or ambiguous. Waiting for the current revision
+            // needs no recorded time.
             Err(_) => (header_of(client).await?.revision, max_lag),
         };
         Ok(Due {
@@ -45,7 +46,8 @@ impl Due {
         })
     }
 
-    /// Reads a timeline again until it has the revision, or its time is up. `timeline` was read before the cluster was asked.
+    /// Reads a timeline again until it has the revision, or its time is up. `timeline` was read
+    /// before the cluster was asked.
     pub(super) async fn wait(
         &self,
         archive: &Archive,
@@ -83,7 +85,8 @@ impl Due {
         Err(Failure::new(Exit::Other, what, hint))
     }
 
-    /// Passes on what the leader reports. Changes of leases, users and roles have no revision, so only the leader can tell that they wait.
+    /// Passes on what the leader reports. Changes of leases, users and roles have no revision, so
+    /// only the leader can tell that they wait.
     pub(super) async fn warn_of_reported_lag(&self, client: &Client) {
         let report = client.cluster_with_copies().await.ok();
         let Some(archive) = report.and_then(|(_, copies)| copies.archive) else {

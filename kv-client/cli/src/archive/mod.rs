@@ -115,7 +115,11 @@ pub(crate) async fn run(global: &Global, command: &ArchiveCommand) -> Outcome {
         due.warn_of_reported_lag(client).await;
     }
     let spans = archive.spans(timeline).await?;
-    verify::check_gaps(&spans, timeline.backups[first].position.revision, allow_gaps)?;
+    verify::check_gaps(
+        &spans,
+        timeline.backups[first].position.revision,
+        allow_gaps,
+    )?;
     print(format!("Timeline {} can be restored.\n", timeline.number))?;
     Ok(Exit::Ok)
 }
@@ -134,7 +138,10 @@ async fn list(global: &Global, url: &str) -> Outcome {
         Some(WriteOut::Json) => as_json(&listed, default),
         _ => as_table(&listed, default),
     })?;
-    for problem in listed.iter().flat_map(|(_, timeline)| problems_of(timeline)) {
+    for problem in listed
+        .iter()
+        .flat_map(|(_, timeline)| problems_of(timeline))
+    {
         errln!("warning: {}", Plain(problem));
     }
     Ok(Exit::Ok)
@@ -145,11 +152,14 @@ fn problems_of(timeline: &Timeline) -> Vec<String> {
         timeline: timeline.number,
     });
     let damage = timeline.problems.iter().map(ToString::to_string);
-    damage.chain(lost_end.map(|lost| lost.to_string())).collect()
+    damage
+        .chain(lost_end.map(|lost| lost.to_string()))
+        .collect()
 }
 
 fn as_json(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
-    let point = |point: Reached| json!({"revision": point.revision, "time": time::utc(point.unix_ms)});
+    let point =
+        |point: Reached| json!({"revision": point.revision, "time": time::utc(point.unix_ms)});
     let timelines = listed.iter().map(|(spans, timeline)| {
         let spans = spans.iter().map(
             |span| json!({"first": point(span.first), "last": point(span.last), "backups": span.backups}),
@@ -174,7 +184,10 @@ fn as_table(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
     let mut notes = String::new();
     for (spans, timeline) in listed {
         for Span {
-            first, last, backups, ..
+            first,
+            last,
+            backups,
+            ..
         } in spans
         {
             rows.add_row([
@@ -191,7 +204,10 @@ fn as_table(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
             rivals.join(" and ")
         );
         let remarks = [
-            (Some(timeline.number) == default, ", the default for a restore"),
+            (
+                Some(timeline.number) == default,
+                ", the default for a restore",
+            ),
             (!rivals.is_empty(), &beside[..]),
             (
                 default.is_none() && rivals.is_empty(),
@@ -219,7 +235,9 @@ fn as_table(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
 
 /// Describes where a timeline's history forked from another, with a trailing comma.
 fn origin(timeline: &Timeline, listed: &[(Vec<Span>, Timeline)]) -> String {
-    let fork = timeline.lineage().and_then(|lineage| lineage.ancestors.first());
+    let fork = timeline
+        .lineage()
+        .and_then(|lineage| lineage.ancestors.first());
     let found = fork.and_then(|fork| {
         let (_, parent) = listed
             .iter()

@@ -10,7 +10,8 @@ use crate::exit::{Exit, Failure};
 
 const HINT: &str = "nothing was changed; to read values from another lineage, select its timeline with --timeline: `archive list URL` shows them";
 
-/// Another history has other values at the same revisions and times, so it is read only if `--timeline` names it.
+/// Another history has other values at the same revisions and times, so it is read only if
+/// `--timeline` names it.
 pub(crate) async fn read_own(
     client: &Client,
     url: &str,
@@ -34,9 +35,8 @@ pub(crate) async fn read_own(
     // The last revision of a timeline that the cluster has had too.
     let shared = |timeline: &Timeline| match timeline.lineage() {
         Some(theirs) => own.as_ref()?.shares_through(theirs.id),
-        None => {
-            (timeline.cluster_id() == u64::from_str_radix(&cluster.cluster_id, 16).ok()).then_some(i64::MAX)
-        }
+        None => (timeline.cluster_id() == u64::from_str_radix(&cluster.cluster_id, 16).ok())
+            .then_some(i64::MAX),
     };
     timelines.retain(|timeline| shared(timeline).is_some());
     if timelines.is_empty() {
@@ -65,7 +65,8 @@ pub(crate) async fn read_own(
     }
 }
 
-/// Fails if the cluster has writes up to the wanted time that the archive lacks. Keys would otherwise go back further than was asked for.
+/// Fails if the cluster has writes up to the wanted time that the archive lacks. Keys would
+/// otherwise go back further than was asked for.
 async fn check_not_behind(client: &Client, point: Point, reached: Reached) -> Result<(), Failure> {
     let unix_ms = match point {
         Point::Time(unix_ms) if unix_ms > reached.unix_ms => unix_ms,

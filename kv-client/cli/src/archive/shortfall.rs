@@ -1,4 +1,5 @@
-//! Detects from the archive alone that there may be writes after the newest restorable point of a timeline.
+//! Detects from the archive alone that there may be writes after the newest restorable point of a
+//! timeline.
 
 use std::fmt;
 
@@ -20,19 +21,28 @@ impl Shortfall {
     pub(super) fn all_of(own: &Timeline, timelines: &[Timeline]) -> Vec<Shortfall> {
         let timeline = own.number;
         let history = |timeline: &Timeline| timeline.lineage().map(|lineage| lineage.id);
-        let has_more = |later: &&Timeline| history(later) != history(own) || end_of(later) > end_of(own);
+        let has_more =
+            |later: &&Timeline| history(later) != history(own) || end_of(later) > end_of(own);
         let no_backup = upcoming(timelines)
             .filter(has_more)
             .map(|later| Shortfall::NoBackup {
                 timeline,
                 later: later.number,
             });
-        let lost_end = own.has_lost_end().then_some(Shortfall::LostEnd { timeline });
-        let replaced = own.replaced_by.map(|by| Shortfall::Replaced { timeline, by });
-        [lost_end, no_backup, replaced].into_iter().flatten().collect()
+        let lost_end = own
+            .has_lost_end()
+            .then_some(Shortfall::LostEnd { timeline });
+        let replaced = own
+            .replaced_by
+            .map(|by| Shortfall::Replaced { timeline, by });
+        [lost_end, no_backup, replaced]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
-    /// Whether the archive is at fault. A replaced timeline is intact, and its successor may have another archive.
+    /// Whether the archive is at fault. A replaced timeline is intact, and its successor may have
+    /// another archive.
     pub(super) fn is_fault(self) -> bool {
         !matches!(self, Shortfall::Replaced { .. })
     }
@@ -60,6 +70,9 @@ impl fmt::Display for Shortfall {
 /// The last revision that a timeline has.
 pub(super) fn end_of(timeline: &Timeline) -> i64 {
     let of_segment = timeline.head.as_ref().map(|head| head.to.revision);
-    let of_backup = timeline.backups.last().map(|backup| backup.position.revision);
+    let of_backup = timeline
+        .backups
+        .last()
+        .map(|backup| backup.position.revision);
     of_segment.max(of_backup).unwrap_or(0)
 }

@@ -17,7 +17,8 @@ use super::{
 };
 use crate::exit::{Exit, Failure};
 
-/// A requested time may be this far ahead of this machine's clock. A later one probably has the wrong zone.
+/// A requested time may be this far ahead of this machine's clock. A later one probably has the
+/// wrong zone.
 const AHEAD_MS_MAX: u64 = 60_000;
 
 // How to read an archive.
@@ -26,7 +27,8 @@ pub(crate) struct ReadFlags {
     /// File with the private key, if the archive or backup is encrypted
     #[arg(long, env = "QUORATE_IDENTITY", value_name = "FILE")]
     pub(crate) identity: Option<PathBuf>,
-    /// Read this timeline of the archive [default: the latest one that contains the requested point]
+    /// Read this timeline of the archive [default: the latest one that contains the requested
+    /// point]
     #[arg(long, value_name = "N")]
     pub(crate) timeline: Option<u32>,
 }
@@ -69,12 +71,14 @@ pub(crate) struct Steps(ProgressBar);
 impl Steps {
     pub(crate) fn new() -> Steps {
         let style = ProgressStyle::with_template("{msg} {wide_bar} {bytes} of {total_bytes}");
-        Steps(match style.ok().filter(|_| std::io::stderr().is_terminal()) {
-            Some(style) => ProgressBar::new(0)
-                .with_style(style)
-                .with_finish(ProgressFinish::AndClear),
-            None => ProgressBar::hidden(),
-        })
+        Steps(
+            match style.ok().filter(|_| std::io::stderr().is_terminal()) {
+                Some(style) => ProgressBar::new(0)
+                    .with_style(style)
+                    .with_finish(ProgressFinish::AndClear),
+                None => ProgressBar::hidden(),
+            },
+        )
     }
 
     pub(crate) fn show(&self, step: &'static str, bytes: u64, total: u64) {
@@ -144,7 +148,10 @@ pub(super) async fn read_from(
         .await?;
     drop(steps);
     for damage in &restored.skipped {
-        errln!("warning: {}, so an earlier full backup was used", Plain(damage));
+        errln!(
+            "warning: {}, so an earlier full backup was used",
+            Plain(damage)
+        );
     }
     if timelines.len() > 1 {
         errln!(
@@ -156,10 +163,12 @@ pub(super) async fn read_from(
     Ok(restored)
 }
 
-/// Says so if the archive ends before the point that was asked for, or is known to lack writes after its end.
+/// Says so if the archive ends before the point that was asked for, or is known to lack writes
+/// after its end.
 fn warn_of_later_writes(timelines: &[Timeline], point: Point, restored: &Restored) {
-    let has_ended =
-        |last: &&Timeline| last.number == restored.timeline && end_of(last) <= restored.reached.revision;
+    let has_ended = |last: &&Timeline| {
+        last.number == restored.timeline && end_of(last) <= restored.reached.revision
+    };
     let Some(timeline) = timelines.last().filter(has_ended) else {
         return;
     };
@@ -179,7 +188,12 @@ fn warn_of_later_writes(timelines: &[Timeline], point: Point, restored: &Restore
 
 pub(super) fn point_of(when: Option<When>) -> Result<Point, Failure> {
     let ms = |time: SystemTime| {
-        u64::try_from(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(
+            time.duration_since(UNIX_EPOCH)
+                .unwrap_or_default()
+                .as_millis(),
+        )
+        .unwrap_or(u64::MAX)
     };
     let now = SystemTime::now();
     match when {

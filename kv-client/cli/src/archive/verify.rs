@@ -3,7 +3,9 @@
 use std::{io::BufWriter, path::Path};
 
 use bytes::Bytes;
-use kv_archive::{Archive, ArchiveError, BackupInfo, Digest, Point, Reached, Span, Timeline, scratch_file};
+use kv_archive::{
+    Archive, ArchiveError, BackupInfo, Digest, Point, Reached, Span, Timeline, scratch_file,
+};
 use kv_backup::etcd::Database;
 use kv_client::Client;
 use kv_core::{KeyValue, Record};
@@ -25,19 +27,28 @@ const PAGE_KEYS: i64 = 1_000;
 
 const BACKUP_DIFFERS: &str =
     "do not rely on this archive: save a backup, and start a new archive at another URL";
-/// A cluster that was founded again on empty disks has the same ID as the one that wrote the archive.
+/// A cluster that was founded again on empty disks has the same ID as the one that wrote the
+/// archive.
 const CLUSTER_DIFFERS: &str = "keep this archive: if `status` reports that the cluster has lost data, it may be the only copy. Otherwise \
                                save a backup, and start a new archive at another URL";
 
 /// The number of keys and their hash.
 type Contents = (usize, u128);
 
-/// The timeline that a restore of the newest point would take. Fails if the archive shows that it lacks later writes.
-pub(super) async fn choose_timeline(archive: &Archive, read: &ReadFlags) -> Result<Timeline, Failure> {
+/// The timeline that a restore of the newest point would take. Fails if the archive shows that it
+/// lacks later writes.
+pub(super) async fn choose_timeline(
+    archive: &Archive,
+    read: &ReadFlags,
+) -> Result<Timeline, Failure> {
     let mut timelines = read.timelines(archive).await?;
     let has_default = choice::default_of(&timelines).is_some();
     let timeline = timelines.pop().expect("there is one");
-    if let Some(rival) = timeline.rivals().first().filter(|_| read.timeline.is_none()) {
+    if let Some(rival) = timeline
+        .rivals()
+        .first()
+        .filter(|_| read.timeline.is_none())
+    {
         let what = format!(
             "timelines {rival} and {} belong to different lineages, and both have continued",
             timeline.number
@@ -61,7 +72,8 @@ pub(super) async fn choose_timeline(archive: &Archive, read: &ReadFlags) -> Resu
     Ok(timeline)
 }
 
-/// The position of the full backup to begin with. Fails if objects are known to be damaged from there on.
+/// The position of the full backup to begin with. Fails if objects are known to be damaged from
+/// there on.
 pub(super) fn first_backup(timeline: &mut Timeline, is_all: bool) -> Result<usize, Failure> {
     // Damage before a later full backup only costs earlier points.
     let whole_from = timeline.whole_from();
@@ -84,8 +96,13 @@ pub(super) fn first_backup(timeline: &mut Timeline, is_all: bool) -> Result<usiz
     })
 }
 
-/// Fails if revisions after `checked_from` cannot be restored, unless that is allowed. Warns about all other gaps.
-pub(super) fn check_gaps(spans: &[Span], checked_from: i64, are_allowed: bool) -> Result<(), Failure> {
+/// Fails if revisions after `checked_from` cannot be restored, unless that is allowed. Warns about
+/// all other gaps.
+pub(super) fn check_gaps(
+    spans: &[Span],
+    checked_from: i64,
+    are_allowed: bool,
+) -> Result<(), Failure> {
     let bounds = spans
         .windows(2)
         .map(|pair| (pair[0].last.revision, pair[1].first.revision));
@@ -109,8 +126,8 @@ pub(super) struct Drill<'a> {
 }
 
 impl Drill<'_> {
-    /// Restores from each of these full backups to the next one, which must have the same keys, and from the last one to the newest point.
-    /// Prints a line for each, and returns that point.
+    /// Restores from each of these full backups to the next one, which must have the same keys, and
+    /// from the last one to the newest point. Prints a line for each, and returns that point.
     pub(super) async fn run(&self, backups: &[BackupInfo]) -> Result<(Reached, Contents), Failure> {
         let mut expected = None;
         let mut last = None;
@@ -141,7 +158,8 @@ impl Drill<'_> {
         })
     }
 
-    /// Returns the contents of the backup, and the point with its contents, as read back from the restored file.
+    /// Returns the contents of the backup, and the point with its contents, as read back from the
+    /// restored file.
     async fn restore(
         &self,
         backup: &BackupInfo,
@@ -191,7 +209,8 @@ pub(super) async fn header_of(client: &Client) -> Result<ResponseHeader, Failure
     Ok(client.range(any_key).await?.header.unwrap_or_default())
 }
 
-/// Fails unless a cluster that is at `current` had the restored keys at that revision. One with another ID can, such as a restored one.
+/// Fails unless a cluster that is at `current` had the restored keys at that revision. One with
+/// another ID can, such as a restored one.
 pub(super) async fn compare_with_cluster(
     client: &Client,
     current: i64,
@@ -211,7 +230,11 @@ pub(super) async fn compare_with_cluster(
 }
 
 /// Replaces the hint if another cluster has written the timeline, which is then the likely cause.
-pub(super) fn explain_other_cluster(failure: Failure, timeline: &Timeline, cluster_id: u64) -> Failure {
+pub(super) fn explain_other_cluster(
+    failure: Failure,
+    timeline: &Timeline,
+    cluster_id: u64,
+) -> Failure {
     match timeline.cluster_id() {
         Some(writer) if writer != cluster_id && failure.exit == Exit::Other => Failure {
             hint: format!(

@@ -73,7 +73,8 @@ pub struct BenchArgs {
     /// Prefix of all keys
     #[arg(long, default_value = "quorate-bench/")]
     pub prefix: String,
-    /// Send at most this many requests per second; latency is then measured from when a request was due
+    /// Send at most this many requests per second; latency is then measured from when a request was
+    /// due
     #[arg(long, value_parser = Grouped(clap::value_parser!(u64).range(1..=10_000_000)))]
     pub rate: Option<u64>,
     /// Write every key once before the measurement

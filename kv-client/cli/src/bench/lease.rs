@@ -45,7 +45,8 @@ struct Shared {
 impl Shared {
     /// Whether another one of `total` operations is to begin.
     fn claim_next(&self, total: u64) -> bool {
-        self.next.fetch_add(1, Ordering::Relaxed) < total && !self.is_interrupted.load(Ordering::Relaxed)
+        self.next.fetch_add(1, Ordering::Relaxed) < total
+            && !self.is_interrupted.load(Ordering::Relaxed)
     }
 }
 
@@ -79,13 +80,22 @@ pub(super) async fn run(global: &Global, args: &LeaseBenchArgs) -> Result<Exit, 
     let started = Instant::now();
     let (granting, mut workers) = phase("grant", &shared, args.total, workers, Worker::grant).await;
     let granted = row("grant", &taken(&mut workers), granting);
-    let (renewing, mut workers) = phase("keepalive", &shared, args.keepalives, workers, Worker::renew).await;
+    let (renewing, mut workers) = phase(
+        "keepalive",
+        &shared,
+        args.keepalives,
+        workers,
+        Worker::renew,
+    )
+    .await;
     let renewed = row("keepalive", &taken(&mut workers), renewing);
     let elapsed = started.elapsed();
     let (_, workers) = phase("revoke", &shared, args.total, workers, Worker::revoke).await;
 
     let mut results = Results::new();
-    workers.iter().for_each(|worker| results.merge(&worker.results));
+    workers
+        .iter()
+        .for_each(|worker| results.merge(&worker.results));
     let settings = [
         ("clients", u64::from(args.clients)),
         ("connections", u64::from(args.conns)),
@@ -179,7 +189,10 @@ impl Worker {
         }
         let (mut requests, to_send) = mpsc::channel(1);
         let first = self.ids[0];
-        if requests.try_send(LeaseKeepAliveRequest { id: first }).is_err() {
+        if requests
+            .try_send(LeaseKeepAliveRequest { id: first })
+            .is_err()
+        {
             return self;
         }
         let mut started = Instant::now();

@@ -1,4 +1,5 @@
-//! One client of a load: sends requests one after another on one connection, and records their latency.
+//! One client of a load: sends requests one after another on one connection, and records their
+//! latency.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +24,8 @@ use kv_client::internals::{Failure, Kind};
 
 /// The largest latency that a histogram can hold, in microseconds. Larger ones count as this.
 const LATENCY_US_MAX: u64 = 600_000_000;
-/// With two significant digits, a histogram takes about 20 kB, so that those of a thousand clients stay in the cache.
+/// With two significant digits, a histogram takes about 20 kB, so that those of a thousand clients
+/// stay in the cache.
 const DIGITS: u8 = 2;
 /// How many kinds of errors are counted separately.
 const ERROR_KINDS_MAX: usize = 32;
@@ -48,7 +50,8 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Whether the load fills the store. Then every key must be written, and a single error ends it.
+    /// Whether the load fills the store. Then every key must be written, and a single error ends
+    /// it.
     fn fills(&self) -> bool {
         self.write == Write::Put && matches!(self.order, KeyOrder::From(_))
     }
@@ -60,7 +63,8 @@ pub(super) enum Write {
     Put,
     /// Writes the key only if it does not exist.
     Create,
-    /// Reads the key, then writes it if it is unchanged. A conflict is retried with the new revision.
+    /// Reads the key, then writes it if it is unchanged. A conflict is retried with the new
+    /// revision.
     Update,
 }
 
@@ -83,7 +87,9 @@ impl Keys {
     /// Returns `None` if a key of that size is too short for the prefix and the number.
     pub(super) fn new(prefix: &str, size: usize, count: u64) -> Option<Keys> {
         let digits = size.checked_sub(prefix.len())?;
-        let needed = (count - 1).checked_ilog10().map_or(1, |log| log as usize + 1);
+        let needed = (count - 1)
+            .checked_ilog10()
+            .map_or(1, |log| log as usize + 1);
         (digits >= needed).then(|| Keys {
             prefix: Bytes::copy_from_slice(prefix.as_bytes()),
             digits,
@@ -102,8 +108,8 @@ impl Keys {
         key.into()
     }
 
-    /// The ranges that contain `count` keys, starting with this number. Real data can have the same prefix, followed by a digit,
-    /// but hardly as many digits.
+    /// The ranges that contain `count` keys, starting with this number. Real data can have the same
+    /// prefix, followed by a digit, but hardly as many digits.
     pub(super) fn ranges(&self, first: u64, count: u64) -> Vec<(Bytes, Bytes)> {
         let Some(more) = count.checked_sub(1) else {
             return Vec::new();
@@ -116,7 +122,10 @@ impl Keys {
         match digits.and_then(|digits| 10_u64.checked_pow(digits)) {
             Some(numbers) if count >= numbers => vec![(self.key(0), after(self.key(numbers - 1)))],
             Some(numbers) if from > to => {
-                vec![(from, after(self.key(numbers - 1))), (self.key(0), after(to))]
+                vec![
+                    (from, after(self.key(numbers - 1))),
+                    (self.key(0), after(to)),
+                ]
             }
             _ => vec![(from, after(to))],
         }
@@ -164,7 +173,8 @@ impl Pace {
             total: if duration.is_some() { u64::MAX } else { total },
             started,
             until: duration.map(|duration| started + duration),
-            interval: rate.map(|rate| Duration::from_secs(1) / u32::try_from(rate).unwrap_or(u32::MAX)),
+            interval: rate
+                .map(|rate| Duration::from_secs(1) / u32::try_from(rate).unwrap_or(u32::MAX)),
             stopped: AtomicBool::new(false),
         }
     }
@@ -211,9 +221,12 @@ impl Latencies {
     pub(super) fn new() -> Latencies {
         // The histogram accepts these constant bounds.
         #[allow(clippy::expect_used, reason = "constant arguments")]
-        let histogram =
-            Histogram::new_with_bounds(1, LATENCY_US_MAX, DIGITS).expect("constant bounds are valid");
-        Latencies { histogram, max_us: 0 }
+        let histogram = Histogram::new_with_bounds(1, LATENCY_US_MAX, DIGITS)
+            .expect("constant bounds are valid");
+        Latencies {
+            histogram,
+            max_us: 0,
+        }
     }
 
     pub(super) fn record(&mut self, latency: Duration) {
@@ -276,7 +289,11 @@ impl Results {
 }
 
 /// Sends requests until the load is over. `done` counts all that have ended.
-pub(super) async fn client(plan: Arc<Plan>, connection: Arc<Connection>, done: Arc<AtomicU64>) -> Results {
+pub(super) async fn client(
+    plan: Arc<Plan>,
+    connection: Arc<Connection>,
+    done: Arc<AtomicU64>,
+) -> Results {
     let mut results = Results::new();
     while let Some((number, due)) = plan.pace.next().await {
         let is_write = plan.writes_per_10_000 > rand::random_range(0..10_000);
@@ -284,7 +301,12 @@ pub(super) async fn client(plan: Arc<Plan>, connection: Arc<Connection>, done: A
             KeyOrder::From(first) => first + number,
             KeyOrder::Random => rand::random_range(0..plan.keys.count),
         });
-        match within(plan.request_timeout, request(&plan, &connection, key, is_write)).await {
+        match within(
+            plan.request_timeout,
+            request(&plan, &connection, key, is_write),
+        )
+        .await
+        {
             Ok(count) => {
                 let latencies = if is_write {
                     &mut results.writes
@@ -308,7 +330,12 @@ pub(super) async fn client(plan: Arc<Plan>, connection: Arc<Connection>, done: A
 }
 
 /// Sends one request. Returns the number of keys read or written.
-async fn request(plan: &Plan, connection: &Connection, key: Bytes, is_write: bool) -> Result<i64, Failure> {
+async fn request(
+    plan: &Plan,
+    connection: &Connection,
+    key: Bytes,
+    is_write: bool,
+) -> Result<i64, Failure> {
     let channel = connection.channel().await?;
     let deadline = Instant::now() + plan.request_timeout;
     let channel = plan.auth.sign(channel, deadline).await?;
@@ -342,7 +369,11 @@ async fn request(plan: &Plan, connection: &Connection, key: Bytes, is_write: boo
     })
 }
 
-async fn update(mut kv: KvClient<Channel>, read: RangeRequest, write: PutRequest) -> Result<(), Status> {
+async fn update(
+    mut kv: KvClient<Channel>,
+    read: RangeRequest,
+    write: PutRequest,
+) -> Result<(), Status> {
     loop {
         let found = kv.range(read.clone()).await?.into_inner().kvs;
         let revision = found.first().map_or(0, |found| found.mod_revision);
@@ -356,7 +387,8 @@ async fn update(mut kv: KvClient<Channel>, read: RangeRequest, write: PutRequest
     }
 }
 
-/// A transaction that writes a key if it was last changed at this revision, and reads it otherwise. 0 means that it does not exist.
+/// A transaction that writes a key if it was last changed at this revision, and reads it otherwise.
+/// 0 means that it does not exist.
 fn if_unchanged(revision: i64, read: RangeRequest, write: PutRequest) -> TxnRequest {
     let operation = |request| RequestOp {
         request: Some(request),
@@ -380,8 +412,8 @@ pub(super) enum Unanswered {
 }
 
 impl Unanswered {
-    /// The label under which the error is counted: the server's message. Messages of this library are not
-    /// used, because they contain ports and system errors.
+    /// The label under which the error is counted: the server's message. Messages of this library
+    /// are not used, because they contain ports and system errors.
     pub(super) fn kind(&self) -> &str {
         let failure = match self {
             Unanswered::TimedOut => return "timeout",

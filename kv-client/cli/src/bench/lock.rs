@@ -108,7 +108,10 @@ impl Contender {
         let mut results = Results::new();
         let mut is_interrupted = plan.is_interrupted.subscribe();
         while let Some((_, due)) = plan.pace.next().await {
-            if self.lease.is_some_and(|(_, asked)| asked.elapsed() > TTL / 2) {
+            if self
+                .lease
+                .is_some_and(|(_, asked)| asked.elapsed() > TTL / 2)
+            {
                 self.revoke(&mut results).await;
             }
             // A grant is not interrupted, because a lease with an unknown ID could not be revoked.
@@ -139,7 +142,11 @@ impl Contender {
         let name = self.plan.name.clone();
         let channel = self.channel().await?;
         let mut locks = LockClient::with_origin(channel.clone(), channel.origin);
-        let key = locks.lock(LockRequest { name, lease }).await?.into_inner().key;
+        let key = locks
+            .lock(LockRequest { name, lease })
+            .await?
+            .into_inner()
+            .key;
         locks.unlock(UnlockRequest { key }).await?;
         Ok(())
     }

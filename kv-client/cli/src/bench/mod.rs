@@ -1,8 +1,10 @@
-//! A load generator for any etcd v3 endpoint: `bench put|create|update|range|mixed|watch|lease|lock|kube`.
+//! A load generator for any etcd v3 endpoint:
+//! `bench put|create|update|range|mixed|watch|lease|lock|kube`.
 //!
-//! The generator is designed to share a machine with the servers that it measures, so it uses little CPU: there are no
-//! locks or retries in the path of a request, values are created in advance, and each client has its own
-//! histogram. Errors are counted; failed requests are not retried.
+//! The generator is designed to share a machine with the servers that it measures, so it uses
+//! little CPU: there are no locks or retries in the path of a request, values are created in
+//! advance, and each client has its own histogram. Errors are counted; failed requests are not
+//! retried.
 
 mod args;
 mod kube;

@@ -52,7 +52,11 @@ impl Report {
         let mut all = results.writes.clone();
         all.merge(&results.reads);
         let parts: &[(&'static str, &Latencies)] = match load {
-            "mixed" => &[("put", &results.writes), ("range", &results.reads), ("all", &all)],
+            "mixed" => &[
+                ("put", &results.writes),
+                ("range", &results.reads),
+                ("all", &all),
+            ],
             _ => &[(load, &all)],
         };
         Report {
@@ -88,11 +92,21 @@ impl Report {
     }
 
     pub(super) fn table(&self) -> String {
-        format!("{}\n{}{}", self.heading(), table_of(&self.rows), self.remarks())
+        format!(
+            "{}\n{}{}",
+            self.heading(),
+            table_of(&self.rows),
+            self.remarks()
+        )
     }
 
     pub(super) fn lines(&self) -> String {
-        format!("{}\n{}{}", self.heading(), lines_of(&self.rows), self.remarks())
+        format!(
+            "{}\n{}{}",
+            self.heading(),
+            lines_of(&self.rows),
+            self.remarks()
+        )
     }
 
     fn heading(&self) -> String {
@@ -168,7 +182,12 @@ impl Sheet {
             .iter()
             .map(|(name, value)| format!("{value} {}", name.replace('_', " ")))
             .collect();
-        let heading = format!("{}: {}, {:.2} s\n", self.load, settings.join(", "), self.seconds);
+        let heading = format!(
+            "{}: {}, {:.2} s\n",
+            self.load,
+            settings.join(", "),
+            self.seconds
+        );
         let errors = errors_of(&self.errors);
         match write_out {
             WriteOut::Json => json_of(self),
@@ -182,7 +201,8 @@ impl Sheet {
 
 fn json_of(report: &impl Serialize) -> String {
     // Fails only if a map has keys that are not strings. There are no such maps here.
-    let mut line = serde_json::to_string(report).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"));
+    let mut line =
+        serde_json::to_string(report).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"));
     line.push('\n');
     line
 }
@@ -219,7 +239,12 @@ fn errors_of(errors: &BTreeMap<String, u64>) -> String {
 /// Computes the results of one kind of request.
 pub(super) fn row(name: &'static str, latencies: &Latencies, elapsed: Duration) -> Row {
     let ops = latencies.histogram.len();
-    let quantile = |q| ms(latencies.histogram.value_at_quantile(q).min(latencies.max_us));
+    let quantile = |q| {
+        ms(latencies
+            .histogram
+            .value_at_quantile(q)
+            .min(latencies.max_us))
+    };
     Row {
         name,
         ops,

@@ -61,7 +61,9 @@ pub(crate) async fn run(global: &Global, command: &BenchCommand) -> Result<Exit,
 /// Runs `bench update`.
 pub(crate) async fn run_update(global: &Global, args: &BenchArgs) -> Result<Exit, Failure> {
     warn_if_unoptimized();
-    Load::of_writes("update", args, Write::Update).run(global).await
+    Load::of_writes("update", args, Write::Update)
+        .run(global)
+        .await
 }
 
 impl<'a> Load<'a> {
@@ -93,7 +95,13 @@ impl<'a> Load<'a> {
         let count = self.args.key_count;
         let puts = Load::of_writes("fill", self.args, Write::Put);
         let plan = puts.plan(global, Pace::start(count, None, None), KeyOrder::From(0))?;
-        let (_, filled) = run_clients(&plan, connections, FILL_CLIENTS, bar(puts.name, Some(count))).await;
+        let (_, filled) = run_clients(
+            &plan,
+            connections,
+            FILL_CLIENTS,
+            bar(puts.name, Some(count)),
+        )
+        .await;
         match filled.errors.keys().next() {
             Some(kind) => Err(Failure::new(
                 Exit::Other,
@@ -120,7 +128,11 @@ impl<'a> Load<'a> {
         };
         let bar = bar(self.name, args.duration.is_none().then_some(args.total));
         // Creating the plan starts the clock.
-        let plan = self.plan(global, Pace::start(args.total, args.duration, args.rate), order)?;
+        let plan = self.plan(
+            global,
+            Pace::start(args.total, args.duration, args.rate),
+            order,
+        )?;
         let stopped = plan.clone();
         let listening = on_interrupt(move || stopped.pace.stop())?;
         let (elapsed, results) = run_clients(&plan, &connections, args.clients, bar).await;
@@ -143,8 +155,8 @@ impl<'a> Load<'a> {
     }
 }
 
-/// Calls `stop` after Ctrl-C, so that the results so far are reported, unless the returned task set has been
-/// dropped.
+/// Calls `stop` after Ctrl-C, so that the results so far are reported, unless the returned task set
+/// has been dropped.
 pub(super) fn on_interrupt(stop: impl FnOnce() + Send + 'static) -> Result<JoinSet<()>, Failure> {
     let mut interrupts = Interrupts::listen()?;
     let mut listening = JoinSet::new();
@@ -233,12 +245,15 @@ fn keys(args: &BenchArgs) -> Result<Keys, Failure> {
             "a key of {} bytes is too short for the prefix and {} different numbers",
             args.key_size, args.key_count
         );
-        Failure::usage(what, "make --key-size larger, or --prefix or --key-count smaller")
+        Failure::usage(
+            what,
+            "make --key-size larger, or --prefix or --key-count smaller",
+        )
     })
 }
 
-/// Opens all connections before the clock starts. Fails if one cannot be opened, because the load would not
-/// be the requested one.
+/// Opens all connections before the clock starts. Fails if one cannot be opened, because the load
+/// would not be the requested one.
 pub(super) async fn connect(global: &Global, count: u32) -> Result<Vec<Arc<Connection>>, Failure> {
     let dialer = Dialer::new(&global.config())?.with(global.transport.options());
     let mut connections = Vec::new();
@@ -268,8 +283,13 @@ async fn run_clients(
     bar: ProgressBar,
 ) -> (Duration, Results) {
     let done = Arc::new(AtomicU64::new(0));
-    let client = |connection: &Arc<Connection>| load::client(plan.clone(), connection.clone(), done.clone());
-    let running = connections.iter().cycle().take(clients as usize).map(client);
+    let client =
+        |connection: &Arc<Connection>| load::client(plan.clone(), connection.clone(), done.clone());
+    let running = connections
+        .iter()
+        .cycle()
+        .take(clients as usize)
+        .map(client);
     collect(running, &done, bar).await
 }
 
@@ -320,8 +340,14 @@ pub(super) fn bar(name: &'static str, total: Option<u64>) -> ProgressBar {
     bar
 }
 
-/// Deletes `count` keys that the load has written, starting with this number. Their prefix may also be that of real data.
-pub(super) async fn clean(global: &Global, keys: &Keys, first: u64, count: u64) -> Result<(), Failure> {
+/// Deletes `count` keys that the load has written, starting with this number. Their prefix may also
+/// be that of real data.
+pub(super) async fn clean(
+    global: &Global,
+    keys: &Keys,
+    first: u64,
+    count: u64,
+) -> Result<(), Failure> {
     let client = global.connect(global.config())?;
     for (key, range_end) in keys.ranges(first, count) {
         let request = DeleteRangeRequest {

@@ -1,7 +1,7 @@
 //! `bench watch`: measures how many events reach their watchers, and how soon.
 //!
-//! Each value contains the time at which it was sent, so that the lag of its events can be computed. Writers
-//! and watchers run in the same process and share a clock.
+//! Each value contains the time at which it was sent, so that the lag of its events can be
+//! computed. Writers and watchers run in the same process and share a clock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,7 +24,8 @@ use kv_client::{Client, Config, Error, Watch, WatchItem, prefix_end};
 const STAMP_BYTES: usize = 16;
 /// The number of digits in a key.
 const DIGITS: usize = 12;
-/// If watchers receive nothing for this long after the last put, the remaining events count as missing.
+/// If watchers receive nothing for this long after the last put, the remaining events count as
+/// missing.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// Pause of a writer after an error.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
@@ -52,7 +53,12 @@ pub(super) async fn run(global: &Global, args: &WatchBenchArgs) -> Result<Exit, 
         ..Default::default()
     };
     let watches = open(&clients, args.watchers, &watched(args.prefix.clone())).await?;
-    let idle = open(&clients, args.idle, &watched(format!("{}idle", args.prefix))).await?;
+    let idle = open(
+        &clients,
+        args.idle,
+        &watched(format!("{}idle", args.prefix)),
+    )
+    .await?;
 
     let load = Arc::new(WatchBench {
         keys,
@@ -73,7 +79,10 @@ pub(super) async fn run(global: &Global, args: &WatchBenchArgs) -> Result<Exit, 
         writers.spawn(write(client.clone(), load.clone()));
     }
     let mut results = Results::new();
-    collect(&mut writers, &load, args, |one: Results| results.merge(&one)).await;
+    collect(&mut writers, &load, args, |one: Results| {
+        results.merge(&one)
+    })
+    .await;
     let wrote = load.started.elapsed();
     sender.send_replace(Some(results.writes.histogram.len()));
     let mut lag = Latencies::new();
@@ -95,7 +104,10 @@ pub(super) async fn run(global: &Global, args: &WatchBenchArgs) -> Result<Exit, 
         ("connections", u64::from(args.conns)),
         ("value_bytes", u64::from(args.value_size)),
     ];
-    let rows = vec![row("put", &results.writes, wrote), row("watch", &lag, elapsed)];
+    let rows = vec![
+        row("put", &results.writes, wrote),
+        row("watch", &lag, elapsed),
+    ];
     let sheet = Sheet::new("watch", settings, elapsed, rows, &results.errors);
     print(sheet.show(global.write_out.unwrap_or(WriteOut::Table)))?;
     verdict(sheet.is_total_failure())
@@ -195,7 +207,8 @@ async fn write(client: Client, load: Arc<WatchBench>) -> Results {
     results
 }
 
-/// The kind of an error. The message is used only if it is the server's, because others contain endpoints.
+/// The kind of an error. The message is used only if it is the server's, because others contain
+/// endpoints.
 pub(super) fn kind_of(error: &Error) -> &str {
     match error {
         Error::NoQuorum { .. } => "no quorum",
@@ -211,9 +224,13 @@ struct Followed {
     missing: u64,
 }
 
-/// Receives events until there is one for each successful put, or until none arrive any more. (A put with an
-/// unknown outcome may cause an additional event.)
-async fn follow(mut watch: Watch, load: Arc<WatchBench>, mut puts: watch::Receiver<Option<u64>>) -> Followed {
+/// Receives events until there is one for each successful put, or until none arrive any more. (A
+/// put with an unknown outcome may cause an additional event.)
+async fn follow(
+    mut watch: Watch,
+    load: Arc<WatchBench>,
+    mut puts: watch::Receiver<Option<u64>>,
+) -> Followed {
     let mut lag = Latencies::new();
     loop {
         let expected = *puts.borrow_and_update();
@@ -253,5 +270,7 @@ async fn follow(mut watch: Watch, load: Arc<WatchBench>, mut puts: watch::Receiv
 /// When a put was sent, as the time since the start of the load.
 fn sent_at(value: &Bytes) -> Option<Duration> {
     let stamp = std::str::from_utf8(value.get(..STAMP_BYTES)?).ok()?;
-    u64::from_str_radix(stamp, 16).ok().map(Duration::from_nanos)
+    u64::from_str_radix(stamp, 16)
+        .ok()
+        .map(Duration::from_nanos)
 }

@@ -69,7 +69,8 @@ fn bench_kube_keeps_its_variant() {
 
 #[test]
 fn global_flags_can_be_changed_after_parsing() {
-    let Ok(CommandLine::Other(mut global, other)) = CommandLine::parse("q", &words("undo 3")) else {
+    let Ok(CommandLine::Other(mut global, other)) = CommandLine::parse("q", &words("undo 3"))
+    else {
         panic!("Args has no undo");
     };
     global.user = Some("alice".to_owned());

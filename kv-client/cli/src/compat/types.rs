@@ -1,4 +1,5 @@
-//! The released types that only the adapters use. Programs construct them and match them exhaustively, so they never change.
+//! The released types that only the adapters use. Programs construct them and match them
+//! exhaustively, so they never change.
 
 use clap::{Parser, Subcommand};
 
@@ -53,7 +54,9 @@ pub struct Args {
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
     /// Print a key, or a range of keys
-    #[command(after_help = "Exit code 3 if a single KEY does not exist. An empty range is not an error.")]
+    #[command(
+        after_help = "Exit code 3 if a single KEY does not exist. An empty range is not an error."
+    )]
     Get(GetArgs),
     /// Write a key
     #[command(after_help = PUT_HELP, visible_alias = "set")]

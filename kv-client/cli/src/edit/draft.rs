@@ -1,7 +1,8 @@
 //! The temporary file in which a value is edited.
 //!
-//! Values can be secrets. Editors replace their file, and write backups beside it, so its whole directory is
-//! private. Dropping a draft deletes nothing, because it may be the only copy of the user's work.
+//! Values can be secrets. Editors replace their file, and write backups beside it, so its whole
+//! directory is private. Dropping a draft deletes nothing, because it may be the only copy of the
+//! user's work.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -58,12 +59,16 @@ impl Draft {
         &self.file
     }
 
-    /// Returns the edited value. The file then has exactly these bytes, so that `put --file` stores the same.
+    /// Returns the edited value. The file then has exactly these bytes, so that `put --file` stores
+    /// the same.
     pub(super) fn finish(&self, original: &[u8]) -> Result<Bytes, Failure> {
         let failed = |error: io::Error| {
             Failure::new(
                 Exit::Other,
-                format!("cannot read the edited file {}: {error}", self.file.display()),
+                format!(
+                    "cannot read the edited file {}: {error}",
+                    self.file.display()
+                ),
                 "nothing was changed; whatever the editor has saved is still in that directory",
             )
         };
@@ -71,7 +76,10 @@ impl Draft {
         let saved = kv_input::read(&self.file, INPUT_BYTES_MAX).map_err(failed)?;
         let value = without_added_newline(&saved, original);
         if value.len() < saved.len() {
-            let file = File::options().write(true).open(&self.file).map_err(failed)?;
+            let file = File::options()
+                .write(true)
+                .open(&self.file)
+                .map_err(failed)?;
             file.set_len(value.len() as u64).map_err(failed)?;
         }
         Ok(Bytes::copy_from_slice(value))
@@ -129,7 +137,11 @@ mod tests {
             ("", "b\n", "b"),
         ] {
             let value = without_added_newline(saved.as_bytes(), original.as_bytes());
-            assert_eq!(value, expected.as_bytes(), "{original:?} saved as {saved:?}");
+            assert_eq!(
+                value,
+                expected.as_bytes(),
+                "{original:?} saved as {saved:?}"
+            );
         }
     }
 

@@ -38,7 +38,11 @@ impl Editor {
     }
 
     /// Waits until the editor has ended, and fails unless it was successful.
-    pub(super) async fn run(&self, file: &Path, interrupts: &mut Interrupts) -> Result<(), Failure> {
+    pub(super) async fn run(
+        &self,
+        file: &Path,
+        interrupts: &mut Interrupts,
+    ) -> Result<(), Failure> {
         let Editor(command) = self;
         // Some editors use Ctrl-C, so the shell must survive it.
         let mut script = format!("trap : INT; {command} \"$@\"");
@@ -47,7 +51,10 @@ impl Editor {
             script += " </dev/null";
         }
 
-        let shell = Program::new("/bin/sh", &["-c".into(), script.into(), "sh".into(), file.into()]);
+        let shell = Program::new(
+            "/bin/sh",
+            &["-c".into(), script.into(), "sh".into(), file.into()],
+        );
         match shell.run_until_asked([], interrupts, false).await? {
             0 => Ok(()),
             code if NOT_STARTED.contains(&code) => Err(Failure::usage(

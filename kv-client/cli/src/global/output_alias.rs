@@ -1,6 +1,7 @@
 //! `-o` and `--output`, kubectl's names for `--write-out`.
 //!
-//! They are not part of the released `GlobalArgs`, because a program that includes it may have its own `-o`.
+//! They are not part of the released `GlobalArgs`, because a program that includes it may have its
+//! own `-o`.
 
 use clap::{Arg, Command};
 
@@ -52,7 +53,13 @@ mod tests {
 
     #[test]
     fn every_form_works_anywhere_except_in_etcdctl() {
-        for flag in ["-o json", "-ojson", "-o=json", "--output json", "--output=json"] {
+        for flag in [
+            "-o json",
+            "-ojson",
+            "-o=json",
+            "--output json",
+            "--output=json",
+        ] {
             for line in [format!("{flag} get k"), format!("member list {flag}")] {
                 assert_eq!(
                     format_of(&format!("kv-client {line}")).unwrap(),

@@ -12,15 +12,17 @@ pub fn completion(shell: Shell, command: Command) -> Vec<u8> {
     let name = command.get_name().to_owned();
     match shell {
         Shell::Bash => bash_script(command, &name),
-        // The script skips flags to find the subcommand, but does not recognize their aliases there.
+        // The script skips flags to find the subcommand, but does not recognize their aliases
+        // there.
         Shell::Fish => generate(shell, output_alias::separate(command), &name),
         Shell::Zsh => generate(shell, with_escaped_colons(command), &name),
         _ => generate(shell, command, &name),
     }
 }
 
-/// clap_complete escapes a hyphen in the program's name in two different ways, so that no subcommand matches
-/// (clap-rs/clap#6421). The real name therefore appears only where the script registers itself.
+/// clap_complete escapes a hyphen in the program's name in two different ways, so that no
+/// subcommand matches (clap-rs/clap#6421). The real name therefore appears only where the script
+/// registers itself.
 fn bash_script(command: Command, name: &str) -> Vec<u8> {
     let identifier = name.replace('-', "_");
     let script = generate(Shell::Bash, command, &identifier);
@@ -40,7 +42,9 @@ fn with_escaped_colons(command: Command) -> Command {
         }
         _ => flag,
     };
-    command.mut_args(escape).mut_subcommands(with_escaped_colons)
+    command
+        .mut_args(escape)
+        .mut_subcommands(with_escaped_colons)
 }
 
 fn generate(shell: Shell, mut command: Command, name: &str) -> Vec<u8> {

@@ -1,8 +1,9 @@
-//! The help for the terminal: one line per option, and global options only in the program's own help.
+//! The help for the terminal: one line per option, and global options only in the program's own
+//! help.
 //!
-//! clap spends three or more lines on every option as soon as a command has any long help text. So these
-//! texts are removed here. They remain in the man pages and the reference, and `help options` prints those
-//! that all commands share.
+//! clap spends three or more lines on every option as soon as a command has any long help text. So
+//! these texts are removed here. They remain in the man pages and the reference, and `help options`
+//! prints those that all commands share.
 
 use clap::{Arg, Command, builder::Resettable::Reset};
 
@@ -20,7 +21,8 @@ exit codes and output formats.";
 /// clap's default template, with `before_help` in place of the summary.
 const DESCRIPTION_TEMPLATE: &str = "{before-help}{usage-heading} {usage}\n\n{all-args}{after-help}";
 
-/// Shortens the help of a program, and of those of its commands that take the client's global options.
+/// Shortens the help of a program, and of those of its commands that take the client's global
+/// options.
 #[must_use]
 pub fn with_concise_help(program: Command) -> Command {
     let name = program.get_name().to_owned();
@@ -76,7 +78,10 @@ fn global_options(program: &Command) -> String {
         .args(program.get_arguments().map(row))
         .disable_help_flag(true)
         .help_template("{all-args}");
-    output_alias::separate(section).render_help().ansi().to_string()
+    output_alias::separate(section)
+        .render_help()
+        .ansi()
+        .to_string()
 }
 
 fn shorten_command(mut command: Command, footer: &str) -> Command {
@@ -108,12 +113,16 @@ fn shorten_option(option: Arg) -> Arg {
     let option = option.long_help(Reset);
     let mut values = option.get_possible_values();
     values.retain(|value| !value.is_hide_set());
-    if option.is_hide_possible_values_set() || values.iter().all(|value| value.get_help().is_none()) {
+    if option.is_hide_possible_values_set() || values.iter().all(|value| value.get_help().is_none())
+    {
         return option;
     }
 
     // Values such as `l` and `s` mean nothing without their descriptions.
-    let mut help = option.get_help().map(ToString::to_string).unwrap_or_default();
+    let mut help = option
+        .get_help()
+        .map(ToString::to_string)
+        .unwrap_or_default();
     if let [default] = option.get_default_values() {
         help += &format!(" [default: {}]", default.display());
     }

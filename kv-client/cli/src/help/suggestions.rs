@@ -1,7 +1,8 @@
 //! Suggestions for unknown commands and flags.
 //!
-//! People follow a suggestion without reading its help, so similar spelling must never lead to anything
-//! dangerous. A word from another tool, such as `remove`, points to the help of the command that means the same.
+//! People follow a suggestion without reading its help, so similar spelling must never lead to
+//! anything dangerous. A word from another tool, such as `remove`, points to the help of the
+//! command that means the same.
 
 mod danger;
 mod habits;
@@ -16,8 +17,8 @@ use kv_process::settings;
 
 use super::concise::options_help;
 
-/// Replaces the suggestions in an error that `program` has returned for `words`, which exclude the program's
-/// name. Also answers `help options`, which is an unknown command to clap.
+/// Replaces the suggestions in an error that `program` has returned for `words`, which exclude the
+/// program's name. Also answers `help options`, which is an unknown command to clap.
 #[must_use]
 pub fn with_safe_suggestions(mut error: Error, program: &Command, words: &[OsString]) -> Error {
     let selected = Selected::find(program, words);
@@ -94,7 +95,9 @@ impl<'a> Selected<'a> {
 
     /// The path with the program's name.
     fn full_name(&self) -> String {
-        [&[self.program.get_name()], &self.path[..]].concat().join(" ")
+        [&[self.program.get_name()], &self.path[..]]
+            .concat()
+            .join(" ")
     }
 }
 
@@ -121,7 +124,10 @@ fn suggest_command(error: &mut Error, selected: &Selected<'_>, typed: &str) {
     if let Some((path, command)) = habits::meant(selected.command, word) {
         let about = command.get_about().cloned().unwrap_or_default();
         let tip = format!("see '{} {path} --help': {about}", selected.full_name());
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        error.insert(
+            ContextKind::Suggested,
+            ContextValue::StyledStrs(vec![tip.into()]),
+        );
         return;
     }
 
@@ -135,7 +141,8 @@ fn suggest_command(error: &mut Error, selected: &Selected<'_>, typed: &str) {
     }
 }
 
-/// The subcommand that `typed` is very close to. clap misses swapped letters in short names, as in `gte`.
+/// The subcommand that `typed` is very close to. clap misses swapped letters in short names, as in
+/// `gte`.
 fn misspelled<'a>(parent: &'a Command, typed: &str) -> Option<&'a str> {
     let sorted_letters = |word: &str| {
         let mut letters: Vec<_> = word.chars().collect();
@@ -173,8 +180,9 @@ fn remove_dangerous_flags(error: &mut Error, selected: &Selected<'_>) {
         error.insert(ContextKind::Usage, ContextValue::StyledStr(usage));
     }
 
-    // The other tips name a subcommand's flag, or advise `--`. That would turn `del -r app` into the deletion
-    // of all keys from "-r" to "app". `put` needs the advice for values that begin with a hyphen.
+    // The other tips name a subcommand's flag, or advise `--`. That would turn `del -r app` into
+    // the deletion of all keys from "-r" to "app". `put` needs the advice for values that begin
+    // with a hyphen.
     let tips = error
         .get(ContextKind::Suggested)
         .map(ToString::to_string)

@@ -77,7 +77,15 @@ impl Source {
     pub(super) async fn save_backup(&self, file: &File, path: &Path) -> Result<(), Failure> {
         let mut failed = None;
         for endpoint in &self.config.endpoints {
-            match snapshot::download(&self.client, endpoint, file, path, snapshot::progress("saving")).await {
+            match snapshot::download(
+                &self.client,
+                endpoint,
+                file,
+                path,
+                snapshot::progress("saving"),
+            )
+            .await
+            {
                 Ok(()) => return Ok(()),
                 // Another member may respond. The file may contain a part of the backup.
                 Err(failure) => failed = Some(failure),
@@ -153,8 +161,8 @@ impl Source {
         Ok(known.collect())
     }
 
-    /// Whether authentication is enabled, and the revision of users and roles; `None` before etcd 3.5, which does not
-    /// tell.
+    /// Whether authentication is enabled, and the revision of users and roles; `None` before etcd
+    /// 3.5, which does not tell.
     pub(super) async fn auth(&self) -> Result<Option<(bool, u64)>, Failure> {
         match self.client.auth_status().await {
             Ok(status) => Ok(Some((status.enabled, status.auth_revision))),
@@ -181,9 +189,9 @@ impl Source {
 
     /// Makes etcd reject writes, and returns the revision of the last one.
     ///
-    /// With the alarm CORRUPT, etcd changes no key and ends no lease, but still answers reads and watches. The alarm goes
-    /// through its log, so every write is either before it, or rejected. Until 3.5, NOSPACE would take its place if it was
-    /// raised later, so it is raised first.
+    /// With the alarm CORRUPT, etcd changes no key and ends no lease, but still answers reads and
+    /// watches. The alarm goes through its log, so every write is either before it, or rejected.
+    /// Until 3.5, NOSPACE would take its place if it was raised later, so it is raised first.
     pub(super) async fn stop_writes(&self) -> Result<i64, Failure> {
         for alarm in [AlarmType::Nospace, AlarmType::Corrupt] {
             self.change_alarm(AlarmAction::Activate, alarm).await?;
@@ -194,7 +202,9 @@ impl Source {
     /// Whether etcd still rejects writes, and this is its last revision.
     pub(super) async fn is_stopped_at(&self, revision: i64) -> Result<bool, Failure> {
         let raised = self.client.alarm(AlarmRequest::default()).await?.alarms;
-        let is_stopped = raised.iter().any(|raised| raised.alarm() == AlarmType::Corrupt);
+        let is_stopped = raised
+            .iter()
+            .any(|raised| raised.alarm() == AlarmType::Corrupt);
         Ok(is_stopped && self.revision().await? == revision)
     }
 
@@ -221,7 +231,8 @@ impl Source {
             alarm: alarm.into(),
         };
         match self.client.alarm(request).await {
-            // The request is idempotent, so retry it. If the retry fails, the first attempt may still have been executed.
+            // The request is idempotent, so retry it. If the retry fails, the first attempt may
+            // still have been executed.
             Err(unknown @ Error::OutcomeUnknown { .. }) => {
                 self.client.alarm(request).await.or(Err(unknown))?
             }

@@ -1,10 +1,12 @@
 //! Decides which endpoints belong to the same cluster. No I/O.
 //!
-//! The cluster ID is not enough: a cluster that starts again on empty or restored disks has the same one. Leaders, members and
-//! lineages change while one cluster runs, so differences in them prove nothing. Two observations do:
+//! The cluster ID is not enough: a cluster that starts again on empty or restored disks has the
+//! same one. Leaders, members and lineages change while one cluster runs, so differences in them
+//! prove nothing. Two observations do:
 //!
 //! - Each leader draws an ID for its term, and one cluster has only one leader in a term.
-//! - Once a leader is elected, no member of its cluster serves a linearizable read in an earlier term.
+//! - Once a leader is elected, no member of its cluster serves a linearizable read in an earlier
+//!   term.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +26,8 @@ pub(super) struct Identity {
     pub(super) is_standby: bool,
     /// The ID of each term in its log. Empty for etcd, and for releases before 0.1.4.
     pub(super) term_ids: BTreeMap<u64, u64>,
-    /// The term in which it has served a linearizable read, after all endpoints had reported their `term_ids`.
+    /// The term in which it has served a linearizable read, after all endpoints had reported their
+    /// `term_ids`.
     pub(super) serving_term: Option<u64>,
 }
 
@@ -48,7 +51,9 @@ impl Identity {
 }
 
 /// The finding for endpoints that belong to more than one cluster.
-pub(super) fn several_clusters<'a>(identities: impl IntoIterator<Item = &'a Identity>) -> Option<Finding> {
+pub(super) fn several_clusters<'a>(
+    identities: impl IntoIterator<Item = &'a Identity>,
+) -> Option<Finding> {
     let mut clusters: Vec<Vec<&Identity>> = Vec::new();
     for identity in identities {
         let own = clusters
@@ -66,7 +71,10 @@ pub(super) fn several_clusters<'a>(identities: impl IntoIterator<Item = &'a Iden
     let mut finding = Finding::default();
     finding.code = "clusters-differ".to_owned();
     finding.problem.severity = "error".to_owned();
-    finding.problem.text = format!("The endpoints belong to {} different clusters", clusters.len());
+    finding.problem.text = format!(
+        "The endpoints belong to {} different clusters",
+        clusters.len()
+    );
     finding.problem.fix = FIX.to_owned();
     finding.evidence = clusters
         .iter()
@@ -120,7 +128,11 @@ mod tests {
             ("a new member", member(&[], None), false),
             ("a lagging member", member(&[(1, 6)], None), false),
             ("a deposed leader", member(&[(2, 7), (3, 9)], None), false),
-            ("asked before an election", member(&[(2, 7)], Some(4)), false),
+            (
+                "asked before an election",
+                member(&[(2, 7)], Some(4)),
+                false,
+            ),
             ("a wiped twin", member(&[(2, 9)], None), true),
             ("the original of a copy", member(&[(2, 7)], Some(2)), true),
         ] {

@@ -1,4 +1,5 @@
-//! Asks each endpoint which cluster it belongs to. Only the client can find faults in its list of endpoints.
+//! Asks each endpoint which cluster it belongs to. Only the client can find faults in its list of
+//! endpoints.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -38,13 +39,18 @@ pub(super) struct Faults {
 impl<'a> Survey<'a> {
     /// Asks all endpoints, unless there is only one.
     pub(super) async fn start(session: &'a Session) -> Survey<'a> {
-        let endpoints = session.endpoints.iter().filter(|_| session.endpoints.len() > 1);
-        let answers = join_all(endpoints.map(|endpoint| Answer::of(session, endpoint, SHORT_TIMEOUT))).await;
+        let endpoints = session
+            .endpoints
+            .iter()
+            .filter(|_| session.endpoints.len() > 1);
+        let answers =
+            join_all(endpoints.map(|endpoint| Answer::of(session, endpoint, SHORT_TIMEOUT))).await;
         Survey { session, answers }
     }
 
-    /// Compares the endpoints. If the cluster `looks_healthy`, each must show that it belongs to it, and gets the whole timeout
-    /// for that. Otherwise the cluster's own findings explain why some cannot.
+    /// Compares the endpoints. If the cluster `looks_healthy`, each must show that it belongs to
+    /// it, and gets the whole timeout for that. Otherwise the cluster's own findings explain why
+    /// some cannot.
     pub(super) async fn finish(mut self, looks_healthy: bool) -> Faults {
         if looks_healthy {
             self.ask_again().await;
@@ -64,19 +70,25 @@ impl<'a> Survey<'a> {
     }
 
     fn identities(&self) -> impl Iterator<Item = &Identity> {
-        self.answers.iter().filter_map(|answer| answer.identity.as_ref())
+        self.answers
+            .iter()
+            .filter_map(|answer| answer.identity.as_ref())
     }
 
     async fn ask_again(&mut self) {
         let session = self.session;
-        let slow = self.answers.iter_mut().filter(|answer| answer.may_be_slow());
+        let slow = self
+            .answers
+            .iter_mut()
+            .filter(|answer| answer.may_be_slow());
         join_all(slow.map(|answer| async move {
             *answer = Answer::of(session, answer.endpoint, Duration::MAX).await;
         }))
         .await;
     }
 
-    /// An endpoint without the latest term either lags, or belongs to another cluster. A linearizable read shows which.
+    /// An endpoint without the latest term either lags, or belongs to another cluster. A
+    /// linearizable read shows which.
     async fn check_terms(&mut self, looks_healthy: bool) {
         let session = self.session;
         let limit = if looks_healthy {
@@ -153,7 +165,10 @@ impl<'a> Answer<'a> {
             }) => return Ok(()),
             documents => documents?,
         };
-        identity.is_standby = matches!(report["standby"]["state"].as_str(), Some("seeding" | "following"));
+        identity.is_standby = matches!(
+            report["standby"]["state"].as_str(),
+            Some("seeding" | "following")
+        );
         identity.term_ids = term_ids(&evidence, header.member_id);
         Ok(())
     }

@@ -71,12 +71,15 @@ impl fmt::Display for Source<'_> {
 }
 
 async fn read_terminal() -> io::Result<Vec<u8>> {
-    errln!("reading the value from the terminal; end it with Ctrl-D on a new line, or cancel with Ctrl-C");
+    errln!(
+        "reading the value from the terminal; end it with Ctrl-D on a new line, or cancel with Ctrl-C"
+    );
 
     let mut value = Vec::new();
     let mut line = vec![0; CUT_LINE_BYTES];
     let mut is_too_long = false;
-    // Reads to the end even if the value is too long. Otherwise the shell would run the rest as commands.
+    // Reads to the end even if the value is too long. Otherwise the shell would run the rest as
+    // commands.
     while let length @ 1.. = read_typed(&mut line).await? {
         is_too_long |= length == CUT_LINE_BYTES || value.len() + length > INPUT_BYTES_MAX;
         if !is_too_long {

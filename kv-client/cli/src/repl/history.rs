@@ -20,16 +20,23 @@ pub(super) fn keeps(line: &str) -> bool {
     line.len() <= LINE_BYTES_MAX && !SECRETS.iter().any(|secret| line.contains(secret))
 }
 
-/// Loads the history. Returns the file to save it in, unless that would replace something which could not be read.
+/// Loads the history. Returns the file to save it in, unless that would replace something which
+/// could not be read.
 pub(super) fn load(history: &mut FileHistory) -> Option<PathBuf> {
     let file = file()?;
     load_from(&file, history)
-        .inspect_err(|why| errln!("warning: the history in {} is not used: {why}", file.display()))
+        .inspect_err(|why| {
+            errln!(
+                "warning: the history in {} is not used: {why}",
+                file.display()
+            )
+        })
         .ok()?
         .then_some(file)
 }
 
-/// Returns whether this is a file for a history. A link to `/dev/null` is a common way to turn it off.
+/// Returns whether this is a file for a history. A link to `/dev/null` is a common way to turn it
+/// off.
 fn load_from(file: &Path, history: &mut FileHistory) -> Result<bool, String> {
     match file.metadata() {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
@@ -46,7 +53,8 @@ fn load_from(file: &Path, history: &mut FileHistory) -> Result<bool, String> {
     }
 }
 
-/// The path of the history, whose directory is created if necessary. `None` if that is not possible.
+/// The path of the history, whose directory is created if necessary. `None` if that is not
+/// possible.
 fn file() -> Option<PathBuf> {
     let state = std::env::var_os("XDG_STATE_HOME")
         .map(PathBuf::from)

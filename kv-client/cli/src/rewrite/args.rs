@@ -103,7 +103,8 @@ pub(crate) struct RevertArgs {
     /// In KEY, * stands for any bytes, including slashes
     #[arg(long)]
     pub(super) glob: bool,
-    /// The revision to go back to; or a time, such as 10m (ago) or 2026-03-01T14:30:00Z. Optional for a backup
+    /// The revision to go back to; or a time, such as 10m (ago) or 2026-03-01T14:30:00Z. Optional
+    /// for a backup
     #[arg(long, value_name = "REVISION|TIME", value_parser = when_text::parse, allow_negative_numbers = true)]
     #[arg(required_unless_present = "from")]
     pub(super) to: Option<When>,

@@ -1,4 +1,5 @@
-//! Shows what a job would change, gets the user's consent, and runs it: in one revision if that is enough.
+//! Shows what a job would change, gets the user's consent, and runs it: in one revision if that is
+//! enough.
 
 use std::io::IsTerminal;
 
@@ -38,7 +39,10 @@ impl Session {
         let is_asked = !consent.yes || consent.dry_run;
         let may_ask = !consent.yes && !consent.dry_run && std::io::stdin().is_terminal();
         let preview = loop {
-            match (self.preview_or_write(&job, consent, is_asked).await, &mut job) {
+            match (
+                self.preview_or_write(&job, consent, is_asked).await,
+                &mut job,
+            ) {
                 (
                     Err(failure),
                     Job::Undo {
@@ -104,8 +108,15 @@ impl Session {
         consent: Consent,
     ) -> Result<Total, Failure> {
         let is_over = total.report.applied || total.report.changed() == 0;
-        let needs_consent =
-            whole.is_none() && !consent.in_parts && !matches!(job, Job::Undo { all_parts: true, .. });
+        let needs_consent = whole.is_none()
+            && !consent.in_parts
+            && !matches!(
+                job,
+                Job::Undo {
+                    all_parts: true,
+                    ..
+                }
+            );
         if whole.is_none() && !is_over {
             parts::check_space(&self.client, &self.endpoints, total.report.bytes).await?;
         }
@@ -185,7 +196,10 @@ fn verdict(job: &Job, total: &Total, consent: Consent, pasteable: &Pasteable) ->
                     "check the pattern: only * is special, and --prefix allows any suffix",
                 ));
             }
-            Job::Revert { .. } | Job::Import { is_restore: true, .. } => {
+            Job::Revert { .. }
+            | Job::Import {
+                is_restore: true, ..
+            } => {
                 errln!("note: no key matches, then or now")
             }
             _ => {}
@@ -221,7 +235,10 @@ fn ask(preview: &Total, is_in_parts: bool) -> Result<(), Failure> {
         show::summary(preview).trim_end()
     );
     if !is_in_parts {
-        return confirm("Apply? [y/N] ", "nothing was changed; pass --yes, or --dry-run");
+        return confirm(
+            "Apply? [y/N] ",
+            "nothing was changed; pass --yes, or --dry-run",
+        );
     }
     errln!("This takes several revisions. Until the last one, readers see a partial result.");
     confirm(

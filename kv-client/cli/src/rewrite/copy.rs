@@ -25,7 +25,8 @@ pub(super) async fn read(
     let path = Path::new(place);
     let mut spool = Spool::default();
     if path.is_dir() {
-        let hint = "specify a file from `snapshot save`, or the URL of an archive, such as file:///PATH";
+        let hint =
+            "specify a file from `snapshot save`, or the URL of an archive, such as file:///PATH";
         return Err(Failure::usage(format!("{place} is a directory"), hint));
     }
     let origin = match (snapshot::plain_file(path, read).await?, to) {
@@ -47,7 +48,11 @@ pub(super) async fn read(
             ));
         }
     };
-    errln!("Read {} {}", count(spool.keys().len(), "key"), Plain(origin));
+    errln!(
+        "Read {} {}",
+        count(spool.keys().len(), "key"),
+        Plain(origin)
+    );
     Ok(Job::Import {
         spool,
         pruned: Some(keys),

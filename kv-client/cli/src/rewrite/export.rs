@@ -1,4 +1,5 @@
-//! `export`: prints keys as they are read, with a line for each, so that differences between two files are easy to read.
+//! `export`: prints keys as they are read, with a line for each, so that differences between two
+//! files are easy to read.
 
 use kv_client::{Client, internals::Pages};
 use kv_proto::rewrite::Data;
@@ -7,7 +8,8 @@ use serde_json::json;
 use super::{parts::progress, show::warn_of_leased};
 use crate::{commands::Outcome, exit::Exit, output::print};
 
-/// What follows the last key. A file that lacks it is refused, so an export that fails halfway cannot prune the rest.
+/// What follows the last key. A file that lacks it is refused, so an export that fails halfway
+/// cannot prune the rest.
 pub(super) const END: &str = "\n  ]\n}\n";
 
 pub(super) async fn run(client: &Client, prefix: &[u8], revision: i64) -> Outcome {

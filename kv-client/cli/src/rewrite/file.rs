@@ -22,7 +22,8 @@ use super::{job::Job, show::warn_of_leased, spool::Spool};
 use crate::{exit::Failure, lines::SharedStdin, snapshot::progress, text};
 
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
-/// The number of bytes at the start of a file that stay in memory, so that errors in them can be explained.
+/// The number of bytes at the start of a file that stay in memory, so that errors in them can be
+/// explained.
 const HEAD_BYTES: usize = 8 << 20;
 
 /// The contents of a file.
@@ -49,7 +50,10 @@ pub(super) fn import(path: &Path, prune: bool, prefix: Option<&Bytes>) -> Result
     progress.set_length(path.metadata().map_or(0, |file| file.len()));
     let mut input: Box<dyn Read> = if path == Path::new("-") {
         if SharedStdin::has_commands() {
-            return Err(bad("standard input is already used for commands", "name a file"));
+            return Err(bad(
+                "standard input is already used for commands",
+                "name a file",
+            ));
         }
         Box::new(io::stdin().lock())
     } else {
@@ -57,7 +61,10 @@ pub(super) fn import(path: &Path, prune: bool, prefix: Option<&Bytes>) -> Result
         Box::new(progress.wrap_read(file))
     };
     let mut head = Vec::new();
-    let begun = input.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head);
+    let begun = input
+        .by_ref()
+        .take(HEAD_BYTES as u64)
+        .read_to_end(&mut head);
     begun.map_err(|error| bad(&error.to_string(), hint))?;
     if head.starts_with(GZIP_MAGIC) {
         return Err(bad("it is compressed", "unpack it with gunzip"));
@@ -96,7 +103,8 @@ pub(super) fn import(path: &Path, prune: bool, prefix: Option<&Bytes>) -> Result
 /// The node refuses such a key as well, but cannot name its line.
 fn key_outside(pruned: &Selector, spool: &Spool, text: &str) -> Option<String> {
     let key = spool.keys().find(|key| !pruned.contains(key))?;
-    let line = line_of(text, &Data(Bytes::copy_from_slice(key))).map(|line| format!(" at line {line}"));
+    let line =
+        line_of(text, &Data(Bytes::copy_from_slice(key))).map(|line| format!(" at line {line}"));
     Some(format!(
         "key {}{} does not begin with the prefix that is pruned, {}",
         text::quoted(key),
@@ -128,7 +136,8 @@ fn read_all(head: &[u8], rest: impl Read) -> Result<(Contents, String), String> 
     Ok((read(BufReader::new(limited), &text)?, text))
 }
 
-/// Fails if a single key with its value is longer than any request, because the parser keeps all of it.
+/// Fails if a single key with its value is longer than any request, because the parser keeps all of
+/// it.
 struct Limited<R> {
     input: R,
     /// Bytes read since the end of the last object.
@@ -161,7 +170,8 @@ impl<R: Read> Read for Limited<R> {
     }
 }
 
-/// Reads the JSON of `export`, `etcdctl get -w json` or `consul kv export`. `text` is its beginning.
+/// Reads the JSON of `export`, `etcdctl get -w json` or `consul kv export`. `text` is its
+/// beginning.
 fn read(input: impl Read, text: &str) -> Result<Contents, String> {
     let why = |error: serde_json::Error| explain(&error, text);
     match text.trim_start().chars().next() {
@@ -179,12 +189,15 @@ fn read(input: impl Read, text: &str) -> Result<Contents, String> {
         (Some(own), None) => own.0,
         (None, Some(Rows(of_etcd, _))) if of_etcd.spool.has_only_empty_values() => {
             return Err(
-                "it has no values, as after --keys-only; if they really are empty, use `export`".to_owned(),
+                "it has no values, as after --keys-only; if they really are empty, use `export`"
+                    .to_owned(),
             );
         }
         (None, Some(Rows(of_etcd, _))) => of_etcd,
         // etcdctl leaves out an empty list.
-        (None, None) if file.header.is_some() && file.count.unwrap_or(0) == 0 => Contents::default(),
+        (None, None) if file.header.is_some() && file.count.unwrap_or(0) == 0 => {
+            Contents::default()
+        }
         (None, None) => return Err("it has no `keys`".to_owned()),
     };
     contents.prefix = file.prefix;
@@ -198,8 +211,11 @@ fn explain(error: &serde_json::Error, text: &str) -> String {
         .lines()
         .nth(error.line().saturating_sub(1))
         .unwrap_or_default();
-    let rest = line.get(error.column().saturating_sub(1)..).unwrap_or_default();
-    let cause = if error.is_syntax() && ["#", "//", "/*"].iter().any(|mark| rest.starts_with(mark)) {
+    let rest = line
+        .get(error.column().saturating_sub(1)..)
+        .unwrap_or_default();
+    let cause = if error.is_syntax() && ["#", "//", "/*"].iter().any(|mark| rest.starts_with(mark))
+    {
         ": JSON has no comments"
     } else if error.is_syntax() && rest.starts_with(['\'', '“', '”', '‘', '’']) {
         ": JSON needs straight double quotes"
@@ -352,7 +368,13 @@ mod tests {
     }
 
     fn pairs_of(contents: &Contents) -> Vec<(Bytes, Bytes)> {
-        let keys = contents.spool.dump(&[], usize::MAX).unwrap().0.keys.into_iter();
+        let keys = contents
+            .spool
+            .dump(&[], usize::MAX)
+            .unwrap()
+            .0
+            .keys
+            .into_iter();
         keys.map(|entry| (entry.key.0, entry.value.0)).collect()
     }
 
@@ -361,10 +383,9 @@ mod tests {
     }
 
     fn exported(keys: &[(Bytes, Bytes)]) -> String {
-        let lines = keys
-            .iter()
-            .enumerate()
-            .map(|(at, (key, value))| export::line(at == 0, Data(key.clone()), Data(value.clone())));
+        let lines = keys.iter().enumerate().map(|(at, (key, value))| {
+            export::line(at == 0, Data(key.clone()), Data(value.clone()))
+        });
         export::beginning(b"", 7) + &lines.collect::<String>() + export::END
     }
 
@@ -446,7 +467,10 @@ mod tests {
             (r#"{"key": "b", "value": 10}"#, "expected text in quotes"),
             (r#"{"key": "b", "vlaue": "1"}"#, "unknown field `vlaue`"),
             (r#"{"key": "b"}"#, "missing field `value`"),
-            (r#"{"key": "b", "value": {"base64": "?"}}"#, "invalid base64"),
+            (
+                r#"{"key": "b", "value": {"base64": "?"}}"#,
+                "invalid base64",
+            ),
             (r#"{"key": "a", "value": "2"}"#, "key \"a\" occurs twice"),
             (r#"{"key": "", "value": "2"}"#, "an empty key"),
             (r#"{"key": “b”, "value": "2"}"#, "straight double quotes"),

@@ -20,7 +20,8 @@ pub(super) enum Job {
         keys: Selector,
         to: i64,
     },
-    /// With `is_restore`, the keys also get their leases back, or lose those that they have got since.
+    /// With `is_restore`, the keys also get their leases back, or lose those that they have got
+    /// since.
     Import {
         spool: Spool,
         pruned: Option<Selector>,
@@ -44,13 +45,16 @@ pub(super) struct Part {
 }
 
 impl Job {
-    /// The request for one revision; `None` if that is certainly not enough. With `is_resumed`, a key that an earlier run has restored
-    /// does not count as changed since.
+    /// The request for one revision; `None` if that is certainly not enough. With `is_resumed`, a
+    /// key that an earlier run has restored does not count as changed since.
     pub(super) fn whole(&self, is_resumed: bool) -> Result<Option<Rewrite>, Failure> {
         Ok(match self {
-            Job::Undo { all_parts: true, .. } => None,
             Job::Undo {
-                later: Later::Refuse, ..
+                all_parts: true, ..
+            } => None,
+            Job::Undo {
+                later: Later::Refuse,
+                ..
             } if is_resumed => Some(self.request(Dump::default()).with("resume", "")),
             Job::Import { spool, .. } if spool.bytes() > DUMP_BYTES_MAX => None,
             Job::Import { spool, .. } => Some(self.request(spool.dump(&[], usize::MAX)?.0))
@@ -70,8 +74,14 @@ impl Job {
             .with("part_of", part_of.to_string())
             .with("from", from);
         let request = match (self, &end) {
-            (Job::Undo { all_parts: true, .. }, _) => request.with("all_parts", ""),
-            // The node also counts the old values. If it ends the part earlier, the rest is sent again.
+            (
+                Job::Undo {
+                    all_parts: true, ..
+                },
+                _,
+            ) => request.with("all_parts", ""),
+            // The node also counts the old values. If it ends the part earlier, the rest is sent
+            // again.
             (_, Some(end)) => request
                 .with("part_bytes", (2 * bytes).to_string())
                 .with("before", end),
@@ -80,30 +90,51 @@ impl Job {
         Ok(Part { request, end })
     }
 
-    /// Parameters are sent only if they are needed, because earlier releases refuse those that they do not know.
+    /// Parameters are sent only if they are needed, because earlier releases refuse those that they
+    /// do not know.
     fn request(&self, mut dump: Dump) -> Rewrite {
-        let with = |request: Rewrite, name, is_set| if is_set { request.with(name, "") } else { request };
+        let with = |request: Rewrite, name, is_set| {
+            if is_set {
+                request.with(name, "")
+            } else {
+                request
+            }
+        };
         match self {
-            Job::Undo { revision, later, .. } => with(
+            Job::Undo {
+                revision, later, ..
+            } => with(
                 Rewrite::undo(*revision, *later == Later::Overwrite),
                 "keep_later",
                 *later == Later::Keep,
             ),
-            Job::Revert { keys, to } if keys.is_prefix => {
-                with(Rewrite::revert_prefix(&keys.text, *to), "glob", keys.is_glob)
+            Job::Revert { keys, to } if keys.is_prefix => with(
+                Rewrite::revert_prefix(&keys.text, *to),
+                "glob",
+                keys.is_glob,
+            ),
+            Job::Revert { keys, to } => {
+                with(Rewrite::revert(&keys.text, *to), "glob", keys.is_glob)
             }
-            Job::Revert { keys, to } => with(Rewrite::revert(&keys.text, *to), "glob", keys.is_glob),
             Job::Import {
                 pruned, is_restore, ..
             } => {
                 dump.prefix = pruned.as_ref().map(|keys| Data(keys.text.clone()));
-                let request = with(Rewrite::import(&dump, pruned.is_some()), "restore", *is_restore);
+                let request = with(
+                    Rewrite::import(&dump, pruned.is_some()),
+                    "restore",
+                    *is_restore,
+                );
                 let request = with(
                     request,
                     "exact",
                     pruned.as_ref().is_some_and(|keys| !keys.is_prefix),
                 );
-                with(request, "glob", pruned.as_ref().is_some_and(|keys| keys.is_glob))
+                with(
+                    request,
+                    "glob",
+                    pruned.as_ref().is_some_and(|keys| keys.is_glob),
+                )
             }
         }
     }

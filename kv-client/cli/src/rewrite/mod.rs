@@ -57,7 +57,10 @@ impl Session {
             } => {
                 let revision = match revision {
                     Some(when) => self.revision_at(when).await?,
-                    None => self.last_revision_of(last.clone().unwrap_or_default()).await?,
+                    None => {
+                        self.last_revision_of(last.clone().unwrap_or_default())
+                            .await?
+                    }
                 };
                 let later = match (force, keep_later) {
                     (true, _) => Later::Overwrite,
@@ -158,7 +161,8 @@ impl Session {
             ..RangeRequest::default()
         };
         let found = self.client.range(range).await?;
-        // Without a comparison, this branch never runs. Its permissions are checked all the same, also by etcd.
+        // Without a comparison, this branch never runs. Its permissions are checked all the same,
+        // also by etcd.
         let failure = vec![RequestOp {
             request: Some(Request::RequestDeleteRange(delete)),
         }];

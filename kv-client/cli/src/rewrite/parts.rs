@@ -1,7 +1,7 @@
 //! Runs a job that is too large for one revision, a part at a time.
 //!
-//! A part writes only the keys that still differ. So it can be sent again after any failure, to any node, and running the command again
-//! continues the job.
+//! A part writes only the keys that still differ. So it can be sent again after any failure, to any
+//! node, and running the command again continues the job.
 
 use std::{io::IsTerminal, time::Duration};
 
@@ -26,13 +26,15 @@ use crate::{
 const PART_BYTES: usize = 128 << 10;
 /// The size of a part in a preview, which blocks no writes.
 const PREVIEW_BYTES: usize = 1 << 20;
-/// The longest pause after a part. It is as long as the part has taken, so that others have the cluster half of the time.
+/// The longest pause after a part. It is as long as the part has taken, so that others have the
+/// cluster half of the time.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long a part is repeated while the cluster does not answer, and the pause in between.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// What all parts together would change. This finds missing permissions and conflicts before anything is written.
+/// What all parts together would change. This finds missing permissions and conflicts before
+/// anything is written.
 pub(super) async fn preview(client: &Client, job: &Job) -> Result<Total, Failure> {
     // A link that is fast enough for the parts of an import must do for its preview, too.
     let bytes = if matches!(job, Job::Import { .. }) {
@@ -58,8 +60,14 @@ pub(super) async fn preview(client: &Client, job: &Job) -> Result<Total, Failure
 }
 
 /// Beyond its quota, the cluster would refuse the writes of all clients, with the job half done.
-pub(super) async fn check_space(client: &Client, endpoints: &[String], bytes: usize) -> Result<(), Failure> {
-    let asked = endpoints.iter().map(|endpoint| Box::pin(client.status(endpoint)));
+pub(super) async fn check_space(
+    client: &Client,
+    endpoints: &[String],
+    bytes: usize,
+) -> Result<(), Failure> {
+    let asked = endpoints
+        .iter()
+        .map(|endpoint| Box::pin(client.status(endpoint)));
     let (status, _) = futures::future::select_ok(asked).await?;
     let free = status
         .db_size_quota
@@ -80,7 +88,8 @@ pub(super) async fn check_space(client: &Client, endpoints: &[String], bytes: us
     ))
 }
 
-/// Writes all parts. With `is_previewed`, it stops rather than overwrite what was written after the preview.
+/// Writes all parts. With `is_previewed`, it stops rather than overwrite what was written after the
+/// preview.
 pub(super) async fn write(
     session: &Session,
     job: &Job,
@@ -125,7 +134,8 @@ pub(super) async fn write(
     Ok(total)
 }
 
-/// Sends one part until it is answered. After a signal, it waits a moment for the answer, so that the user learns how far the job has got.
+/// Sends one part until it is answered. After a signal, it waits a moment for the answer, so that
+/// the user learns how far the job has got.
 async fn send(
     session: &Session,
     request: &Rewrite,
@@ -154,7 +164,8 @@ async fn send(
     }
 }
 
-/// Repeats a call during an outage, such as an election. Also returns whether the outcome of an attempt was unknown.
+/// Repeats a call during an outage, such as an election. Also returns whether the outcome of an
+/// attempt was unknown.
 async fn patiently(
     progress: &ProgressBar,
     call: impl AsyncFn() -> Result<Report, Error>,
@@ -200,7 +211,8 @@ fn interrupted() -> Failure {
     Failure::new(Exit::Other, "interrupted", "")
 }
 
-/// The failure of a job that may be half done. The usual exit codes and hints would say that nothing was changed.
+/// The failure of a job that may be half done. The usual exit codes and hints would say that
+/// nothing was changed.
 fn stopped(session: &Session, cause: Failure, total: &Total, is_unknown: bool) -> Failure {
     let done = match (&total.revisions, is_unknown || total.unanswered > 0) {
         (None, false) if !cause.hint.is_empty() => return cause,

@@ -91,7 +91,8 @@ pub(super) fn warn_of_leased(keys: usize) {
 /// A line for each listed key, and below it the difference of long values.
 pub(super) fn changes(report: &Report) -> String {
     let mut lines: String = report.changes.iter().map(line).collect();
-    let unlisted = (report.changed() + report.left_out + report.kept).saturating_sub(report.changes.len());
+    let unlisted =
+        (report.changed() + report.left_out + report.kept).saturating_sub(report.changes.len());
     if unlisted > 0 {
         lines += &format!("… and {unlisted} more\n");
     }
@@ -107,7 +108,8 @@ fn line(change: &Change) -> String {
     let named = object
         .as_ref()
         .map_or(String::new(), |object| format!(": {object}"));
-    let is_short = |value: &[u8]| value.len() <= SHOWN_BYTES_MAX && !value.trim_ascii_end().contains(&b'\n');
+    let is_short =
+        |value: &[u8]| value.len() <= SHOWN_BYTES_MAX && !value.trim_ascii_end().contains(&b'\n');
     match (change.action.as_str(), &change.before, &change.after) {
         ("leave_out", ..) => format!("! {key}: left out, because its lease has ended\n"),
         ("keep", ..) => format!(
@@ -129,7 +131,10 @@ fn line(change: &Change) -> String {
                 text::quoted(&after.0)
             )
         }
-        _ => format!("~ {key}{named}{lost}\n{}", difference::indented(change, "    ")),
+        _ => format!(
+            "~ {key}{named}{lost}\n{}",
+            difference::indented(change, "    ")
+        ),
     }
 }
 
@@ -160,7 +165,11 @@ pub(super) fn summary(
         .map(|(keys, verb)| format!("{} {would}{verb}", count(*keys, "key")))
         .collect();
     let remarks = [
-        (report.overwritten, "later change", format!("{would}overwritten")),
+        (
+            report.overwritten,
+            "later change",
+            format!("{would}overwritten"),
+        ),
         (report.kept, "later change", "kept".to_owned()),
         (report.left_out, "key", "left out".to_owned()),
     ];
@@ -212,8 +221,7 @@ mod tests {
         let expected = "+ a\\u202e = \"\\x1b[2J\"\n~ b\n      1\n    - old\n    + new\n- base64:Ywo=\n\
              ! d: left out, because its lease has ended\n… and 1 more\n";
         assert_eq!(changes(&report), expected);
-        let expected =
-            "2 keys would be created, 1 key would be updated and 1 key would be deleted; 1 key left out\n";
+        let expected = "2 keys would be created, 1 key would be updated and 1 key would be deleted; 1 key left out\n";
         assert_eq!(summary(&report.into()), expected);
     }
 
@@ -224,7 +232,8 @@ mod tests {
         total.add(report(
             json!({"revision": 7, "applied": true, "created": 100, "changes": created}),
         ));
-        let overwritten = json!({"action": "update", "key": "z", "before": "2", "after": "1", "later": 5});
+        let overwritten =
+            json!({"action": "update", "key": "z", "before": "2", "after": "1", "later": 5});
         total.add(report(
             json!({"revision": 9, "applied": true, "updated": 1, "overwritten": 1, "changes": [overwritten]}),
         ));
@@ -232,8 +241,7 @@ mod tests {
             changes(&total.report)
                 .starts_with("~ z: \"2\" -> \"1\" (overwrites the change of revision 5)\n+ a")
         );
-        let expected =
-            "100 keys created and 1 key updated in 2 revisions from 7 to 9; 1 later change overwritten\n";
+        let expected = "100 keys created and 1 key updated in 2 revisions from 7 to 9; 1 later change overwritten\n";
         assert_eq!(summary(&total), expected);
     }
 }

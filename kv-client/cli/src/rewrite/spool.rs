@@ -1,4 +1,5 @@
-//! The keys of a file or a backup, in order. Their names are in memory, and their values in a temporary file once there are many.
+//! The keys of a file or a backup, in order. Their names are in memory, and their values in a
+//! temporary file once there are many.
 
 use std::{collections::BTreeMap, fs::File, io, ops::Bound, os::unix::fs::FileExt};
 
@@ -8,11 +9,13 @@ use kv_proto::rewrite::{Data, Dump, Entry, Leased};
 
 use crate::exit::{Exit, Failure};
 
-/// Values up to this total stay in memory, so a small import needs no directory that it can write to.
+/// Values up to this total stay in memory, so a small import needs no directory that it can write
+/// to.
 const MEMORY_BYTES_MAX: usize = 32 << 20;
 /// Values are written to the file in steps of this size.
 const BUFFER_BYTES: usize = 1 << 20;
-/// The memory that names may take, each with [`KEY_COST_BYTES`]. Endless input ends here at the latest.
+/// The memory that names may take, each with [`KEY_COST_BYTES`]. Endless input ends here at the
+/// latest.
 const NAMES_BYTES_MAX: usize = 16 << 30;
 /// What a key counts besides its bytes, in memory and in a part.
 const KEY_COST_BYTES: usize = 128;
@@ -44,7 +47,12 @@ impl Spool {
             lease,
         };
         self.buffer.extend_from_slice(value);
-        if self.buffer.len() > self.file.as_ref().map_or(MEMORY_BYTES_MAX, |_| BUFFER_BYTES) {
+        if self.buffer.len()
+            > self
+                .file
+                .as_ref()
+                .map_or(MEMORY_BYTES_MAX, |_| BUFFER_BYTES)
+        {
             let dir = std::env::temp_dir();
             let why = |error: io::Error| {
                 format!(
@@ -52,7 +60,8 @@ impl Spool {
                     dir.display()
                 )
             };
-            self.flush(&dir).map_err(|error| io::Error::other(why(error)))?;
+            self.flush(&dir)
+                .map_err(|error| io::Error::other(why(error)))?;
         }
         let is_new = self.places.insert(key.into(), place).is_none();
         self.names_bytes += usize::from(is_new) * (key.len() + KEY_COST_BYTES);
@@ -79,7 +88,10 @@ impl Spool {
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) {
-        self.names_bytes -= self.places.remove(key).map_or(0, |_| key.len() + KEY_COST_BYTES);
+        self.names_bytes -= self
+            .places
+            .remove(key)
+            .map_or(0, |_| key.len() + KEY_COST_BYTES);
     }
 
     /// Removes the keys that have a lease, and returns their number.
@@ -106,7 +118,11 @@ impl Spool {
     }
 
     /// About `bytes_max` of the keys from `from` on, and where the others begin.
-    pub(super) fn dump(&self, from: &[u8], bytes_max: usize) -> Result<(Dump, Option<Bytes>), Failure> {
+    pub(super) fn dump(
+        &self,
+        from: &[u8],
+        bytes_max: usize,
+    ) -> Result<(Dump, Option<Bytes>), Failure> {
         let mut dump = Dump::default();
         let mut bytes = 0;
         for (key, place) in self

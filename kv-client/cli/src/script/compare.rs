@@ -1,7 +1,7 @@
 //! Parses a compare such as `mod("key") > "0"`.
 //!
-//! etcdctl needs double quotes or backquotes, and a space on each side of the operator. Here, single quotes or none work too,
-//! and spaces are free.
+//! etcdctl needs double quotes or backquotes, and a space on each side of the operator. Here,
+//! single quotes or none work too, and spaces are free.
 
 use bytes::Bytes;
 use kv_proto::etcdserverpb::Compare;
@@ -13,8 +13,13 @@ use crate::{values::parse_lease, words};
 pub(super) fn parse(line: &str) -> Result<Compare, LineError> {
     let (target, rest) = line.split_once('(').ok_or(LineError::NotACompare)?;
     let (key, rest) = string(rest, |c| c == ')' || c.is_whitespace())?;
-    let rest = rest.strip_prefix(')').ok_or(LineError::NotACompare)?.trim_start();
-    let operator_end = rest.find(|c| !"=!<>".contains(c)).ok_or(LineError::NotACompare)?;
+    let rest = rest
+        .strip_prefix(')')
+        .ok_or(LineError::NotACompare)?
+        .trim_start();
+    let operator_end = rest
+        .find(|c| !"=!<>".contains(c))
+        .ok_or(LineError::NotACompare)?;
     let (operator, rest) = rest.split_at(operator_end);
     let result = match operator {
         "=" => CompareResult::Equal,
@@ -38,7 +43,8 @@ pub(super) fn parse(line: &str) -> Result<Compare, LineError> {
     })
 }
 
-/// Reads a key or value, which ends at `is_end` unless it has quotes. Returns the rest as well. Skips spaces on both sides.
+/// Reads a key or value, which ends at `is_end` unless it has quotes. Returns the rest as well.
+/// Skips spaces on both sides.
 fn string(text: &str, is_end: impl Fn(char) -> bool) -> Result<(Vec<u8>, &str), LineError> {
     let text = text.trim_start();
     let (string, rest) = match text.chars().next() {
@@ -67,7 +73,10 @@ fn operand(target: &str, value: Vec<u8>) -> Result<(CompareTarget, TargetUnion),
     };
     Ok(match target {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
-        "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number()?)),
+        "c" | "create" => (
+            CompareTarget::Create,
+            TargetUnion::CreateRevision(number()?),
+        ),
         "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
         "lease" => (
             CompareTarget::Lease,

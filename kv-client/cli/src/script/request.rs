@@ -1,4 +1,5 @@
-//! Parses a request such as `put key "a value"`, with the arguments of the command of the same name.
+//! Parses a request such as `put key "a value"`, with the arguments of the command of the same
+//! name.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -63,11 +64,13 @@ impl Requests {
     /// Returns the request, and how to print its response.
     pub(super) fn parse(&mut self, line: &str) -> Result<(RequestOp, RangeView), LineError> {
         let parsed = self.of_words(words::split(line, words::is_space)?);
-        // If etcdctl finds no request in a line, spaces such as U+3000 were meant to separate words.
-        let (request, view) = parsed.or_else(|error| match words::split(line, char::is_whitespace) {
-            Ok(words) => self.of_words(words).or(Err(error)),
-            Err(_) => Err(error),
-        })?;
+        // If etcdctl finds no request in a line, spaces such as U+3000 were meant to separate
+        // words.
+        let (request, view) =
+            parsed.or_else(|error| match words::split(line, char::is_whitespace) {
+                Ok(words) => self.of_words(words).or(Err(error)),
+                Err(_) => Err(error),
+            })?;
         let request = Some(request);
         Ok((RequestOp { request }, view))
     }
@@ -89,13 +92,20 @@ impl Requests {
             .into_iter()
             .map(OsString::from_vec);
         let matches = self.parser.try_get_matches_from_mut(words);
-        let parsed = matches.and_then(|mut matches| RequestLine::from_arg_matches_mut(&mut matches));
+        let parsed =
+            matches.and_then(|mut matches| RequestLine::from_arg_matches_mut(&mut matches));
         let mut view = RangeView::default();
         let request = match parsed.map_err(|error| LineError::Argument(message(&error)))? {
-            RequestLine::Get { args, revisions, .. } => {
+            RequestLine::Get {
+                args, revisions, ..
+            } => {
                 view.keys_only = args.keys_only;
                 view.count_only = args.count_only;
-                Request::RequestRange(revisions.filter(args.request()).map_err(LineError::Argument)?)
+                Request::RequestRange(
+                    revisions
+                        .filter(args.request())
+                        .map_err(LineError::Argument)?,
+                )
             }
             RequestLine::Put(args) => {
                 let value = args.value.clone().or(args.ignore_value.then(Bytes::new));
@@ -118,7 +128,10 @@ impl Requests {
             return words;
         };
         let switch = |word: &[u8]| {
-            let (name, value) = str::from_utf8(word).ok()?.strip_prefix("--")?.split_once('=')?;
+            let (name, value) = str::from_utf8(word)
+                .ok()?
+                .strip_prefix("--")?
+                .split_once('=')?;
             let flag = command
                 .get_arguments()
                 .find(|flag| flag.get_long() == Some(name))?;
@@ -144,7 +157,8 @@ impl Requests {
     }
 }
 
-/// The request of a line that has only a key or value, as most lines do. That takes a fraction of the time that clap needs.
+/// The request of a line that has only a key or value, as most lines do. That takes a fraction of
+/// the time that clap needs.
 fn without_flags(words: &[Vec<u8>]) -> Option<Request> {
     let (name, arguments) = words.split_first()?;
     let is_flag = |word: &Vec<u8>| word.starts_with(b"-") || is_typeset_flag(word);

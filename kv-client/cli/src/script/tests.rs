@@ -47,7 +47,9 @@ fn show_op(op: &RequestOp) -> String {
                 get.key, get.range_end, get.limit, get.keys_only
             )
         }
-        Request::RequestPut(put) => format!("put {:?} = {:?} lease {}", put.key, put.value, put.lease),
+        Request::RequestPut(put) => {
+            format!("put {:?} = {:?} lease {}", put.key, put.value, put.lease)
+        }
         Request::RequestDeleteRange(del) => format!("del {:?}..{:?}", del.key, del.range_end),
         Request::RequestTxn(_) => "txn".to_owned(),
     }
@@ -99,7 +101,8 @@ fn quotes_and_escapes() {
 
 #[test]
 fn compares_have_three_kinds_of_quotes_or_none() {
-    let text = "value(`k) \\n`) = `\"v\"`\nvalue(\"\\u00e9\") = 'a b'\nvalue(O'Brien) = {\"x\":1}\n";
+    let text =
+        "value(`k) \\n`) = `\"v\"`\nvalue(\"\\u00e9\") = 'a b'\nvalue(O'Brien) = {\"x\":1}\n";
     insta::assert_snapshot!(transcript(text), @r###"
     if   Value b"k) \\n" Equal Value(b"\"v\"")
     if   Value b"\xc3\xa9" Equal Value(b"a b")

@@ -56,10 +56,12 @@ pub(crate) fn temporary_file(dir: &Path) -> Result<File, Failure> {
     })
 }
 
-/// Replaces the hint of a failed write to the system's temporary directory, which no argument selects.
+/// Replaces the hint of a failed write to the system's temporary directory, which no argument
+/// selects.
 pub(crate) fn suggest_tmpdir(mut failure: Failure) -> Failure {
     if is_unwritable(&failure) {
-        failure.hint = "set TMPDIR to a directory with enough free space that this user can write to".into();
+        failure.hint =
+            "set TMPDIR to a directory with enough free space that this user can write to".into();
     }
     failure
 }

@@ -1,4 +1,5 @@
-//! The flags of `snapshot restore` that describe the member, with the defaults and checks of etcdutl.
+//! The flags of `snapshot restore` that describe the member, with the defaults and checks of
+//! etcdutl.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::ToSocketAddrs;
@@ -12,7 +13,8 @@ use crate::exit::{Exit, Failure};
 pub(super) const DEFAULT_NAME: &str = "default";
 const DEFAULT_TOKEN: &str = "etcd-cluster";
 
-/// The member to create. As in etcdutl, no variable sets these flags: a node's `ETCD_…` variables describe the old cluster.
+/// The member to create. As in etcdutl, no variable sets these flags: a node's `ETCD_…` variables
+/// describe the old cluster.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct MemberFlags {
     /// Name of this member in --initial-cluster [default: default]
@@ -34,7 +36,8 @@ impl MemberFlags {
         self.name.as_deref().unwrap_or(DEFAULT_NAME)
     }
 
-    /// Whether flags are given that mean nothing without `--initial-cluster`. Release 0.1.1 accepted that, so it is no error.
+    /// Whether flags are given that mean nothing without `--initial-cluster`. Release 0.1.1
+    /// accepted that, so it is no error.
     pub(super) fn lack_list(&self) -> bool {
         let others = [
             &self.name,
@@ -103,7 +106,8 @@ fn members(list: &str) -> Result<BTreeMap<String, Vec<String>>, Failure> {
         }
         members.entry(name.to_owned()).or_default().push(url);
     }
-    // The first entry of the log must be the same on all founders, in whatever order they were given the URLs.
+    // The first entry of the log must be the same on all founders, in whatever order they were
+    // given the URLs.
     members.values_mut().for_each(|urls| urls.sort());
     Ok(members)
 }
@@ -129,7 +133,9 @@ fn covers(these: &[String], those: &[String]) -> bool {
     let resolved = |url: &String| -> BTreeSet<String> {
         let (scheme, address) = url.split_once("://").unwrap_or_default();
         let addresses = address.to_socket_addrs().into_iter().flatten();
-        addresses.map(|address| format!("{scheme}://{address}")).collect()
+        addresses
+            .map(|address| format!("{scheme}://{address}"))
+            .collect()
     };
     let is_alias = |one, other| !resolved(one).is_disjoint(&resolved(other));
     those
@@ -167,8 +173,12 @@ mod tests {
             ("a", vec!["http://a:1", "https://a:2"]),
             ("b", vec!["http://localhost:2"]),
         ];
-        let members =
-            members.map(|(name, urls)| (name.to_owned(), urls.into_iter().map(str::to_owned).collect()));
+        let members = members.map(|(name, urls)| {
+            (
+                name.to_owned(),
+                urls.into_iter().map(str::to_owned).collect(),
+            )
+        });
         let expected = Founder {
             name: "b".to_owned(),
             members: members.into(),
@@ -203,7 +213,10 @@ mod tests {
                 "--initial-cluster default=http://localhost:2380,b=http://localhost:2380",
                 "duplicate url",
             ),
-            ("--initial-cluster default=localhost:2380", "is not a peer URL"),
+            (
+                "--initial-cluster default=localhost:2380",
+                "is not a peer URL",
+            ),
         ] {
             let failure = founder(line).unwrap_err();
             assert!(

@@ -1,7 +1,8 @@
 //! `snapshot prune`: deletes old backups that later ones supersede.
 //!
-//! Each backup is compared with the next one, because evidence fades with time. If the next one does not continue it, it is the last
-//! copy of its history. A marker file records that, so that later runs need no evidence.
+//! Each backup is compared with the next one, because evidence fades with time. If the next one
+//! does not continue it, it is the last copy of its history. A marker file records that, so that
+//! later runs need no evidence.
 
 use std::fs::{self, File};
 use std::num::NonZeroUsize;
@@ -105,6 +106,8 @@ fn delete_or_mark(older: &Verified<'_>, newer: &Verified<'_>) -> Result<(), Fail
     let marker = beside(older.path, MARKER);
     let marked = File::create_new(&marker).and_then(|_| sync_parent(&marker));
     marked.map_err(|error| unwritable(&marker, &error))?;
-    errln!("warning: keeping {shown} until you delete it: it may contain writes that later backups lack");
+    errln!(
+        "warning: keeping {shown} until you delete it: it may contain writes that later backups lack"
+    );
     Ok(())
 }

@@ -1,7 +1,8 @@
-//! Marks the data directory of a restore whose command line is invalid, as any other failed restore does.
+//! Marks the data directory of a restore whose command line is invalid, as any other failed restore
+//! does.
 //!
-//! The line is parsed again without checking values. If that fails too, the directory is not known: an unknown flag may be a misspelled
-//! `--data-dir`.
+//! The line is parsed again without checking values. If that fails too, the directory is not known:
+//! an unknown flag may be a misspelled `--data-dir`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -18,7 +19,8 @@ use super::restore::{default_dir, mark};
 pub(crate) fn lenient(parser: Command) -> Command {
     let relax = |arg: Arg| {
         let arg = arg.env(None::<&str>).requires(Resettable::<Id>::Reset);
-        if !arg.get_action().takes_values() || matches!(arg.get_id().as_str(), "data_dir" | "name") {
+        if !arg.get_action().takes_values() || matches!(arg.get_id().as_str(), "data_dir" | "name")
+        {
             return arg;
         }
         arg.value_parser(ValueParser::os_string())
@@ -26,9 +28,11 @@ pub(crate) fn lenient(parser: Command) -> Command {
             .num_args(0..=1)
             .allow_negative_numbers(true)
     };
-    parser.mut_args(relax).mut_subcommand("snapshot", |snapshot| {
-        snapshot.mut_subcommand("restore", |restore| restore.mut_args(relax))
-    })
+    parser
+        .mut_args(relax)
+        .mut_subcommand("snapshot", |snapshot| {
+            snapshot.mut_subcommand("restore", |restore| restore.mut_args(relax))
+        })
 }
 
 /// Marks the directory, if these matches of a [`lenient`] parser are those of a restore.

@@ -43,7 +43,9 @@ pub(super) async fn open(file: &Path, read: &ReadFlags, dir: &Path) -> Result<Pl
             let copy = scratch_file(dir).map_err(ArchiveError::from)?;
             let steps = Steps::new();
             archive
-                .download("", bytes, &copy, &|done| steps.show("downloading", done, bytes))
+                .download("", bytes, &copy, &|done| {
+                    steps.show("downloading", done, bytes)
+                })
                 .await?;
             Some(copy)
         }

@@ -29,10 +29,11 @@ use crate::{
 /// Arguments of `snapshot restore`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Restore {
-    /// A Quorate or etcd backup (a file or URL, optionally gzip, zip or encrypted); the URL of an archive; or the data
-    /// directory of a stopped etcd
+    /// A Quorate or etcd backup (a file or URL, optionally gzip, zip or encrypted); the URL of an
+    /// archive; or the data directory of a stopped etcd
     file: PathBuf,
-    /// For an archive: the revision or time to go back to, such as 10m (ago) or 2026-03-01T14:30:00Z [default: the newest]
+    /// For an archive: the revision or time to go back to, such as 10m (ago) or
+    /// 2026-03-01T14:30:00Z [default: the newest]
     #[arg(long, value_name = "REVISION|TIME", value_parser = when_text::parse)]
     to: Option<When>,
     #[command(flatten)]
@@ -40,17 +41,19 @@ pub struct Restore {
     /// Directory to create; if it exists, it must be empty [default: NAME.quorate, as for a node]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Number of revisions to skip; use more than were written since the backup, so that clients read
-    /// everything again
+    /// Number of revisions to skip; use more than were written since the backup, so that clients
+    /// read everything again
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = Grouped(clap::value_parser!(i64).range(0..=BUMP_MAX)))]
     bump_revision: i64,
     /// Mark the skipped revisions as compacted, which --bump-revision always does
     #[arg(long, hide = true, requires = "bump_revision")]
     mark_compacted: bool,
-    /// Accept a backup without a hash or with a wrong one, or a data directory whose log may contain more writes
+    /// Accept a backup without a hash or with a wrong one, or a data directory whose log may
+    /// contain more writes
     #[arg(long)]
     skip_hash_check: bool,
-    /// Keep nodes from starting on the directory if the backup does not exist, as after any other failed restore
+    /// Keep nodes from starting on the directory if the backup does not exist, as after any other
+    /// failed restore
     #[arg(long)]
     must_exist: bool,
     #[command(flatten)]
@@ -120,12 +123,15 @@ pub(super) async fn run(args: &Restore) -> Outcome {
         Ok(checked) => checked,
         Err(Stopped::NoBackup(mut failure)) if !args.must_exist => {
             if unfinished.withdraw() {
-                failure.hint += "; a node would now start without data, which --must-exist prevents";
+                failure.hint +=
+                    "; a node would now start without data, which --must-exist prevents";
                 return Err(failure);
             }
             return Err(with_mark_hint(failure));
         }
-        Err(Stopped::NoBackup(failure) | Stopped::Failed(failure)) => return Err(with_mark_hint(failure)),
+        Err(Stopped::NoBackup(failure) | Stopped::Failed(failure)) => {
+            return Err(with_mark_hint(failure));
+        }
     };
 
     if let Some(founder) = &founder {
@@ -136,7 +142,9 @@ pub(super) async fn run(args: &Restore) -> Outcome {
     finished.map_err(|error| unwritable(data_dir, &error))?;
     warn_of(&checked.origin);
     if args.wal_dir.is_some() {
-        errln!("--wal-dir has no effect here, because a node creates its log: pass it to `quorate node`");
+        errln!(
+            "--wal-dir has no effect here, because a node creates its log: pass it to `quorate node`"
+        );
     }
     let revision = checked.revision + args.bump_revision;
     let next = how_to_start(data_dir, founder.as_ref());
@@ -165,14 +173,16 @@ fn begin(data_dir: &Path) -> Result<Unfinished, Failure> {
         ),
         BeginError::Io(error) => unwritable(data_dir, &error),
     })?;
-    // The directory may belong to another user, as a mounted volume can. The files in it are private in any case.
+    // The directory may belong to another user, as a mounted volume can. The files in it are
+    // private in any case.
     let _ = private::shut(data_dir, |name| name.starts_with(RESTORE_FILE));
     // If this attempt fails under sudo, the owner of the directory must be able to repeat it.
     private::hand_over(data_dir).map_err(|error| unwritable(data_dir, &error))?;
     Ok(unfinished)
 }
 
-/// Marks a missing or empty directory for a restore that was rejected. The caller reports that rejection, so other errors are ignored.
+/// Marks a missing or empty directory for a restore that was rejected. The caller reports that
+/// rejection, so other errors are ignored.
 pub(super) fn mark(data_dir: &Path) {
     if begin(data_dir).is_ok() {
         let shown = kv_process::plain::Plain(data_dir.display());
@@ -187,10 +197,11 @@ fn with_mark_hint(mut failure: Failure) -> Failure {
 
 /// Why a directory was not filled.
 enum Stopped {
-    /// Nothing exists at the path or URL. By default, the directory is left as it was found, so that a script can restore a backup if
-    /// there is one, and start a new cluster otherwise.
+    /// Nothing exists at the path or URL. By default, the directory is left as it was found, so
+    /// that a script can restore a backup if there is one, and start a new cluster otherwise.
     NoBackup(Failure),
-    /// The directory stays marked as unfinished, so that no node serves an empty store in place of the data.
+    /// The directory stays marked as unfinished, so that no node serves an empty store in place of
+    /// the data.
     Failed(Failure),
 }
 
@@ -250,8 +261,8 @@ async fn from_archive(
     Ok(check_copy(part, &part.path())?)
 }
 
-/// A watcher reads everything again only if the bump passes all that it has seen, also on an earlier restore. That is no error,
-/// because the other members of this restore may already run.
+/// A watcher reads everything again only if the bump passes all that it has seen, also on an
+/// earlier restore. That is no error, because the other members of this restore may already run.
 async fn warn_of_used_revisions(archive: &Archive, bumped: i64) {
     let timelines = match archive.timelines().await {
         Ok(timelines) => timelines,
@@ -274,7 +285,11 @@ async fn warn_of_used_revisions(archive: &Archive, bumped: i64) {
 }
 
 /// Copies a single backup to `part`. `fetched` is its plain copy, if it was elsewhere or encrypted.
-fn from_backup(args: &Restore, fetched: Option<File>, part: &Unfinished) -> Result<Checked, Failure> {
+fn from_backup(
+    args: &Restore,
+    fetched: Option<File>,
+    part: &Unfinished,
+) -> Result<Checked, Failure> {
     if args.to.is_some() || args.read.timeline.is_some() {
         return Err(Failure::usage(
             format!(
@@ -287,7 +302,10 @@ fn from_backup(args: &Restore, fetched: Option<File>, part: &Unfinished) -> Resu
     let database = args.file.join(ETCD_DATABASE);
     let is_directory = database.exists();
     let file = if is_directory { &database } else { &args.file };
-    let source = fetched.map_or_else(|| Source::open(file), |fetched| Source::of(Ok(fetched), file))?;
+    let source = fetched.map_or_else(
+        || Source::open(file),
+        |fetched| Source::of(Ok(fetched), file),
+    )?;
     source.lock()?;
     if is_directory && !args.skip_hash_check {
         complete(&args.file)?;
@@ -295,7 +313,10 @@ fn from_backup(args: &Restore, fetched: Option<File>, part: &Unfinished) -> Resu
     let checked = copy(source, file, part, args.skip_hash_check)?;
     if !(checked.has_hash || is_directory || args.skip_hash_check) {
         return Err(Failure::usage(
-            format!("{} has no hash, so damage would not be noticed", file.display()),
+            format!(
+                "{} has no hash, so damage would not be noticed",
+                file.display()
+            ),
             "use a backup made by `snapshot save`, or --skip-hash-check",
         ));
     }
@@ -303,7 +324,12 @@ fn from_backup(args: &Restore, fetched: Option<File>, part: &Unfinished) -> Resu
 }
 
 /// Copies the backup from `file` to `part`, and checks the copy.
-fn copy(source: Source<'_>, file: &Path, part: &Unfinished, skip_hash: bool) -> Result<Checked, Failure> {
+fn copy(
+    source: Source<'_>,
+    file: &Path,
+    part: &Unfinished,
+    skip_hash: bool,
+) -> Result<Checked, Failure> {
     let path = part.path();
     source.copy_to(part.file(), &path)?;
     if skip_hash && matches!(Backup::open(&path), Ok(Backup::Etcd(_))) {
@@ -325,7 +351,11 @@ fn how_to_start(data_dir: &Path, founder: Option<&Founder>) -> String {
     let client_port = free_port();
     let (what, peer_urls) = match founder {
         Some(Founder { name, members, .. }) => {
-            let names = members.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+            let names = members
+                .keys()
+                .map(String::as_str)
+                .collect::<Vec<_>>()
+                .join(", ");
             let has_tls = members[name].iter().any(|url| url.starts_with("https:"));
             let tls = if has_tls {
                 " add its TLS flags to this command"
@@ -342,7 +372,10 @@ fn how_to_start(data_dir: &Path, founder: Option<&Founder>) -> String {
             let what = "For a cluster of several nodes, restore the same backup on each of them, and start all of them with \
                         --initial-cluster and --initial-cluster-state new. If users log in with certificates, add the cluster's TLS \
                         flags, and use an https:// client URL. For a single node:";
-            (what.to_owned(), format!("http://127.0.0.1:{}", client_port + 1))
+            (
+                what.to_owned(),
+                format!("http://127.0.0.1:{}", client_port + 1),
+            )
         }
     };
     format!(
@@ -403,7 +436,8 @@ fn change(args: &Restore, data_dir: &Path, checked: &Checked) -> Result<(), Fail
         .map_err(|error| unwritable(&Changes::file(data_dir), &error))
 }
 
-/// The first free client port whose next port is free as well, because a restored node is often tried beside others.
+/// The first free client port whose next port is free as well, because a restored node is often
+/// tried beside others.
 fn free_port() -> u16 {
     let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     (CLIENT_PORT..u16::MAX)

@@ -10,7 +10,8 @@ use kv_process::{errln, private};
 
 use super::status::{Checked, check, show};
 use super::{
-    beside, progress, put_in_place, remote, suggest_tmpdir, temporary_file, unreadable, unwritable, warn_of,
+    beside, progress, put_in_place, remote, suggest_tmpdir, temporary_file, unreadable, unwritable,
+    warn_of,
 };
 use crate::{commands::Outcome, exit::Failure, global::Global};
 
@@ -28,7 +29,9 @@ pub(super) async fn run(global: &Global, file: &Path) -> Outcome {
         .await
         .is_ok_and(|status| status.leader == 0)
     {
-        errln!("warning: {endpoint} has no leader, so the latest writes may be missing in this backup");
+        errln!(
+            "warning: {endpoint} has no leader, so the latest writes may be missing in this backup"
+        );
     }
     if File::open(file).is_ok_and(|saved| private::is_exposed(&saved)) {
         errln!(
@@ -40,7 +43,11 @@ pub(super) async fn run(global: &Global, file: &Path) -> Outcome {
 }
 
 /// Saves and checks a backup while something else is on the screen. Returns its size in bytes.
-pub(crate) async fn save_silently(client: &Client, endpoint: &str, file: &Path) -> Result<u64, Failure> {
+pub(crate) async fn save_silently(
+    client: &Client,
+    endpoint: &str,
+    file: &Path,
+) -> Result<u64, Failure> {
     let checked = save(client, endpoint, file, |_| ProgressBar::hidden()).await?;
     Ok(checked.bytes)
 }
@@ -88,12 +95,14 @@ async fn save_at(client: &Client, endpoint: &str, url: &str) -> Result<Checked, 
         .await
         .map_err(suggest_tmpdir)?;
     let copy = file.try_clone().map_err(|error| unwritable(&dir, &error))?;
-    let checked = check(copy, &progress("checking")).map_err(|error| unreadable(Path::new(url), error))?;
+    let checked =
+        check(copy, &progress("checking")).map_err(|error| unreadable(Path::new(url), error))?;
     remote::upload(file, &object).await?;
     Ok(checked)
 }
 
-/// Removes what is left of a backup that has failed or was cancelled, because it could keep the disk full.
+/// Removes what is left of a backup that has failed or was cancelled, because it could keep the
+/// disk full.
 struct RemoveOnDrop<'a>(&'a Path);
 
 impl Drop for RemoveOnDrop<'_> {
@@ -103,7 +112,8 @@ impl Drop for RemoveOnDrop<'_> {
     }
 }
 
-/// Saves a backup of the member at one endpoint to an open file, without checking it. `path` is only for error messages.
+/// Saves a backup of the member at one endpoint to an open file, without checking it. `path` is
+/// only for error messages.
 pub(crate) async fn download(
     client: &Client,
     endpoint: &str,
@@ -128,13 +138,15 @@ pub(crate) async fn download(
     elsewhere(move || out.sync_all()).await.map_err(written)
 }
 
-/// Runs slow work with files on another thread, so that `top` can draw and read keys in the meantime.
+/// Runs slow work with files on another thread, so that `top` can draw and read keys in the
+/// meantime.
 async fn elsewhere<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let done = tokio::task::spawn_blocking(work).await;
     done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
-/// The file to replace, with links resolved. Devices and pipes are rejected, because they would be lost.
+/// The file to replace, with links resolved. Devices and pipes are rejected, because they would be
+/// lost.
 fn regular_file(file: &Path) -> Result<PathBuf, Failure> {
     match fs::canonicalize(file) {
         Ok(there) if there.is_file() => Ok(there),
@@ -160,6 +172,10 @@ mod tests {
         std::os::unix::fs::symlink(&file, &link).unwrap();
         assert_eq!(regular_file(&link).unwrap().file_name(), file.file_name());
         let device = regular_file(Path::new("/dev/null")).unwrap_err();
-        assert!(device.what.contains("not a regular file"), "{}", device.what);
+        assert!(
+            device.what.contains("not a regular file"),
+            "{}",
+            device.what
+        );
     }
 }

@@ -1,7 +1,8 @@
-//! Opens a backup from a file or a pipe, plain or packed. The format is detected from the contents, not the name.
+//! Opens a backup from a file or a pipe, plain or packed. The format is detected from the contents,
+//! not the name.
 //!
-//! A database begins with its length. So nothing is written before it is known to be one that fits on the disk, and a stream is
-//! cut off when it goes far beyond that length.
+//! A database begins with its length. So nothing is written before it is known to be one that fits
+//! on the disk, and a stream is cut off when it goes far beyond that length.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, BufReader, Read, Seek, Write};
@@ -16,10 +17,11 @@ use super::{progress, temporary_file, unreadable, unwritable};
 use crate::exit::{Exit, Failure};
 use crate::text::size;
 
-/// etcd allocates its file ahead: up to twice what it uses, or in steps of 16 MiB. A stream may be this much longer than twice
-/// its pages.
+/// etcd allocates its file ahead: up to twice what it uses, or in steps of 16 MiB. A stream may be
+/// this much longer than twice its pages.
 const AHEAD_BYTES_MAX: u64 = 32 << 20;
-/// The most files in a zip archive. Each is looked into, because installers pack their own files beside the backup.
+/// The most files in a zip archive. Each is looked into, because installers pack their own files
+/// beside the backup.
 const ZIP_FILES_MAX: usize = 1_000;
 /// Bytes that are copied at a time.
 const PIECE_BYTES: usize = 256 << 10;
@@ -113,7 +115,8 @@ impl Source<'_> {
         self.length.filter(|_| Beginning::of(&self.head).is_some())
     }
 
-    /// The backup as a plain file: the source itself, or else a copy in the directory for temporary files.
+    /// The backup as a plain file: the source itself, or else a copy in the directory for temporary
+    /// files.
     pub(super) fn into_plain_file(self) -> Result<File, Failure> {
         if self.plain_length().is_some() {
             return Ok(self.file);
@@ -124,7 +127,8 @@ impl Source<'_> {
         Ok(copy)
     }
 
-    /// Writes the plain backup to a file at `out_path`, without checking it. For a file without a name, that is its directory.
+    /// Writes the plain backup to a file at `out_path`, without checking it. For a file without a
+    /// name, that is its directory.
     pub(super) fn copy_to(self, out: &File, out_path: &Path) -> Result<(), Failure> {
         let copy = Transfer {
             from: self.path,
@@ -133,7 +137,8 @@ impl Source<'_> {
         };
         if let Some(length) = self.plain_length() {
             copy.check_space(length)?;
-            return copy_file(&self.file, length, out).map_err(|error| unwritable(out_path, &error));
+            return copy_file(&self.file, length, out)
+                .map_err(|error| unwritable(out_path, &error));
         }
         let whole = self.head.as_slice().chain(&self.file);
         if GZIP.has_made(&self.head) {
@@ -165,10 +170,16 @@ impl Transfer<'_> {
         };
         let head = head_of(&mut input).map_err(|error| failed(error.into()))?;
         let beginning = Beginning::of(&head).ok_or_else(|| self.no_backup(&head, packer))?;
-        let mut tee = Tee::new(head.as_slice().chain(input), self, self.limit(Some(beginning))?);
+        let mut tee = Tee::new(
+            head.as_slice().chain(input),
+            self,
+            self.limit(Some(beginning))?,
+        );
         let copied = match beginning {
             // A legacy backup has no length in its header; only its frames show where it ends.
-            Beginning::Legacy => legacy::check(BufReader::with_capacity(PIECE_BYTES, &mut tee)).map(drop),
+            Beginning::Legacy => {
+                legacy::check(BufReader::with_capacity(PIECE_BYTES, &mut tee)).map(drop)
+            }
             _ => tee.drain().map_err(BackupError::Io),
         };
         copied.map_err(|error| tee.failure.unwrap_or_else(|| failed(error)))
@@ -177,8 +188,12 @@ impl Transfer<'_> {
     /// Copies the only backup in an archive.
     fn of_zip(self, archive: impl Read + Seek) -> Result<(), Failure> {
         let failed = |error| self.not_unpacked(&ZIP, &error);
-        let refused =
-            |why: String| self.refused(&why, "unpack it with `unzip`, and specify the extracted backup");
+        let refused = |why: String| {
+            self.refused(
+                &why,
+                "unpack it with `unzip`, and specify the extracted backup",
+            )
+        };
         let mut archive = ZipArchive::new(BufReader::new(archive)).map_err(failed)?;
         if archive.len() > ZIP_FILES_MAX {
             return Err(refused(format!(
@@ -199,7 +214,8 @@ impl Transfer<'_> {
         self.of_stream(archive.by_index(index).map_err(failed)?, Some(&ZIP))
     }
 
-    /// An archive lists its files at its end, so it is stored first. Its first file decides how long it may be.
+    /// An archive lists its files at its end, so it is stored first. Its first file decides how
+    /// long it may be.
     fn of_piped_zip(self, head: &[u8], whole: impl Read) -> Result<(), Failure> {
         let dir = self.out_path.ancestors().find(|path| path.is_dir());
         let dir = dir.unwrap_or(Path::new("."));
@@ -211,7 +227,10 @@ impl Transfer<'_> {
         };
         let mut tee = Tee::new(whole, to_archive, self.limit(first_in_zip(head))?);
         let stored = tee.drain();
-        stored.map_err(|error| tee.failure.unwrap_or_else(|| unreadable(self.from, error.into())))?;
+        stored.map_err(|error| {
+            tee.failure
+                .unwrap_or_else(|| unreadable(self.from, error.into()))
+        })?;
         self.of_zip(archive)
     }
 
@@ -244,7 +263,11 @@ impl Transfer<'_> {
         if bytes <= free {
             return Ok(());
         }
-        let why = format!("the backup has {}, but only {} are free", size(bytes), size(free));
+        let why = format!(
+            "the backup has {}, but only {} are free",
+            size(bytes),
+            size(free)
+        );
         Err(unwritable(self.out_path, &io::Error::other(why)))
     }
 
@@ -256,7 +279,11 @@ impl Transfer<'_> {
             (Some(inner), _) => {
                 let then = outer.map(|outer| format!(", and then with {}", outer.name));
                 self.refused(
-                    &format!("it is packed with {}{}", inner.name, then.unwrap_or_default()),
+                    &format!(
+                        "it is packed with {}{}",
+                        inner.name,
+                        then.unwrap_or_default()
+                    ),
                     &format!(
                         "unpack it with `{}`; only gzip and zip are unpacked here, once",
                         inner.undo
@@ -312,7 +339,11 @@ impl<'a, R: Read> Tee<'a, R> {
     }
 
     fn drain(&mut self) -> io::Result<()> {
-        io::copy(&mut BufReader::with_capacity(PIECE_BYTES, self), &mut io::sink()).map(drop)
+        io::copy(
+            &mut BufReader::with_capacity(PIECE_BYTES, self),
+            &mut io::sink(),
+        )
+        .map(drop)
     }
 
     fn store(&mut self, piece: &[u8]) -> Result<(), Failure> {

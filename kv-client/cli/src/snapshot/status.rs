@@ -130,8 +130,7 @@ pub(super) fn show(global: &Global, checked: &Checked) -> Outcome {
     let lineage = origin.lineage_id.map(|id| format!("{id:x}"));
     match global.write_out.unwrap_or(WriteOut::Table) {
         WriteOut::Json => {
-            let mut line =
-                json!({ "hash": number, "revision": revision, "totalKey": keys, "totalSize": bytes });
+            let mut line = json!({ "hash": number, "revision": revision, "totalKey": keys, "totalSize": bytes });
             if let Some(lineage) = lineage {
                 line["lineage"] = json!(lineage);
             }
@@ -153,7 +152,12 @@ pub(super) fn show(global: &Global, checked: &Checked) -> Outcome {
         }
         WriteOut::Table => {
             let mut table = table(["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"]);
-            table.add_row([hash.clone(), revision.to_string(), keys.to_string(), size(*bytes)]);
+            table.add_row([
+                hash.clone(),
+                revision.to_string(),
+                keys.to_string(),
+                size(*bytes),
+            ]);
             print(format!("{table}\n"))?;
             // Standard output stays that of etcdutl.
             if let Some(lineage) = lineage {

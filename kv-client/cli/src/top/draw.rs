@@ -70,7 +70,10 @@ pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut Screen, now: SystemTime) 
     );
     frame.render_widget(Paragraph::new(problems), wrong);
     let columns = fitting_columns(table.width);
-    let rows = cluster.members.iter().map(|member| row(member, columns.len()));
+    let rows = cluster
+        .members
+        .iter()
+        .map(|member| row(member, columns.len()));
     let widths = columns.iter().map(|(_, width)| Constraint::Length(*width));
     let list = Table::new(rows, widths)
         .header(Row::new(columns.iter().map(|(title, _)| *title)).dim())
@@ -91,7 +94,10 @@ pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut Screen, now: SystemTime) 
     } else {
         draw_events(frame, cluster, now, rest);
     }
-    frame.render_widget(Paragraph::new(footer(screen)).wrap(Wrap { trim: true }), keys);
+    frame.render_widget(
+        Paragraph::new(footer(screen)).wrap(Wrap { trim: true }),
+        keys,
+    );
 }
 
 /// What has happened, and the busiest keys beside it.
@@ -163,7 +169,8 @@ fn row(member: &Member, columns: usize) -> Row<'_> {
             member
                 .round_trip_us
                 .map(|us| us as f64 / 1000.0)
-                // The column has room for one digit behind the point only if there is one before it.
+                // The column has room for one digit behind the point only if there is one before
+                // it.
                 .map(|ms| format!("{ms:.*} ms", usize::from(ms < 10.0))),
         ),
         or_nothing(load.map(|load| format!("{:.0}", load.writes_per_s))),
@@ -192,7 +199,8 @@ fn details_of(screen: &Screen) -> Text<'static> {
         return Text::default();
     };
     let load = member.load.as_ref();
-    let p99 = |us: Option<u64>| us.map_or("-".to_owned(), |us| format!("{:.1} ms", us as f64 / 1000.0));
+    let p99 =
+        |us: Option<u64>| us.map_or("-".to_owned(), |us| format!("{:.1} ms", us as f64 / 1000.0));
     let latency = format!(
         "Latency of {} (p99): writes {}, reads {}",
         name(member),
@@ -223,7 +231,10 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
 }
 
 fn timeline(cluster: &Cluster, now: SystemTime, width: usize) -> Vec<Line<'static>> {
-    let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+    let now = now
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_millis() as u64;
     let lines = |event: &kv_proto::cluster::Event| {
         let ago = duration(now.saturating_sub(event.at_unix_ms));
         let times = std::iter::once(ago).chain(std::iter::repeat(String::new()));
@@ -267,7 +278,8 @@ pub(super) fn picture(screen: &mut Screen, size: (u16, u16), now: SystemTime) ->
 }
 
 pub(super) fn rendered((width, height): (u16, u16), draw: impl FnOnce(&mut Frame<'_>)) -> String {
-    let mut terminal = Terminal::new(TestBackend::new(width, height)).expect("a buffer never fails");
+    let mut terminal =
+        Terminal::new(TestBackend::new(width, height)).expect("a buffer never fails");
     terminal.draw(draw).expect("a buffer never fails");
     let buffer = terminal.backend().buffer();
     let line = |cells: &[ratatui::buffer::Cell]| {
@@ -280,7 +292,11 @@ pub(super) fn rendered((width, height): (u16, u16), draw: impl FnOnce(&mut Frame
         }
         format!("{}\n", text.trim_end())
     };
-    buffer.content().chunks(usize::from(width)).map(line).collect()
+    buffer
+        .content()
+        .chunks(usize::from(width))
+        .map(line)
+        .collect()
 }
 
 #[cfg(test)]

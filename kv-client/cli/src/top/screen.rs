@@ -56,7 +56,8 @@ impl Screen {
 
     pub(super) fn press(&mut self, key: KeyEvent) -> Pressed {
         self.message.clear();
-        let is_interrupt = key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL);
+        let is_interrupt =
+            key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL);
         if self.url.is_some() && !is_interrupt {
             self.type_url(key.code);
             return Pressed::Nothing;
@@ -102,7 +103,9 @@ impl Screen {
                 Action::Defragment,
             ),
             (KeyCode::Char('b' | 'B'), _) => {
-                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+                let now = SystemTime::now()
+                    .duration_since(UNIX_EPOCH)
+                    .unwrap_or_default();
                 let file = format!("quorate-{}.db", now.as_secs());
                 (
                     format!("Save a backup to {file} in this directory?"),
@@ -199,8 +202,9 @@ pub(super) mod tests {
     #[test]
     fn quitting_is_only_confirmed_while_something_is_in_progress() {
         let mut screen = screen();
-        let quits =
-            |screen: &mut Screen, key: char| matches!(screen.press(KeyCode::Char(key).into()), Pressed::Quit);
+        let quits = |screen: &mut Screen, key: char| {
+            matches!(screen.press(KeyCode::Char(key).into()), Pressed::Quit)
+        };
         assert!(quits(&mut screen, 'q'));
         screen.is_working = true;
         assert!(!quits(&mut screen, 'q'));
@@ -223,7 +227,10 @@ pub(super) mod tests {
         // While the address is typed, the keys have no other meaning.
         assert_eq!(press(&typed("ahttp://d:2380q")), None);
         assert_eq!(press(&[KeyCode::Backspace, KeyCode::Enter]), None);
-        assert_eq!(press(&typed("y")), Some(Action::Add("http://d:2380".to_owned())));
+        assert_eq!(
+            press(&typed("y")),
+            Some(Action::Add("http://d:2380".to_owned()))
+        );
         assert_eq!(
             press(&[KeyCode::Char('a'), KeyCode::Enter, KeyCode::Char('y')]),
             None

@@ -41,7 +41,8 @@ enum LineError {
 }
 
 impl Session {
-    /// Runs until the input and all watches have ended. The exit code is that of the last watch that failed.
+    /// Runs until the input and all watches have ended. The exit code is that of the last watch
+    /// that failed.
     pub(super) async fn watch_what_is_read(&self) -> Outcome {
         let mut lines = pin!(stdin_lines().fuse());
         let mut parser = parser();
@@ -117,7 +118,8 @@ fn parser() -> clap::Command {
     WatchArgs::augment_args(clap::Command::new("watch"))
 }
 
-/// Reads a line as etcdctl does. One that etcdctl would refuse, or split within a key, is read as a line of the prompt.
+/// Reads a line as etcdctl does. One that etcdctl would refuse, or split within a key, is read as a
+/// line of the prompt.
 fn parse(line: &str, parser: &mut clap::Command) -> Result<Line, LineError> {
     let as_etcdctl = match words::split(line, words::is_space) {
         Ok(found) if found.splits_quotes || line.contains("\\ ") => None,
@@ -125,7 +127,9 @@ fn parse(line: &str, parser: &mut clap::Command) -> Result<Line, LineError> {
         Err(error) => Some(Err(error.into())),
     };
     let mut as_prompt = || {
-        let words = shell::split(line)?.into_iter().map(|word| word.text.into_bytes());
+        let words = shell::split(line)?
+            .into_iter()
+            .map(|word| word.text.into_bytes());
         of_words(words.collect(), parser)
     };
     match as_etcdctl {
@@ -176,7 +180,10 @@ mod tests {
             let args = args(&format!("watch {word}"));
             assert_eq!((args.key.unwrap(), args.range_end), (key.into(), None));
         }
-        assert_eq!(args(r#"watch a --exec="echo \$X""#).exec.unwrap(), "echo $X");
+        assert_eq!(
+            args(r#"watch a --exec="echo \$X""#).exec.unwrap(),
+            "echo $X"
+        );
         assert!(matches!(parse("# nothing", &mut parser()), Ok(Line::Empty)));
     }
 }

@@ -11,8 +11,8 @@ const JSON_WORDS_MAX: usize = 16;
 #[derive(Debug)]
 pub(crate) struct Word {
     pub(crate) text: String,
-    /// Whether it has lost a backslash, or quotes in its middle, that protected nothing. In `C:\new` and `rock'n'roll`, they
-    /// were probably meant as text.
+    /// Whether it has lost a backslash, or quotes in its middle, that protected nothing. In
+    /// `C:\new` and `rock'n'roll`, they were probably meant as text.
     pub(crate) is_doubtful: bool,
 }
 
@@ -41,7 +41,9 @@ pub(crate) fn split(line: &str) -> Result<Vec<Word>, WordError> {
             json.len()
         } else {
             let (length, is_doubtful) = measure(rest)?;
-            let text = shlex::Shlex::new(&rest[..length]).next().unwrap_or_default();
+            let text = shlex::Shlex::new(&rest[..length])
+                .next()
+                .unwrap_or_default();
             words.push(Word { text, is_doubtful });
             length
         };
@@ -50,8 +52,8 @@ pub(crate) fn split(line: &str) -> Result<Vec<Word>, WordError> {
     Ok(words)
 }
 
-/// The JSON that a text begins with, if a word ends with it. Without a string in it, a shell does it no harm, and `[ ]` may be two
-/// keys.
+/// The JSON that a text begins with, if a word ends with it. Without a string in it, a shell does
+/// it no harm, and `[ ]` may be two keys.
 fn json(text: &str) -> Option<&str> {
     let mut values = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
     values.next()?.ok()?;
@@ -67,7 +69,13 @@ fn measure(text: &str) -> Result<(usize, bool), WordError> {
     while let Some((at, c)) = chars.next() {
         match c {
             c if is_space(c) => return Ok((at, is_doubtful)),
-            '\\' => is_doubtful |= chars.next().ok_or(WordError::OpenEscape)?.1.is_alphanumeric(),
+            '\\' => {
+                is_doubtful |= chars
+                    .next()
+                    .ok_or(WordError::OpenEscape)?
+                    .1
+                    .is_alphanumeric()
+            }
             '"' if matches!(previous, '{' | '[') => return Err(WordError::BrokenJson),
             '"' | '\'' => {
                 let inside = &text[at + 1..closing(c, &mut chars)?];
@@ -113,7 +121,11 @@ mod tests {
 
     #[test]
     fn json_is_one_word_with_its_quotes() {
-        for json in [r#"{"x":"y"}"#, r#"{ "a b": ["it's", "\"\n"] }"#, r##"["#"]"##] {
+        for json in [
+            r#"{"x":"y"}"#,
+            r#"{ "a b": ["it's", "\"\n"] }"#,
+            r##"["#"]"##,
+        ] {
             assert_eq!(
                 texts(&format!("put [k] {json} -w")).unwrap(),
                 ["put", "[k]", json, "-w"]

@@ -17,7 +17,9 @@ async fn leases(etcd: &Etcd) -> usize {
 
 #[tokio::test]
 async fn each_update_writes_once_although_all_want_the_same_key() {
-    let Some(etcd) = Etcd::start().await else { return };
+    let Some(etcd) = Etcd::start().await else {
+        return;
+    };
     let report = json_of(&etcd, "bench update --clients 4 --key-count 1 --total 30").await;
     assert_eq!(
         json!([report["rows"][0]["ops"], report["errors"]]),
@@ -29,7 +31,9 @@ async fn each_update_writes_once_although_all_want_the_same_key() {
 
 #[tokio::test]
 async fn each_turn_with_the_lock_is_two_writes_and_nothing_stays() {
-    let Some(etcd) = Etcd::start().await else { return };
+    let Some(etcd) = Etcd::start().await else {
+        return;
+    };
     let report = json_of(&etcd, "bench lock --clients 4 --total 30").await;
     assert_eq!(
         json!([report["rows"][0]["ops"], report["errors"]]),
@@ -43,10 +47,15 @@ async fn each_turn_with_the_lock_is_two_writes_and_nothing_stays() {
 
 #[tokio::test]
 async fn interrupted_renewals_are_reported_and_their_leases_revoked() {
-    let Some(etcd) = Etcd::start().await else { return };
+    let Some(etcd) = Etcd::start().await else {
+        return;
+    };
     let line = "-w json --command-timeout 60s bench lease --clients 2 --total 4 --keepalives 1000000000000";
     let mut command = ours(&etcd, &line.split(' ').collect::<Vec<_>>());
-    let child = command.stdout(std::process::Stdio::piped()).spawn().unwrap();
+    let child = command
+        .stdout(std::process::Stdio::piped())
+        .spawn()
+        .unwrap();
     let granted = async { while leases(&etcd).await < 4 {} };
     tokio::time::timeout(std::time::Duration::from_secs(60), granted)
         .await

@@ -33,7 +33,9 @@ fn counts(phase: &Value) -> Value {
 
 #[tokio::test]
 async fn a_later_run_continues_with_the_pods_of_an_earlier_one() {
-    let Some(etcd) = Etcd::start().await else { return };
+    let Some(etcd) = Etcd::start().await else {
+        return;
+    };
     let first = phases(&etcd, "--pods 20 --total 50 --page-size 7").await;
     let expected = json!([
         ["kube create", 20, 20, 60],
@@ -59,7 +61,9 @@ async fn a_later_run_continues_with_the_pods_of_an_earlier_one() {
 
 #[tokio::test]
 async fn updates_need_their_pods() {
-    let Some(etcd) = Etcd::start().await else { return };
+    let Some(etcd) = Etcd::start().await else {
+        return;
+    };
     let output = output(&mut ours(&etcd, &["bench", "kube", "update"]), "").await;
     let printed = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{printed}");

@@ -1,4 +1,5 @@
-//! Compares the commands with etcdctl's, against a real etcd, if both are installed (`scripts/oracle`).
+//! Compares the commands with etcdctl's, against a real etcd, if both are installed
+//! (`scripts/oracle`).
 
 use std::process::{Output, Stdio};
 
@@ -68,7 +69,11 @@ impl Running {
     }
 
     async fn line(&mut self) -> String {
-        self.lines.next_line().await.unwrap().expect("one more line")
+        self.lines
+            .next_line()
+            .await
+            .unwrap()
+            .expect("one more line")
     }
 
     async fn signal(&self, signal: &str) {
@@ -85,7 +90,9 @@ impl Running {
 
 #[tokio::test]
 async fn answers_look_like_etcdctls() {
-    let Some(etcd) = Etcd::start().await else { return };
+    let Some(etcd) = Etcd::start().await else {
+        return;
+    };
     ok(&etcd, &["put", "a/1", "one"]).await;
     ok(&etcd, &["put", "a/2", "two"]).await;
     ok(&etcd, &["lease", "grant", "600", "--id", "1a2b"]).await;
@@ -99,7 +106,11 @@ async fn answers_look_like_etcdctls() {
         &["write", "m", "n"],
         &["read", "z", "--from-key"],
     ] {
-        ok(&etcd, &[&["role", "grant-permission", "r"], permission].concat()).await;
+        ok(
+            &etcd,
+            &[&["role", "grant-permission", "r"], permission].concat(),
+        )
+        .await;
     }
     for args in [
         &["get", "a/", "--prefix"][..],
@@ -118,7 +129,11 @@ async fn answers_look_like_etcdctls() {
     ] {
         for format in ["json", "simple"] {
             let args = [args, &["-w", format]].concat();
-            assert_eq!(ok(&etcd, &args).await, theirs(&etcd, &args).await, "{args:?}");
+            assert_eq!(
+                ok(&etcd, &args).await,
+                theirs(&etcd, &args).await,
+                "{args:?}"
+            );
         }
     }
     for args in [
@@ -153,13 +168,23 @@ async fn answers_look_like_etcdctls() {
 
 #[tokio::test]
 async fn watches_print_and_run_commands() {
-    let Some(etcd) = Etcd::start().await else { return };
-    let mut printed = Running::start(&etcd, &["watch", "w/", "--prefix", "--rev", "1", "--prev-kv"]);
-    let mut json = Running::start(&etcd, &["watch", "w/", "--prefix", "--rev", "1", "-w", "json"]);
+    let Some(etcd) = Etcd::start().await else {
+        return;
+    };
+    let mut printed = Running::start(
+        &etcd,
+        &["watch", "w/", "--prefix", "--rev", "1", "--prev-kv"],
+    );
+    let mut json = Running::start(
+        &etcd,
+        &["watch", "w/", "--prefix", "--rev", "1", "-w", "json"],
+    );
     let script = "echo $ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE; exit 3";
     let mut ran = Running::start(
         &etcd,
-        &["watch", "w/", "--prefix", "--rev", "1", "--", "sh", "-c", script],
+        &[
+            "watch", "w/", "--prefix", "--rev", "1", "--", "sh", "-c", script,
+        ],
     );
     for args in [
         &["put", "w/k", "one"][..],
@@ -190,7 +215,10 @@ async fn watches_print_and_run_commands() {
     );
     let mut several = Running::start_with(&etcd, &["watch", "-i"], Stdio::piped());
     let mut stdin = several.child.stdin.take().unwrap();
-    stdin.write_all(b"watch x --rev 1\nnonsense\n\n").await.unwrap();
+    stdin
+        .write_all(b"watch x --rev 1\nnonsense\n\n")
+        .await
+        .unwrap();
     for line in ["PUT", "x", "-"] {
         assert_eq!(several.line().await, line);
     }
@@ -215,7 +243,9 @@ async fn watches_print_and_run_commands() {
 
 #[tokio::test]
 async fn locks_and_elections_end_with_their_holder() {
-    let Some(etcd) = Etcd::start().await else { return };
+    let Some(etcd) = Etcd::start().await else {
+        return;
+    };
     let mut holder = Running::start(&etcd, &["lock", "l"]);
     assert!(holder.line().await.starts_with("l/"));
     let script = "echo $ETCD_LOCK_KEY $ETCD_LOCK_REV; exit 5";
@@ -251,7 +281,9 @@ async fn locks_and_elections_end_with_their_holder() {
 
 #[tokio::test]
 async fn exit_codes_of_leases_and_users() {
-    let Some(etcd) = Etcd::start().await else { return };
+    let Some(etcd) = Etcd::start().await else {
+        return;
+    };
     for args in [
         &["lease", "timetolive", "77"][..],
         &["lease", "keep-alive", "77"],
@@ -268,11 +300,19 @@ async fn exit_codes_of_leases_and_users() {
     ok(&etcd, &["user", "add", "root:secret"]).await;
     ok(&etcd, &["role", "add", "root"]).await;
     ok(&etcd, &["user", "grant-role", "root", "root"]).await;
-    let changed = run_with(&etcd, &["user", "passwd", "root", "--interactive=false"], "new\n").await;
+    let changed = run_with(
+        &etcd,
+        &["user", "passwd", "root", "--interactive=false"],
+        "new\n",
+    )
+    .await;
     assert!(changed.status.success(), "{changed:?}");
     ok(&etcd, &["auth", "enable"]).await;
     assert_eq!(run(&etcd, &["get", "k"]).await.0, 1);
-    assert_eq!(run(&etcd, &["get", "k", "--user", "root:secret"]).await.0, 1);
+    assert_eq!(
+        run(&etcd, &["get", "k", "--user", "root:secret"]).await.0,
+        1
+    );
     assert_eq!(run(&etcd, &["get", "k", "--user", "root:new"]).await.0, 3);
     assert_eq!(
         run(&etcd, &["get", "k", "--user", "root", "--password", "new"])
@@ -291,7 +331,9 @@ async fn exit_codes_of_leases_and_users() {
 
 #[tokio::test]
 async fn a_load_that_is_interrupted_shows_what_was_measured() {
-    let Some(etcd) = Etcd::start().await else { return };
+    let Some(etcd) = Etcd::start().await else {
+        return;
+    };
     let load = [
         "bench",
         "put",
@@ -305,11 +347,17 @@ async fn a_load_that_is_interrupted_shows_what_was_measured() {
         "simple",
     ];
     let mut load = Running::start(&etcd, &load);
-    let mut watch = Running::start(&etcd, &["watch", "quorate-bench/", "--prefix", "--rev", "1"]);
+    let mut watch = Running::start(
+        &etcd,
+        &["watch", "quorate-bench/", "--prefix", "--rev", "1"],
+    );
     watch.line().await;
     load.signal("-INT").await;
     let heading = load.line().await;
-    assert!(heading.starts_with("put: 2 clients, 1 connections"), "{heading}");
+    assert!(
+        heading.starts_with("put: 2 clients, 1 connections"),
+        "{heading}"
+    );
     let row = load.line().await;
     assert!(
         row.starts_with("put: ") && !row.starts_with("put: 0 ops"),
@@ -320,7 +368,9 @@ async fn a_load_that_is_interrupted_shows_what_was_measured() {
 
 #[tokio::test]
 async fn a_prompt_reads_one_command_after_the_other() {
-    let Some(etcd) = Etcd::start().await else { return };
+    let Some(etcd) = Etcd::start().await else {
+        return;
+    };
     let script = "put 'two words' \"and\\\"more\"\n\nget 'two words'\nget missing\nput k v -w json\nfrobnicate\nget k --print-value-only\nexit\nput never x\n";
     let output = run_with(&etcd, &["repl"], script).await;
     let stdout = String::from_utf8(output.stdout).unwrap();
@@ -343,11 +393,18 @@ async fn a_prompt_reads_one_command_after_the_other() {
 
 #[tokio::test]
 async fn a_check_judges_and_cleans_up() {
-    let Some(etcd) = Etcd::start().await else { return };
-    let (code, out) = run(&etcd, &["check", "perf", "--duration", "1s", "--auto-compact"]).await;
+    let Some(etcd) = Etcd::start().await else {
+        return;
+    };
+    let (code, out) = run(
+        &etcd,
+        &["check", "perf", "--duration", "1s", "--auto-compact"],
+    )
+    .await;
     // The check itself can fail on a busy machine.
     assert!(
-        out.contains("throughput ") && out.ends_with(if code == 0 { "\nPASS\n" } else { "\nFAIL\n" }),
+        out.contains("throughput ")
+            && out.ends_with(if code == 0 { "\nPASS\n" } else { "\nFAIL\n" }),
         "{out}"
     );
     let prefix = ["get", "/etcdctl-check-perf/", "--prefix", "--count-only"];

@@ -50,7 +50,10 @@ async fn a_write_is_not_executed_and_its_error_names_the_limit() {
 
     let error = client.put(PutRequest::default()).await.unwrap_err();
     assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
-    assert!(error.to_string().ends_with(": too many connections)"), "{error}");
+    assert!(
+        error.to_string().ends_with(": too many connections)"),
+        "{error}"
+    );
 }
 
 #[tokio::test]

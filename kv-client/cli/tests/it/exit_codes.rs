@@ -8,7 +8,8 @@ use tonic::Code;
 use crate::process::{kv_client, output};
 use crate::support::{Scripted, Step, http_server, refusing, web_server};
 
-/// Runs the command against an endpoint, with this standard input. The timeouts only end a test that hangs.
+/// Runs the command against an endpoint, with this standard input. The timeouts only end a test
+/// that hangs.
 async fn run(endpoint: &str, args: &[&str], input: &str) -> Output {
     let mut command = kv_client(endpoint, args);
     command
@@ -28,7 +29,9 @@ async fn exit_code(endpoint: &str, args: &[&str], input: &str) -> i32 {
     match code {
         0 | 4 => assert_eq!(stderr, "", "{args:?}"),
         // Errors in the arguments themselves are printed by clap, without a hint.
-        2 if !stderr.contains("hint: ") => assert!(stderr.starts_with("error: "), "{args:?}: {stderr}"),
+        2 if !stderr.contains("hint: ") => {
+            assert!(stderr.starts_with("error: "), "{args:?}: {stderr}")
+        }
         _ => {
             let lines: Vec<&str> = stderr.lines().collect();
             assert_eq!(lines.len(), 2, "{args:?}: {stderr}");
@@ -55,7 +58,10 @@ async fn done_refused_not_found_compare_failed() {
     // The scripted server sends empty responses: no key, and a transaction that did not succeed.
     assert_eq!(exit_code(&endpoint, &["get", "k"], "").await, 3);
     assert_eq!(exit_code(&endpoint, &["get", "k", "--prefix"], "").await, 0);
-    assert_eq!(exit_code(&endpoint, &["txn"], "mod(k) = 1\n\nput k v\n").await, 4);
+    assert_eq!(
+        exit_code(&endpoint, &["txn"], "mod(k) = 1\n\nput k v\n").await,
+        4
+    );
     assert_eq!(server.calls(), 7);
     // The scripted server has no Cluster service.
     assert_eq!(exit_code(&endpoint, &["member", "list"], "").await, 1);
@@ -121,7 +127,8 @@ async fn usage() {
     assert_eq!(server.calls(), 0, "nothing was sent");
 }
 
-/// Empty variables are ignored, as in etcdctl. Scripts and Compose files pass on variables that may not be set.
+/// Empty variables are ignored, as in etcdctl. Scripts and Compose files pass on variables that may
+/// not be set.
 #[tokio::test]
 async fn an_empty_variable_is_like_none() {
     let server = Scripted::start([]).await;
@@ -193,7 +200,10 @@ async fn a_node_that_is_cut_off_does_not_speak_for_the_cluster() {
     let cut_off = http_server(200, "application/json", r#"{"term":5}"#).await;
     assert_eq!(exit_code(&cut_off, &["status"], "").await, 5);
     let other = http_server(200, "application/json", r#"{"term":6,"leader":"2"}"#).await;
-    assert_eq!(exit_code(&format!("{cut_off},{other}"), &["status"], "").await, 0);
+    assert_eq!(
+        exit_code(&format!("{cut_off},{other}"), &["status"], "").await,
+        0
+    );
 }
 
 #[tokio::test]
@@ -205,7 +215,10 @@ async fn a_negative_number_is_named() {
     ] {
         let output = run("127.0.0.1:1", args, "").await;
         let stderr = String::from_utf8(output.stderr).unwrap();
-        assert!(stderr.contains("must not be negative"), "{args:?}: {stderr}");
+        assert!(
+            stderr.contains("must not be negative"),
+            "{args:?}: {stderr}"
+        );
     }
 }
 
@@ -245,14 +258,19 @@ async fn global_flags_stand_before_or_after_the_command() {
         [&["put"], &endpoints[..], &["k", "v", "--write-out=json"]].concat(),
     ] {
         let output = run("127.0.0.1:1", &args, "").await;
-        assert_eq!(String::from_utf8(output.stdout).unwrap(), "{}\n", "{args:?}");
+        assert_eq!(
+            String::from_utf8(output.stdout).unwrap(),
+            "{}\n",
+            "{args:?}"
+        );
     }
 }
 
 #[tokio::test]
 async fn a_bench_counts_what_fails() {
     let server =
-        Scripted::start([Step::Fail(Code::ResourceExhausted, "etcdserver: too many requests"); 3]).await;
+        Scripted::start([Step::Fail(Code::ResourceExhausted, "etcdserver: too many requests"); 3])
+            .await;
     let args = [
         "bench",
         "put",
@@ -327,7 +345,8 @@ async fn a_range_is_deleted_although_it_cannot_be_counted() {
 async fn a_transaction_warns_of_ranges_without_the_flag() {
     let server = Scripted::start([]).await;
     let script = "\ndel a b\ndel c d --range\ndel e\ndel f --prefix\n\ndel g h --prev-kv\n";
-    let warnings = String::from_utf8(run(&server.endpoint(), &["txn"], script).await.stderr).unwrap();
+    let warnings =
+        String::from_utf8(run(&server.endpoint(), &["txn"], script).await.stderr).unwrap();
     let keys: Vec<&str> = warnings
         .lines()
         .filter_map(|line| line.split('"').nth(1))

@@ -29,7 +29,8 @@ fn theirs(etcd: &Etcd, args: &[&str]) -> Command {
 /// Two commands, the second of which undoes the first.
 type Pair<'a> = (&'a [&'a str], &'a [&'a str]);
 
-/// Runs our command, undoes it, runs etcdctl's, and asserts that both print the same, apart from what `form` hides.
+/// Runs our command, undoes it, runs etcdctl's, and asserts that both print the same, apart from
+/// what `form` hides.
 async fn same_with<T: PartialEq + std::fmt::Debug>(
     etcd: &Etcd,
     (args, undo): Pair<'_>,
@@ -68,7 +69,8 @@ fn without_digits(printed: &[u8]) -> String {
     text(printed).replace(|c: char| c.is_ascii_digit(), "")
 }
 
-/// The fields of a status that etcdctl 3.5 has, without digits. `todays_etcd` in the system tests checks the later ones.
+/// The fields of a status that etcdctl 3.5 has, without digits. `todays_etcd` in the system tests
+/// checks the later ones.
 fn status_of_3_5(printed: &[u8]) -> String {
     let later = [
         "\"StorageVersion\"",
@@ -109,7 +111,14 @@ async fn filled() -> Option<Etcd> {
         &["role", "add", "s"],
         &["user", "grant-role", "u", "r"],
         &["user", "grant-role", "u", "s"],
-        &["role", "grant-permission", "r", "readwrite", "a/", "--prefix"],
+        &[
+            "role",
+            "grant-permission",
+            "r",
+            "readwrite",
+            "a/",
+            "--prefix",
+        ],
         &["role", "grant-permission", "r", "read", "k"],
     ] {
         ok(&etcd, args).await;
@@ -201,7 +210,8 @@ async fn changes_of_accounts_are_shown_as_by_etcdctl() {
     }
     for format in FORMATS {
         let as_root = ["--user", "root:r", "-w", format];
-        let [enable, disable] = ["enable", "disable"].map(|word| [&["auth", word][..], &as_root].concat());
+        let [enable, disable] =
+            ["enable", "disable"].map(|word| [&["auth", word][..], &as_root].concat());
         same_with(&etcd, (&enable, &disable), "", whole).await;
         same_with(&etcd, (&disable, &enable), "", whole).await;
     }
@@ -211,8 +221,7 @@ async fn changes_of_accounts_are_shown_as_by_etcdctl() {
 async fn changes_of_keys_and_leases_are_shown_as_by_etcdctl() {
     let Some(etcd) = filled().await else { return };
     let failing = "mod(\"a/1\") = \"0\"\n\nget a/1\n\nget a/2\n\n";
-    let holding =
-        "mod(\"a/1\") > \"0\"\n\nput a/3 x --prev-kv\nget a/1\ndel nothing --prev-kv\n\nget a/1\n\n";
+    let holding = "mod(\"a/1\") > \"0\"\n\nput a/3 x --prev-kv\nget a/1\ndel nothing --prev-kv\n\nget a/1\n\n";
     let put = ["put", "a/1", "x", "--prev-kv", "-w"];
     let del = ["del", "a/1", "--prev-kv", "-w"];
     let with = |args: &[&'static str], format| [args, &[format]].concat();
@@ -230,7 +239,13 @@ async fn changes_of_keys_and_leases_are_shown_as_by_etcdctl() {
         let [of_put, of_del, of_txn] = forms;
         ok(&etcd, &["put", "a/1", "x"]).await;
         same_with(&etcd, (&with(&put, format), &[]), "", of_put).await;
-        same_with(&etcd, (&with(&del, format), &["put", "a/1", "x"]), "", of_del).await;
+        same_with(
+            &etcd,
+            (&with(&del, format), &["put", "a/1", "x"]),
+            "",
+            of_del,
+        )
+        .await;
         ok(&etcd, &["put", "a/1", "x"]).await;
         let txn = ["txn", "-w", format];
         same_with(&etcd, (&txn, &[]), failing, whole).await;
@@ -254,7 +269,11 @@ async fn changes_of_keys_and_leases_are_shown_as_by_etcdctl() {
             ok(&etcd, &first).await,
             format!("compacted revision {revision}\n")
         );
-        let second = output(&mut theirs(&etcd, &["compaction", &second, "-w", format]), "").await;
+        let second = output(
+            &mut theirs(&etcd, &["compaction", &second, "-w", format]),
+            "",
+        )
+        .await;
         assert_eq!(
             text(&second.stdout),
             format!("compacted revision {}\n", revision + 1)
@@ -273,7 +292,9 @@ async fn changes_of_members_are_shown_as_by_etcdctl() {
     let sorted = |printed: &[u8]| {
         let mut answer = MemberAddResponse::decode(printed).unwrap();
         assert_eq!(answer.encode_to_vec(), printed);
-        answer.members.sort_by(|one, other| one.name.cmp(&other.name));
+        answer
+            .members
+            .sort_by(|one, other| one.name.cmp(&other.name));
         (
             answer.member.as_ref().unwrap().id,
             without_digits(format!("{answer:?}").as_bytes()),
@@ -284,7 +305,11 @@ async fn changes_of_members_are_shown_as_by_etcdctl() {
     // etcd derives IDs from addresses and the time in seconds, and remembers removed ones.
     let remove = ["member", "remove", &format!("{id:x}"), "-w", "protobuf"];
     let removed = output(&mut ours(&etcd, &remove), "").await.stdout;
-    let list = output(&mut theirs(&etcd, &["member", "list", "-w", "protobuf"]), "").await;
+    let list = output(
+        &mut theirs(&etcd, &["member", "list", "-w", "protobuf"]),
+        "",
+    )
+    .await;
     assert_eq!(whole(&removed), whole(&list.stdout));
     let second = output(&mut theirs(&etcd, &add("http://127.0.0.1:9")), "").await;
     let (id, second) = sorted(&second.stdout);
@@ -336,7 +361,10 @@ async fn what_etcdctl_cannot_show_is_refused_before_it_is_done() {
             text(&refused.stderr).starts_with(&format!("error: {words}")),
             "{refused:?}"
         );
-        assert_eq!(ok(&etcd, &["member", "list", "-w", "simple"]).await, members);
+        assert_eq!(
+            ok(&etcd, &["member", "list", "-w", "simple"]).await,
+            members
+        );
         assert_eq!(ok(&etcd, &["get", "a/2"]).await, "a/2\nzwei\n");
 
         let theirs = output(&mut theirs(&etcd, &args), "").await;
@@ -367,9 +395,13 @@ async fn until(stdout: &mut ChildStdout, is_enough: impl Fn(&[u8]) -> bool) -> V
     printed
 }
 
-/// Starts a command that keeps running. Returns its output until `is_enough`, and then that for the second
-/// line, if there is one. Kills the command.
-async fn beginning(mut command: Command, lines: [&str; 2], is_enough: fn(&[u8]) -> bool) -> Vec<u8> {
+/// Starts a command that keeps running. Returns its output until `is_enough`, and then that for the
+/// second line, if there is one. Kills the command.
+async fn beginning(
+    mut command: Command,
+    lines: [&str; 2],
+    is_enough: fn(&[u8]) -> bool,
+) -> Vec<u8> {
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -382,7 +414,12 @@ async fn beginning(mut command: Command, lines: [&str; 2], is_enough: fn(&[u8]) 
     let mut printed = until(&mut stdout, is_enough).await;
     if !lines[1].is_empty() {
         stdin.write_all(lines[1].as_bytes()).await.unwrap();
-        printed.extend(until(&mut stdout, |printed| text(printed).contains("RaftTerm\" : ")).await);
+        printed.extend(
+            until(&mut stdout, |printed| {
+                text(printed).contains("RaftTerm\" : ")
+            })
+            .await,
+        );
     }
     child.kill().await.unwrap();
     printed
@@ -407,7 +444,16 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
     ok(&etcd, &["put", "a/1", "y"]).await;
     ok(&etcd, &["del", "a/1"]).await;
     for format in FORMATS {
-        let args = ["watch", "a/", "--prefix", "--rev", "2", "--prev-kv", "-w", format];
+        let args = [
+            "watch",
+            "a/",
+            "--prefix",
+            "--rev",
+            "2",
+            "--prev-kv",
+            "-w",
+            format,
+        ];
         let ours = ours(&etcd, &args);
         let theirs = theirs(&etcd, &args);
         let ours = beginning(ours, ["", ""], has_deletion).await;
@@ -421,7 +467,11 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
     let first = ours(&etcd, &args);
     let second = theirs(&etcd, &args);
     let first = beginning(first, lines, has_deletion).await;
-    assert!(text(&first).contains("progress notify: "), "{}", text(&first));
+    assert!(
+        text(&first).contains("progress notify: "),
+        "{}",
+        text(&first)
+    );
     assert_eq!(
         whole(&first),
         whole(&beginning(second, lines, has_deletion).await)
@@ -436,7 +486,11 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
         let first = beginning(first, ["", ""], has_whole_key).await;
         // The entry of the killed command would block the next one until its lease expires.
         let places = ok(&etcd, &["lease", "list"]).await;
-        for lease in places.lines().skip(1).filter(|lease| !lease.ends_with("1a2b")) {
+        for lease in places
+            .lines()
+            .skip(1)
+            .filter(|lease| !lease.ends_with("1a2b"))
+        {
             ok(&etcd, &["lease", "revoke", lease]).await;
         }
         assert_eq!(

@@ -1,4 +1,5 @@
-//! The `kv-client` of `cargo install` runs the `quorate` beside it. All other tests of the command line go through it, too.
+//! The `kv-client` of `cargo install` runs the `quorate` beside it. All other tests of the command
+//! line go through it, too.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -22,7 +23,10 @@ async fn a_link_named_etcdctl_has_the_guards_of_etcdctl() {
     let dir = tempfile::tempdir().unwrap();
     let link = dir.path().join("etcdctl");
     symlink(env!("CARGO_BIN_EXE_kv-client"), &link).unwrap();
-    let endpoint = format!("--endpoints=127.0.0.1:{}", kv_process::ports::reserve(1).unwrap());
+    let endpoint = format!(
+        "--endpoints=127.0.0.1:{}",
+        kv_process::ports::reserve(1).unwrap()
+    );
 
     let output = output(Command::new(link).args(["put", "key", &endpoint]), "").await;
     let said = String::from_utf8(output.stderr).unwrap();

@@ -3,8 +3,8 @@
 use kv_client::{Client, Config, Credentials, Error, LeaseLoss, WatchItem, prefix_end};
 use kv_proto::authpb::Permission;
 use kv_proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGrantRoleRequest,
-    CompactionRequest, PutRequest, RangeRequest, WatchCreateRequest,
+    AuthRoleAddRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
+    AuthUserGrantRoleRequest, CompactionRequest, PutRequest, RangeRequest, WatchCreateRequest,
 };
 use kv_proto::mvccpb::event::EventType;
 use quorate_oracle::Etcd;
@@ -32,7 +32,9 @@ fn put(key: &'static str, value: &'static str) -> PutRequest {
 
 #[tokio::test]
 async fn watches() {
-    let Some(etcd) = Etcd::start().await else { return };
+    let Some(etcd) = Etcd::start().await else {
+        return;
+    };
     let client = client(&etcd);
     let prefix = WatchCreateRequest {
         key: "a/".into(),
@@ -74,12 +76,17 @@ async fn watches() {
     };
     let mut watch = client.watch(past).await.unwrap();
     let error = watch.next().await.unwrap().unwrap_err();
-    assert!(matches!(error, Error::Compacted { revision: 3 }), "{error:?}");
+    assert!(
+        matches!(error, Error::Compacted { revision: 3 }),
+        "{error:?}"
+    );
 }
 
 #[tokio::test]
 async fn leases_locks_and_elections() {
-    let Some(etcd) = Etcd::start().await else { return };
+    let Some(etcd) = Etcd::start().await else {
+        return;
+    };
     let client = client(&etcd);
     let mut first = client.lease(3).await.unwrap();
     let second = client.lease(60).await.unwrap();
@@ -113,7 +120,10 @@ async fn leases_locks_and_elections() {
     client.lease_revoke(id).await.unwrap();
     assert_eq!(first.lost().await, LeaseLoss::Ended);
     let error = client.lock(&first, b"l").await.unwrap_err();
-    assert!(matches!(error, Error::LeaseLost(LeaseLoss::Ended)), "{error:?}");
+    assert!(
+        matches!(error, Error::LeaseLost(LeaseLoss::Ended)),
+        "{error:?}"
+    );
     assert!(client.keep_alive(id).await.is_err());
     assert_eq!(client.lease_time_to_live(id, true).await.unwrap().ttl, -1);
     second.revoke().await.unwrap();
@@ -122,7 +132,9 @@ async fn leases_locks_and_elections() {
 
 #[tokio::test]
 async fn a_token_is_fetched_and_fetched_again() {
-    let Some(etcd) = Etcd::start().await else { return };
+    let Some(etcd) = Etcd::start().await else {
+        return;
+    };
     let open = client(&etcd);
     for (name, password) in [("root", "r"), ("reader", "s")] {
         let request = AuthUserAddRequest {
@@ -145,7 +157,9 @@ async fn a_token_is_fetched_and_fetched_again() {
         key: "k".into(),
         ..Default::default()
     };
-    open.role_grant_permission("reader", permission).await.unwrap();
+    open.role_grant_permission("reader", permission)
+        .await
+        .unwrap();
     let with = |name: &str, password: &str| {
         let credentials = Credentials {
             name: name.to_owned(),
@@ -172,11 +186,17 @@ async fn a_token_is_fetched_and_fetched_again() {
     assert_eq!(reader.range(get("k")).await.unwrap().count, 1);
     assert_eq!(
         refused(reader.range(get("l")).await),
-        (Code::PermissionDenied, "etcdserver: permission denied".to_owned())
+        (
+            Code::PermissionDenied,
+            "etcdserver: permission denied".to_owned()
+        )
     );
     assert_eq!(
         refused(open.range(get("k")).await),
-        (Code::InvalidArgument, "etcdserver: user name is empty".to_owned())
+        (
+            Code::InvalidArgument,
+            "etcdserver: user name is empty".to_owned()
+        )
     );
     let wrong = "etcdserver: authentication failed, invalid user ID or password";
     assert_eq!(refused(with("root", "x").range(get("k")).await).1, wrong);
@@ -211,7 +231,10 @@ async fn a_token_is_fetched_and_fetched_again() {
     };
     let mut watch = reader.watch(watch).await.unwrap();
     root.put(put("k", "x")).await.unwrap();
-    assert!(matches!(watch.next().await, Some(Ok(WatchItem::Events { .. }))));
+    assert!(matches!(
+        watch.next().await,
+        Some(Ok(WatchItem::Events { .. }))
+    ));
     root.auth_disable().await.unwrap();
     assert_eq!(open.range(get("k")).await.unwrap().count, 1);
 }

@@ -31,7 +31,10 @@ impl Write {
     async fn run(self, client: &Client) -> Result<(), Error> {
         match self {
             Write::Put => client.put(PutRequest::default()).await.map(drop),
-            Write::Delete => client.delete_range(DeleteRangeRequest::default()).await.map(drop),
+            Write::Delete => client
+                .delete_range(DeleteRangeRequest::default())
+                .await
+                .map(drop),
             Write::Txn => {
                 let put = RequestOp {
                     request: Some(Request::RequestPut(PutRequest::default())),
@@ -117,11 +120,16 @@ async fn a_write_is_retried_where_the_answer_excludes_its_execution() {
         NO_LEADER,
         Step::Fail(Code::FailedPrecondition, "etcdserver: not leader"),
         Step::Fail(Code::ResourceExhausted, "etcdserver: too many requests"),
-        Step::Fail(Code::Unavailable, "etcdserver: rpc not supported for learner"),
+        Step::Fail(
+            Code::Unavailable,
+            "etcdserver: rpc not supported for learner",
+        ),
     ] {
         let first = Scripted::start([answer]).await;
         let second = Scripted::start([]).await;
-        put(&client([first.endpoint(), second.endpoint()])).await.unwrap();
+        put(&client([first.endpoint(), second.endpoint()]))
+            .await
+            .unwrap();
         assert_eq!((first.calls(), second.calls()), (1, 1), "{answer:?}");
     }
 }
@@ -170,7 +178,10 @@ async fn a_read_that_has_no_time_for_another_refusal_reports_the_first() {
 async fn an_earlier_refusal_does_not_hide_an_unknown_outcome() {
     let only = Scripted::start([NO_LEADER, Step::Hang]).await;
     let result = put(&client_in_memory([&only])).await;
-    assert!(matches!(result, Err(Error::OutcomeUnknown { .. })), "{result:?}");
+    assert!(
+        matches!(result, Err(Error::OutcomeUnknown { .. })),
+        "{result:?}"
+    );
     assert_eq!(only.calls(), 2);
 }
 
@@ -190,7 +201,10 @@ async fn where_nothing_listens_the_error_comes_after_the_dial_timeout() {
         let Err(Error::NoQuorum { message }) = result else {
             panic!("{result:?}")
         };
-        assert!(message.contains(&first) && message.contains(&second), "{message}");
+        assert!(
+            message.contains(&first) && message.contains(&second),
+            "{message}"
+        );
         assert!(started.elapsed() >= DIAL);
     }
 }
@@ -268,8 +282,8 @@ async fn an_unanswered_read_times_out() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_read_is_not_cut_short_by_a_second_attempt() {
-    // The first server never responds, and the second has no leader at first. The read must keep trying
-    // instead of failing early.
+    // The first server never responds, and the second has no leader at first. The read must keep
+    // trying instead of failing early.
     let first = Scripted::start([Step::Hang]).await;
     let second = Scripted::start([NO_LEADER, NO_LEADER]).await;
     get(&client_in_memory([&first, &second])).await.unwrap();

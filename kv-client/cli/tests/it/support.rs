@@ -13,8 +13,8 @@ use kv_client::internals::connect_with;
 use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::kv_server::{Kv, KvServer};
 use kv_proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
 };
 use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -149,7 +149,12 @@ impl Relay {
 impl Service {
     async fn step<T: Default>(&self) -> Result<Response<T>, Status> {
         self.calls.fetch_add(1, Ordering::SeqCst);
-        let step = self.script.lock().unwrap().pop_front().unwrap_or(Step::Answer);
+        let step = self
+            .script
+            .lock()
+            .unwrap()
+            .pop_front()
+            .unwrap_or(Step::Answer);
         match step {
             Step::Answer => Ok(Response::new(T::default())),
             Step::Fail(code, message) => Err(Status::new(code, message)),
@@ -191,7 +196,10 @@ impl Kv for Service {
     async fn txn(&self, _: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         self.step().await
     }
-    async fn compact(&self, _: Request<CompactionRequest>) -> Result<Response<CompactionResponse>, Status> {
+    async fn compact(
+        &self,
+        _: Request<CompactionRequest>,
+    ) -> Result<Response<CompactionResponse>, Status> {
         self.step().await
     }
 }
@@ -202,7 +210,11 @@ pub(crate) async fn web_server(status: u16) -> String {
 }
 
 /// The address of a server that responds to every request with this document.
-pub(crate) async fn http_server(status: u16, content_type: &'static str, document: &'static str) -> String {
+pub(crate) async fn http_server(
+    status: u16,
+    content_type: &'static str,
+    document: &'static str,
+) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let answer = move |_| async move {
@@ -223,7 +235,8 @@ pub(crate) async fn http_server(status: u16, content_type: &'static str, documen
     address
 }
 
-/// An address that refuses connections while the socket exists, because it is bound but not listening.
+/// An address that refuses connections while the socket exists, because it is bound but not
+/// listening.
 pub(crate) fn refusing() -> (TcpSocket, String) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -247,8 +260,8 @@ pub(crate) fn client<const N: usize>(endpoints: [String; N]) -> Client {
     Client::new(config).unwrap()
 }
 
-/// A client for tests of timeouts, which run on a paused clock. That clock would not wait for data in a socket, so the
-/// connections are in memory, and [`Step::Cut`] does not affect them.
+/// A client for tests of timeouts, which run on a paused clock. That clock would not wait for data
+/// in a socket, so the connections are in memory, and [`Step::Cut`] does not affect them.
 pub(crate) fn client_in_memory<const N: usize>(servers: [&Scripted; N]) -> Client {
     let hosts: [String; N] = std::array::from_fn(|at| format!("server-{at}.test"));
     let client = client(hosts.each_ref().map(|host| format!("{host}:2379")));

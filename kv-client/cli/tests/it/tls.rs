@@ -1,5 +1,5 @@
-//! TLS: which servers and clients are accepted, and the errors if they are not. A write that is rejected
-//! because of a certificate was certainly not executed.
+//! TLS: which servers and clients are accepted, and the errors if they are not. A write that is
+//! rejected because of a certificate was certainly not executed.
 
 use std::path::Path;
 use std::process::Output;
@@ -159,7 +159,10 @@ async fn certificate_verification_can_be_skipped() {
     })
     .await;
     let tls = world.trusting(Some(world.ca.issue("alice", Wanted::default())));
-    let error = world.put(world.address.clone(), tls.clone()).await.unwrap_err();
+    let error = world
+        .put(world.address.clone(), tls.clone())
+        .await
+        .unwrap_err();
     assert!(error.to_string().contains("for another host"), "{error}");
     let insecure = Tls {
         ca: None,

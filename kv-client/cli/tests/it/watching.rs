@@ -1,7 +1,7 @@
 //! Watches against servers that end streams and cut connections.
 //!
-//! The guarantee under test: wherever the connection breaks, each event is returned exactly once, in order
-//! and by whole revisions.
+//! The guarantee under test: wherever the connection breaks, each event is returned exactly once,
+//! in order and by whole revisions.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -42,7 +42,8 @@ struct Life {
     revisions: usize,
     /// Events per fragment.
     events: usize,
-    /// The number of responses before the end, and how it ends; `None`: sends all responses and keeps the stream open.
+    /// The number of responses before the end, and how it ends; `None`: sends all responses and
+    /// keeps the stream open.
     end: Option<(usize, End)>,
 }
 
@@ -52,8 +53,8 @@ const WHOLE: Life = Life {
     end: None,
 };
 
-/// A node with a history and a script for its streams. After the end of the script, it sends everything and
-/// keeps the stream open.
+/// A node with a history and a script for its streams. After the end of the script, it sends
+/// everything and keeps the stream open.
 struct Node {
     endpoint: String,
     /// The start revision of each watch request.
@@ -75,7 +76,11 @@ impl Node {
         Node::start_with(history, script, None).await
     }
 
-    async fn start_with(history: &Arc<Vec<Event>>, script: Vec<Life>, fixed: Option<WatchResponse>) -> Node {
+    async fn start_with(
+        history: &Arc<Vec<Event>>,
+        script: Vec<Life>,
+        fixed: Option<WatchResponse>,
+    ) -> Node {
         let service = Service {
             history: history.clone(),
             script: Arc::new(Mutex::new(script.into())),
@@ -199,7 +204,9 @@ impl Watch for Service {
                         .await;
                 }
                 Some((_, End::NoLeader)) => {
-                    let _ = send.send(Err(Status::unavailable("etcdserver: no leader"))).await;
+                    let _ = send
+                        .send(Err(Status::unavailable("etcdserver: no leader")))
+                        .await;
                 }
                 Some((_, End::Cut)) => {
                     relay.cut();
@@ -332,7 +339,10 @@ async fn progress_moves_the_resume_revision() {
         items.push(watch.next().await.unwrap().unwrap());
     }
     assert_eq!(items[0], WatchItem::Progress { revision: 40 });
-    assert!(matches!(items[1], WatchItem::Interrupted { .. }), "{items:?}");
+    assert!(
+        matches!(items[1], WatchItem::Interrupted { .. }),
+        "{items:?}"
+    );
     assert!(
         matches!(items[2], WatchItem::Resumed { revision: 41, .. }),
         "{items:?}"
@@ -350,12 +360,16 @@ async fn what_ends_a_watch() {
     let node = Node::start_with(&history(&[]), vec![], Some(compacted)).await;
     let mut watch = client(&[node]).watch(from(2)).await.unwrap();
     let error = watch.next().await.unwrap().unwrap_err();
-    assert!(matches!(error, Error::Compacted { revision: 9 }), "{error:?}");
+    assert!(
+        matches!(error, Error::Compacted { revision: 9 }),
+        "{error:?}"
+    );
     assert!(watch.next().await.is_none());
 
     let denied = WatchResponse {
         canceled: true,
-        cancel_reason: "rpc error: code = PermissionDenied desc = etcdserver: permission denied".to_owned(),
+        cancel_reason: "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
+            .to_owned(),
         ..Default::default()
     };
     let node = Node::start_with(&history(&[]), vec![], Some(denied)).await;

@@ -1,5 +1,6 @@
-//! `GET /v1/cluster/autopilot`: the leader's view of the members, and the changes that it plans, as JSON. Available
-//! to every user, like the list of members. See [`Report`](crate::cluster::membership::report::Report) for the fields.
+//! `GET /v1/cluster/autopilot`: the leader's view of the members, and the changes that it plans, as
+//! JSON. Available to every user, like the list of members. See
+//! [`Report`](crate::cluster::membership::report::Report) for the fields.
 
 use axum::{
     Json, Router,
@@ -37,9 +38,14 @@ async fn report(api: &Api) -> Response {
     let report = api.node().membership().ask_for_report(deadline).await;
     match report {
         Ok(report) => Json(report.with_stalls()).into_response(),
-        Err(NoReport::NoLeader) => Problem::from(ApiError::from(ChangeError::NoLeader)).into_response(),
-        Err(error @ NoReport::Unavailable(_)) => {
-            Problem::new(StatusCode::BAD_GATEWAY, "leader_does_not_tell", error.to_string()).into_response()
+        Err(NoReport::NoLeader) => {
+            Problem::from(ApiError::from(ChangeError::NoLeader)).into_response()
         }
+        Err(error @ NoReport::Unavailable(_)) => Problem::new(
+            StatusCode::BAD_GATEWAY,
+            "leader_does_not_tell",
+            error.to_string(),
+        )
+        .into_response(),
     }
 }

@@ -1,4 +1,5 @@
-//! The state of the whole cluster, for people and scripts. Available to every user, like the list of members.
+//! The state of the whole cluster, for people and scripts. Available to every user, like the list
+//! of members.
 //!
 //! | request | response |
 //! | --- | --- |
@@ -93,7 +94,8 @@ async fn shown(session: &Session) -> fn(ReportJson) -> Bytes {
         return |report| report.public;
     }
 
-    // A member that has just joined gets reports of the others before it knows that authentication is enabled.
+    // A member that has just joined gets reports of the others before it knows that authentication
+    // is enabled.
     if session.node().is_current() && session.check(Asked::Admin).await.is_ok() {
         |report| report.whole
     } else {
@@ -106,12 +108,15 @@ async fn lead(
     id: Result<Path<String>, PathRejection>,
     request: Request<Body>,
 ) -> Response {
-    let session = cluster.api.session_of(request.headers(), request.extensions());
+    let session = cluster
+        .api
+        .session_of(request.headers(), request.extensions());
     if let Err(refused) = session.allow_admin(MOVE_LEADER).await {
         return Problem::from(refused).into_response();
     }
     let Some(member) = id.ok().and_then(|id| kv_process::numbers::id(&id)) else {
-        return Problem::bad_request("bad_id", "expected a member ID in hexadecimal").into_response();
+        return Problem::bad_request("bad_id", "expected a member ID in hexadecimal")
+            .into_response();
     };
     session.account().log(MOVE_LEADER, None, |line| {
         line.outcome = "allowed";
@@ -134,16 +139,20 @@ async fn set_priority(
     path: Result<Path<(String, String)>, PathRejection>,
     request: Request<Body>,
 ) -> Response {
-    let session = cluster.api.session_of(request.headers(), request.extensions());
+    let session = cluster
+        .api
+        .session_of(request.headers(), request.extensions());
     if let Err(refused) = session.allow_admin(SET_PRIORITY).await {
         return Problem::from(refused).into_response();
     }
     let (id, priority) = path.map(|Path(path)| path).unwrap_or_default();
     let Some(member) = kv_process::numbers::id(&id) else {
-        return Problem::bad_request("bad_id", "expected a member ID in hexadecimal").into_response();
+        return Problem::bad_request("bad_id", "expected a member ID in hexadecimal")
+            .into_response();
     };
     let Ok(priority) = priority.trim().parse() else {
-        return Problem::bad_request("bad_priority", "expected a priority from 0 to 255").into_response();
+        return Problem::bad_request("bad_priority", "expected a priority from 0 to 255")
+            .into_response();
     };
     session.account().log(SET_PRIORITY, None, |line| {
         line.outcome = "allowed";
@@ -174,7 +183,13 @@ async fn set_priority(
 }
 
 async fn report(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
-    let session = match allowed(cluster.api.session_of(request.headers(), request.extensions())).await {
+    let session = match allowed(
+        cluster
+            .api
+            .session_of(request.headers(), request.extensions()),
+    )
+    .await
+    {
         Ok(session) => session,
         Err(refused) => return refused,
     };
@@ -182,14 +197,26 @@ async fn report(State(cluster): State<Cluster>, request: Request<Body>) -> Respo
 }
 
 async fn evidence(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
-    match allowed(cluster.api.session_of(request.headers(), request.extensions())).await {
+    match allowed(
+        cluster
+            .api
+            .session_of(request.headers(), request.extensions()),
+    )
+    .await
+    {
         Ok(_) => latest(&cluster.overview, |report| report.evidence).await,
         Err(refused) => refused,
     }
 }
 
 async fn load(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
-    match allowed(cluster.api.session_of(request.headers(), request.extensions())).await {
+    match allowed(
+        cluster
+            .api
+            .session_of(request.headers(), request.extensions()),
+    )
+    .await
+    {
         Ok(_) => Json(cluster.overview.load().await).into_response(),
         Err(refused) => refused,
     }
@@ -217,7 +244,9 @@ fn no_report() -> Response {
 }
 
 async fn usage(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
-    let session = cluster.api.session_of(request.headers(), request.extensions());
+    let session = cluster
+        .api
+        .session_of(request.headers(), request.extensions());
     if let Err(refused) = session.allow_admin("usage").await {
         return Problem::from(refused).into_response();
     }
@@ -241,7 +270,13 @@ async fn usage(State(cluster): State<Cluster>, request: Request<Body>) -> Respon
 }
 
 async fn events(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
-    let session = match allowed(cluster.api.session_of(request.headers(), request.extensions())).await {
+    let session = match allowed(
+        cluster
+            .api
+            .session_of(request.headers(), request.extensions()),
+    )
+    .await
+    {
         Ok(session) => session,
         Err(refused) => return refused,
     };
@@ -267,14 +302,22 @@ async fn events(State(cluster): State<Cluster>, request: Request<Body>) -> Respo
 }
 
 async fn revisions(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
-    match allowed(cluster.api.session_of(request.headers(), request.extensions())).await {
+    match allowed(
+        cluster
+            .api
+            .session_of(request.headers(), request.extensions()),
+    )
+    .await
+    {
         Ok(_) => Json(cluster.api.node().instruments().ages().at(Instant::now())).into_response(),
         Err(refused) => refused,
     }
 }
 
 async fn trace(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
-    let session = cluster.api.session_of(request.headers(), request.extensions());
+    let session = cluster
+        .api
+        .session_of(request.headers(), request.extensions());
     if let Err(refused) = session.allow(Asked::User).await {
         return Problem::from(refused).into_response();
     }
@@ -297,8 +340,8 @@ async fn trace(State(cluster): State<Cluster>, request: Request<Body>) -> Respon
 impl Cluster {
     /// Writes a key that does not exist yet, and deletes it again.
     async fn write(&self, session: &Session, key: &str) -> Result<Write, ApiError> {
-        // Wait for the first report, after which all members record timings. They stop a few seconds after
-        // the last report.
+        // Wait for the first report, after which all members record timings. They stop a few
+        // seconds after the last report.
         let mut reports = self.overview.watch();
         let first = reports.wait_for(Option::is_some);
         let _ = tokio::time::timeout(REPORT_WITHIN, first).await;

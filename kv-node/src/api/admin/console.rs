@@ -1,9 +1,11 @@
-//! `/console/`: a web page that shows the cluster. It is made of static files and uses only the public API.
+//! `/console/`: a web page that shows the cluster. It is made of static files and uses only the
+//! public API.
 //!
 //! The page also works while the node is starting, and then says so.
 //!
-//! The console has no framework and no build step: browsers load its modules as they are, so it adds nothing to the build, and the
-//! source is what runs. It asks one node, which asks the others, because browsers do not let a page read from other origins.
+//! The console has no framework and no build step: browsers load its modules as they are, so it
+//! adds nothing to the build, and the source is what runs. It asks one node, which asks the others,
+//! because browsers do not let a page read from other origins.
 
 use std::borrow::Cow;
 
@@ -71,7 +73,10 @@ pub(in crate::api) fn router(is_demo: bool) -> Router {
     Router::new()
         // HAProxy's plain HTTP check, and others that only ask whether there is a server.
         .route("/", get(root).options(|| async { StatusCode::OK }))
-        .route("/console", get(|| async { Redirect::temporary("/console/") }))
+        .route(
+            "/console",
+            get(|| async { Redirect::temporary("/console/") }),
+        )
         .route("/console/", get(index))
         .route("/console/{name}", get(named))
         .with_state(is_demo)
@@ -81,7 +86,11 @@ async fn index(State(is_demo): State<bool>, headers: HeaderMap) -> Response {
     file("index.html", &headers, is_demo)
 }
 
-async fn named(State(is_demo): State<bool>, Path(name): Path<String>, headers: HeaderMap) -> Response {
+async fn named(
+    State(is_demo): State<bool>,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+) -> Response {
     file(&name, &headers, is_demo)
 }
 
@@ -115,7 +124,10 @@ fn file(name: &str, asked: &HeaderMap, is_demo: bool) -> Response {
             header::X_CONTENT_TYPE_OPTIONS,
             HeaderValue::from_static("nosniff"),
         ),
-        (header::REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
+        (
+            header::REFERRER_POLICY,
+            HeaderValue::from_static("no-referrer"),
+        ),
         (
             HeaderName::from_static("cross-origin-opener-policy"),
             HeaderValue::from_static("same-origin"),

@@ -1,5 +1,5 @@
-//! gRPC's standard health service, which Kubernetes and gRPC clients ask. As in etcd, a node is also healthy without a
-//! quorum: a probe must not restart the remaining members.
+//! gRPC's standard health service, which Kubernetes and gRPC clients ask. As in etcd, a node is
+//! also healthy without a quorum: a probe must not restart the remaining members.
 
 use std::time::Duration;
 
@@ -39,7 +39,9 @@ async fn state(api: &Api, service: &str) -> ServingStatus {
 }
 
 fn response(state: ServingStatus) -> HealthCheckResponse {
-    HealthCheckResponse { status: state.into() }
+    HealthCheckResponse {
+        status: state.into(),
+    }
 }
 
 #[tonic::async_trait]

@@ -8,8 +8,9 @@
 //! | `/version` | etcd's `etcdserver`, `etcdcluster` and `storage`, and `quorate` |
 //! | `/metrics` | metrics in Prometheus text format |
 //!
-//! `/livez` and `/readyz` list their checks, as `[+]name ok` or `[-]name failed: why`, if one has failed or with
-//! `?verbose`. As in etcd 3.6, `?exclude=NAME` leaves one out, and `/readyz/NAME` is only that one.
+//! `/livez` and `/readyz` list their checks, as `[+]name ok` or `[-]name failed: why`, if one has
+//! failed or with `?verbose`. As in etcd 3.6, `?exclude=NAME` leaves one out, and `/readyz/NAME` is
+//! only that one.
 
 use std::{fmt::Write, time::Duration};
 
@@ -59,7 +60,8 @@ const PATHS: [&str; 19] = [
 /// The name of etcd's check that a member is a voter.
 const NON_LEARNER: &str = "non_learner";
 
-/// The header of `/readyz` by which balancers tell a cluster from its copies. They rely on the ID being read after the linearizable read.
+/// The header of `/readyz` by which balancers tell a cluster from its copies. They rely on the ID
+/// being read after the linearizable read.
 const TERM_ID: &str = "quorate-term-id";
 
 /// The operational endpoints.
@@ -76,7 +78,8 @@ pub(in crate::api) fn router() -> Router<Api> {
 
 /// Rejects methods other than GET and HEAD with a 405.
 fn reading(route: MethodRouter<Api>) -> MethodRouter<Api> {
-    route.fallback(|method: Method| async move { Problem::method_not_allowed(&method, "GET, HEAD") })
+    route
+        .fallback(|method: Method| async move { Problem::method_not_allowed(&method, "GET, HEAD") })
 }
 
 /// Whether a request comes from a node that takes this port for the peer port.
@@ -84,7 +87,8 @@ pub(in crate::api) fn is_for_peers(uri: &Uri) -> bool {
     uri.path().starts_with("/quorate.peer.")
 }
 
-/// The response to unknown paths: UNIMPLEMENTED for gRPC clients, a 404 that lists the existing paths for others.
+/// The response to unknown paths: UNIMPLEMENTED for gRPC clients, a 404 that lists the existing
+/// paths for others.
 pub(in crate::api) async fn not_found(request: http::Request<axum::body::Body>) -> Response {
     let is_grpc = request
         .headers()
@@ -152,8 +156,9 @@ async fn health(State(api): State<Api>, uri: Uri) -> Response {
         .into_response()
 }
 
-/// Returns the reason if the node is unhealthy. As in etcd, a leader must be known, there must be no alarms except
-/// the excluded ones, and a read must succeed. With `serializable`, a local read is enough and no leader is needed.
+/// Returns the reason if the node is unhealthy. As in etcd, a leader must be known, there must be
+/// no alarms except the excluded ones, and a read must succeed. With `serializable`, a local read
+/// is enough and no leader is needed.
 async fn unhealthy(api: &Api, serializable: bool, excluded: &[String]) -> Option<String> {
     if !serializable && api.node().status().leader.is_none() {
         return Some("RAFT NO LEADER".into());
@@ -169,8 +174,8 @@ async fn unhealthy(api: &Api, serializable: bool, excluded: &[String]) -> Option
         }
     }
     let read = async {
-        // A serializable probe must pass on a node that was restarted without a quorum, or Kubernetes would restart it
-        // again and again.
+        // A serializable probe must pass on a node that was restarted without a quorum, or
+        // Kubernetes would restart it again and again.
         if !serializable {
             let deadline = api.deadline();
             api.wait_until_readable(Consistency::Linearizable).await?;
@@ -232,7 +237,8 @@ async fn ready(api: &Api) -> Vec<Check> {
             .then(|| "its data differs from that of the other members".to_owned()),
     });
     checks.push(serializable_read(api).await);
-    // Without a leader, fail immediately. Otherwise a probe with a short timeout would not learn the reason.
+    // Without a leader, fail immediately. Otherwise a probe with a short timeout would not learn
+    // the reason.
     let timeout = node
         .leader()
         .map_or(Duration::ZERO, |_| node.inner.read_index.probe_timeout());
@@ -245,7 +251,8 @@ async fn ready(api: &Api) -> Vec<Check> {
         }
         Ok(()) if node.serves_by(deadline).await => None,
         Ok(()) => Some(
-            "it is catching up, has no vote yet, or the list of members lacks its client URLs".to_owned(),
+            "it is catching up, has no vote yet, or the list of members lacks its client URLs"
+                .to_owned(),
         ),
     };
     checks.push(Check {
@@ -273,7 +280,11 @@ fn answer(mut checks: Vec<Check>, name: Option<Path<String>>, uri: &Uri) -> Resp
         }
     }
     if checks.is_empty() {
-        return (StatusCode::NOT_FOUND, "there is no such check: see ?verbose\n").into_response();
+        return (
+            StatusCode::NOT_FOUND,
+            "there is no such check: see ?verbose\n",
+        )
+            .into_response();
     }
     report(checks, flag(uri, "verbose"))
 }

@@ -1,5 +1,5 @@
-//! Standbys: clusters that copy another one until they are promoted. `quorate migrate`, `quorate standby` and the standbys
-//! themselves use these calls, which require the role root.
+//! Standbys: clusters that copy another one until they are promoted. `quorate migrate`,
+//! `quorate standby` and the standbys themselves use these calls, which require the role root.
 //!
 //! | request | response |
 //! | --- | --- |
@@ -36,7 +36,8 @@ use crate::{
     node::{Node, features::NOT_UPGRADED, replication::source_log::SourceHistory},
 };
 
-/// How long a request for changes waits for a new revision, and how often it polls. Changes of leases and users go with the next answer.
+/// How long a request for changes waits for a new revision, and how often it polls. Changes of
+/// leases and users go with the next answer.
 const CHANGES_WAIT: Duration = Duration::from_millis(250);
 const CHANGES_PAUSE: Duration = Duration::from_millis(25);
 
@@ -58,11 +59,17 @@ async fn changes(
         session.barrier().await?;
         session.allow_as("changes", Asked::Admin).await?;
         let Query(from) = from.map_err(|_| {
-            Problem::bad_request("bad_query", "the query needs the numbers revision and index")
+            Problem::bad_request(
+                "bad_query",
+                "the query needs the numbers revision and index",
+            )
         })?;
         let node = session.node();
         let deadline = Instant::now() + CHANGES_WAIT;
-        while node.store().revision() == from.revision && from.index > 0 && Instant::now() < deadline {
+        while node.store().revision() == from.revision
+            && from.index > 0
+            && Instant::now() < deadline
+        {
             tokio::time::sleep(CHANGES_PAUSE).await;
         }
         let no_changes = |why: String| Problem::new(StatusCode::CONFLICT, "no_changes", why);
@@ -70,8 +77,12 @@ async fn changes(
             .await
             .map_err(|error| no_changes(error.to_string()))?;
         let changes = node.changes(from).await.map_err(no_changes)?;
-        session.account().read("changes", KeyRange::From(&[0]), None);
-        let encoded = session.scan(|| changes.map(|changes| changes.to_bytes())).await;
+        session
+            .account()
+            .read("changes", KeyRange::From(&[0]), None);
+        let encoded = session
+            .scan(|| changes.map(|changes| changes.to_bytes()))
+            .await;
         Ok::<_, Problem>(with_history(node, from.index, encoded.unwrap_or_default()))
     };
     read.await.into_response()
@@ -79,7 +90,8 @@ async fn changes(
 
 /// The history is read last, so that it is at least as new as the answer.
 fn with_history(node: &Node, from_index: u64, answer: impl IntoResponse) -> Response {
-    let json = SourceHistory::of(node, from_index).map(|history| serde_json::json!(history).to_string());
+    let json =
+        SourceHistory::of(node, from_index).map(|history| serde_json::json!(history).to_string());
     (json.map(|json| [(HISTORY_HEADER, json)]), answer).into_response()
 }
 
@@ -122,7 +134,8 @@ async fn change(State(api): State<Api>, request: Request<Body>) -> Response {
         Err(error) => return Problem::from(error).into_response(),
     };
     let Some(change) = StandbyChange::from_bytes(&body) else {
-        let why = "the body cannot be decoded: use `quorate migrate` of the same release as the node";
+        let why =
+            "the body cannot be decoded: use `quorate migrate` of the same release as the node";
         return Problem::bad_request("not_understood", why).into_response();
     };
     if change.redirection().is_some() && !session.node().may_use(Feature::Standby) {
@@ -138,7 +151,8 @@ async fn change(State(api): State<Api>, request: Request<Body>) -> Response {
     }
 }
 
-/// A fence can arrive after the cluster has been promoted again, or be meant for another cluster that had these URLs.
+/// A fence can arrive after the cluster has been promoted again, or be meant for another cluster
+/// that had these URLs.
 async fn propose(
     session: &Session,
     change: StandbyChange,

@@ -3,7 +3,8 @@
 use axum::{Json, response::IntoResponse};
 use serde_json::json;
 
-/// A release of etcd. Clients derive features from it: Kubernetes requests watch progress from 3.5.13 on, and kubeadm demands 3.5.24.
+/// A release of etcd. Clients derive features from it: Kubernetes requests watch progress from
+/// 3.5.13 on, and kubeadm demands 3.5.24.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum EtcdVersion {
     /// Report 3.5.33
@@ -16,7 +17,8 @@ pub enum EtcdVersion {
 }
 
 impl EtcdVersion {
-    /// The reported server version, whose parts must be plain numbers. Raise it only after matching what etcd's change log lists for clients.
+    /// The reported server version, whose parts must be plain numbers. Raise it only after matching
+    /// what etcd's change log lists for clients.
     pub(crate) fn server(self) -> &'static str {
         match self {
             EtcdVersion::Earlier => "3.5.33",
@@ -25,7 +27,10 @@ impl EtcdVersion {
     }
 
     pub(in crate::api) fn minor(self) -> &'static str {
-        let (minor, _patch) = self.server().rsplit_once('.').expect("a version has three parts");
+        let (minor, _patch) = self
+            .server()
+            .rsplit_once('.')
+            .expect("a version has three parts");
         minor
     }
 

@@ -79,7 +79,11 @@ struct Gate(Weak<Startup>);
 impl GatePolicy for Gate {
     fn action(&self, uri: &Uri, headers: &HeaderMap) -> GateAction {
         let startup = self.0.upgrade();
-        gate_action(uri.path(), headers, startup.as_deref().and_then(Startup::node))
+        gate_action(
+            uri.path(),
+            headers,
+            startup.as_deref().and_then(Startup::node),
+        )
     }
 
     fn is_served_elsewhere(&self) -> BoxFuture<'_, bool> {
@@ -103,7 +107,11 @@ fn gate_action(path: &str, headers: &HeaderMap, node: Option<&Node>) -> GateActi
         GateAction::Pass
     } else {
         // Leave time for the second attempt.
-        GateAction::SendAwayAfter(policy.timeout.map_or(START_WAIT, |left| START_WAIT.min(left / 4)))
+        GateAction::SendAwayAfter(
+            policy
+                .timeout
+                .map_or(START_WAIT, |left| START_WAIT.min(left / 4)),
+        )
     }
 }
 
@@ -215,15 +223,18 @@ impl Admission {
             true => START_WAIT,
             false => Duration::ZERO,
         };
-        let (node, port) = timeout(start_wait, self.startup.running.wait()).await.ok()?;
+        let (node, port) = timeout(start_wait, self.startup.running.wait())
+            .await
+            .ok()?;
 
         let wait = if can_go_elsewhere {
             OWN_CLIENT_WAIT
         } else {
             node.limits().request_timeout
         };
-        let is_admitted =
-            need.is_met_by(node) || node.serves_by(Instant::now() + wait).await || need.is_met_by(node);
+        let is_admitted = need.is_met_by(node)
+            || node.serves_by(Instant::now() + wait).await
+            || need.is_met_by(node);
         is_admitted.then_some(port)
     }
 
@@ -242,7 +253,8 @@ impl Admission {
             return starting::refusal(policy, path, Obstacle::Starting);
         };
 
-        if is_own_call && let Some(reason) = empty_cluster::failed_check(node).and_then(|check| check.failure)
+        if is_own_call
+            && let Some(reason) = empty_cluster::failed_check(node).and_then(|check| check.failure)
         {
             return starting::refusal_with_reason(starting::no_leader(path), &reason);
         }
@@ -278,7 +290,11 @@ mod tests {
 
         let hurried = [GRPC, AGENT, ("grpc-timeout", "2S")];
         for (method, headers, expected) in [
-            (Method::RangeStream, &[GRPC, GO][..], SendAwayAfter(START_WAIT)),
+            (
+                Method::RangeStream,
+                &[GRPC, GO][..],
+                SendAwayAfter(START_WAIT),
+            ),
             (Method::Put, &[GRPC, GO], Pass),
             (Method::Put, &[GRPC], Answer),
             (Method::Put, &[GRPC, AGENT], SendAwayAfter(START_WAIT)),
@@ -310,7 +326,11 @@ mod tests {
         ] {
             let began = Instant::now();
             admission.clone().answer(request(path, headers)).await;
-            assert_eq!(began.elapsed().as_millis(), expected_ms, "{path} {headers:?}");
+            assert_eq!(
+                began.elapsed().as_millis(),
+                expected_ms,
+                "{path} {headers:?}"
+            );
         }
     }
 
@@ -324,6 +344,9 @@ mod tests {
             sleep(START_WAIT).await;
             stop.cancel();
         });
-        assert_eq!((response.status().as_u16(), began.elapsed()), (503, START_WAIT));
+        assert_eq!(
+            (response.status().as_u16(), began.elapsed()),
+            (503, START_WAIT)
+        );
     }
 }

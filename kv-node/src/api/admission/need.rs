@@ -10,7 +10,8 @@ use crate::{api::request::session::is_for_diagnosis, node::Node};
 pub(super) enum Need {
     /// A running node: the request is about this node, so no other could answer it.
     Node,
-    /// The list of members. Without a leader, the stored one is better than none: it is needed to repair the cluster.
+    /// The list of members. Without a leader, the stored one is better than none: it is needed to
+    /// repair the cluster.
     Members,
     /// The stored users, for a login that only shows the state of the cluster.
     Users,

@@ -1,5 +1,5 @@
-//! Responses of the client port before the node serves clients: errors in each protocol's own form, which say that nothing
-//! was executed and that the request can be retried.
+//! Responses of the client port before the node serves clients: errors in each protocol's own form,
+//! which say that nothing was executed and that the request can be retried.
 
 use axum::{
     Router,
@@ -35,8 +35,10 @@ pub(super) enum Obstacle {
 /// The routes until Raft runs. `progress` describes what the node is waiting for.
 pub(super) fn router(progress: watch::Receiver<String>) -> Router {
     let waits_for = progress.clone();
-    // `quorate status` prints this message, which is its only information until the cluster has formed.
-    let status = move || std::future::ready(starting(format!("{STARTING}: {}", *waits_for.borrow())));
+    // `quorate status` prints this message, which is its only information until the cluster has
+    // formed.
+    let status =
+        move || std::future::ready(starting(format!("{STARTING}: {}", *waits_for.borrow())));
     let readyz = move || {
         let what = progress.borrow().clone();
         async move {
@@ -74,7 +76,8 @@ pub(super) fn refusal(policy: HoldPolicy, path: &str, obstacle: Obstacle) -> Res
     }
 }
 
-/// Refuses the login of `quorate status --user` with the progress that `/v1/cluster` shows to everybody.
+/// Refuses the login of `quorate status --user` with the progress that `/v1/cluster` shows to
+/// everybody.
 pub(super) fn login_refusal(progress: &str) -> Response {
     refusal_with_reason(
         ReadBarrierError::NoLeader.into(),
@@ -93,8 +96,9 @@ pub(super) fn refusal_with_reason(error: ApiError, reason: &str) -> Response {
     status.into_http()
 }
 
-/// The error of a node that knows no leader yet. At "no leader", etcd's client libraries end a watch for good, also if only the login before it
-/// fails, and tell their program that its leases are lost. But the other members may well have a leader.
+/// The error of a node that knows no leader yet. At "no leader", etcd's client libraries end a
+/// watch for good, also if only the login before it fails, and tell their program that its leases
+/// are lost. But the other members may well have a leader.
 pub(super) fn no_leader(path: &str) -> ApiError {
     match Method::of_path(path) {
         Some(Method::Authenticate) => ApiError::Login(ReadBarrierError::NoLeader),
@@ -124,7 +128,9 @@ mod tests {
 
     async fn asked(path: &str, content_type: &str) -> Response {
         let progress = watch::Sender::new("waiting for peers".to_owned());
-        let request = Request::builder().uri(path).header("content-type", content_type);
+        let request = Request::builder()
+            .uri(path)
+            .header("content-type", content_type);
         let request = request.body(Body::empty()).unwrap();
         let router = Admission::new(progress.subscribe(), Default::default()).router();
         router.oneshot(request).await.unwrap()
@@ -146,8 +152,7 @@ mod tests {
         );
         for path in ["/v3/kv/range", "/v3beta/kv/range"] {
             let gateway = body(asked(path, "application/json").await).await;
-            let expected =
-                json!({"error": "etcdserver: no leader", "message": "etcdserver: no leader", "code": 14});
+            let expected = json!({"error": "etcdserver: no leader", "message": "etcdserver: no leader", "code": 14});
             assert_eq!(gateway, expected);
         }
         let grpc = asked("/etcdserverpb.KV/Range", "application/grpc").await;

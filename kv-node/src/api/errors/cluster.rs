@@ -50,7 +50,9 @@ pub(super) fn change(error: &ChangeError) -> Row {
 fn refused(refusal: Refusal) -> Row {
     let conflict = |name, message| row(Code::FailedPrecondition, Http::CONFLICT, name, message);
     match refusal {
-        Refusal::PeerUrlsExist => conflict("peer_urls_exist", "etcdserver: Peer URLs already exists"),
+        Refusal::PeerUrlsExist => {
+            conflict("peer_urls_exist", "etcdserver: Peer URLs already exists")
+        }
         Refusal::BadUrls => row(
             Code::InvalidArgument,
             Http::BAD_REQUEST,
@@ -64,7 +66,10 @@ fn refused(refusal: Refusal) -> Row {
             "member_not_found",
             "etcdserver: member not found",
         ),
-        Refusal::NotLearner => conflict("not_learner", "etcdserver: can only promote a learner member"),
+        Refusal::NotLearner => conflict(
+            "not_learner",
+            "etcdserver: can only promote a learner member",
+        ),
         Refusal::LearnerNotReady => conflict(
             "learner_not_ready",
             "etcdserver: can only promote a learner member which is in sync with leader",
@@ -107,9 +112,10 @@ pub(super) fn upkeep(error: UpkeepError) -> Row {
             "downgrade_format",
             "etcdserver: wrong downgrade target version format",
         ),
-        UpkeepError::DowngradeTarget => {
-            invalid("downgrade_target", "etcdserver: invalid downgrade target version")
-        }
+        UpkeepError::DowngradeTarget => invalid(
+            "downgrade_target",
+            "etcdserver: invalid downgrade target version",
+        ),
         UpkeepError::NoDowngrade => failed("no_downgrade", "etcdserver: no inflight downgrade job"),
         UpkeepError::UnknownAction => row(
             Code::Unknown,

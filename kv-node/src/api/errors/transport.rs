@@ -43,7 +43,12 @@ pub(crate) const UNKNOWN_SERVICE: Row = row(
 );
 
 // These errors keep the message that tonic has given them.
-const UNIMPLEMENTED: Row = row(Code::Unimplemented, Http::NOT_IMPLEMENTED, "unimplemented", "");
+const UNIMPLEMENTED: Row = row(
+    Code::Unimplemented,
+    Http::NOT_IMPLEMENTED,
+    "unimplemented",
+    "",
+);
 const OTHER: Row = Row {
     code: Code::Internal,
     http: Http::INTERNAL_SERVER_ERROR,

@@ -55,7 +55,8 @@ impl AuthService {
         Ok(Some(self.0.header(revision)))
     }
 
-    /// Waits until this node is up to date, and checks the caller's permission. Returns the header of the response.
+    /// Waits until this node is up to date, and checks the caller's permission. Returns the header
+    /// of the response.
     async fn authorize(
         &self,
         session: &Session,
@@ -66,17 +67,30 @@ impl AuthService {
         Ok(Some(self.0.header(self.0.node().store().revision())))
     }
 
-    async fn hash(&self, session: &Session, password: String) -> Result<Option<PasswordHash>, ApiError> {
-        let hashed = self.0.node().authenticator().hash(session.source(), password);
+    async fn hash(
+        &self,
+        session: &Session,
+        password: String,
+    ) -> Result<Option<PasswordHash>, ApiError> {
+        let hashed = self
+            .0
+            .node()
+            .authenticator()
+            .hash(session.source(), password);
         Ok(hashed.await?)
     }
 
-    /// What a login can grant. Only a node that is up to date knows whether a password is still valid.
+    /// What a login can grant. Only a node that is up to date knows whether a password is still
+    /// valid.
     async fn scope(&self, session: &Session, is_for_diagnosis: bool) -> Result<Scope, ApiError> {
         if is_for_diagnosis {
             let is_current = self.0.node().leader_fault().is_none()
                 && matches!(timeout(DIAGNOSIS_WAIT, self.0.barrier()).await, Ok(Ok(())));
-            return Ok(if is_current { Scope::Full } else { Scope::Diagnosis });
+            return Ok(if is_current {
+                Scope::Full
+            } else {
+                Scope::Diagnosis
+            });
         }
 
         match session.with_leader(|| self.0.barrier()).await {
@@ -107,8 +121,10 @@ impl AuthService {
         let outdated = authenticator.outdated_hash(store, &name, &password);
         let login = authenticator.login(store, from, name.clone(), password.clone(), scope, salt);
         let token = login.await.map_err(ApiError::from).inspect_err(|refused| {
-            // Log the name only if the user exists, because people sometimes type their password as the name.
-            let user = Some(name.as_str()).filter(|name| store.auth(|auth| auth.user(name).is_some()));
+            // Log the name only if the user exists, because people sometimes type their password as
+            // the name.
+            let user =
+                Some(name.as_str()).filter(|name| store.auth(|auth| auth.user(name).is_some()));
             let node = self.0.node();
             Account { node, user, from }.log("login", Some(refused), |_| {});
         })?;
@@ -186,7 +202,9 @@ impl AuthService {
         session: &Session,
         request: pb::AuthUserGetRequest,
     ) -> Result<pb::AuthUserGetResponse, ApiError> {
-        let header = self.authorize(session, Asked::UserGet(&request.name)).await?;
+        let header = self
+            .authorize(session, Asked::UserGet(&request.name))
+            .await?;
         let roles = |auth: &kv_core::Auth| {
             let user = auth.user(&request.name)?;
             Some(user.roles.iter().cloned().collect())
@@ -231,7 +249,10 @@ impl AuthService {
         // etcd reports a success and sets no password. Programs written for it may rely on that.
         let store = self.0.node().store();
         if session.client() == Client::Quorate
-            && store.auth(|auth| auth.user(&request.name).is_some_and(|user| user.no_password))
+            && store.auth(|auth| {
+                auth.user(&request.name)
+                    .is_some_and(|user| user.no_password)
+            })
         {
             return Err(ApiError::NoPasswordUser);
         }
@@ -288,8 +309,14 @@ impl AuthService {
         session: &Session,
         request: pb::AuthRoleGetRequest,
     ) -> Result<pb::AuthRoleGetResponse, ApiError> {
-        let header = self.authorize(session, Asked::RoleGet(&request.role)).await?;
-        let permissions = self.0.node().store().auth(|auth| auth.permissions(&request.role));
+        let header = self
+            .authorize(session, Asked::RoleGet(&request.role))
+            .await?;
+        let permissions = self
+            .0
+            .node()
+            .store()
+            .auth(|auth| auth.permissions(&request.role));
         Ok(pb::AuthRoleGetResponse {
             header,
             perm: permissions?.into_iter().map(to_proto).collect(),
@@ -349,8 +376,9 @@ impl AuthService {
     }
 }
 
-/// Replaces the hash of a user who has just logged in with this password, unless it has changed meanwhile. Many clients can log in
-/// at once, so this waits for a later login while there are others, and only one of them does it.
+/// Replaces the hash of a user who has just logged in with this password, unless it has changed
+/// meanwhile. Many clients can log in at once, so this waits for a later login while there are
+/// others, and only one of them does it.
 async fn rehash(api: Api, from: Source, name: String, password: String, old: PasswordHash) {
     let authenticator = api.node().authenticator();
     let Ok(_only) = authenticator.rehashing.try_lock() else {
@@ -375,8 +403,8 @@ async fn rehash(api: Api, from: Source, name: String, password: String, old: Pas
     }
 }
 
-/// Converts a permission from a request. etcd accepts unknown kinds of permissions, which allow nothing; here they
-/// are rejected.
+/// Converts a permission from a request. etcd accepts unknown kinds of permissions, which allow
+/// nothing; here they are rejected.
 pub(in crate::api) fn granted(permission: authpb::Permission) -> Result<Permission, ApiError> {
     use authpb::permission::Type;
     let kind = match Type::try_from(permission.perm_type) {

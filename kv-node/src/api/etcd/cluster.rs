@@ -1,5 +1,5 @@
-//! etcd's Cluster service: lists and changes the members. The leader decides which changes are allowed, see
-//! [`crate::cluster::membership::rules`].
+//! etcd's Cluster service: lists and changes the members. The leader decides which changes are
+//! allowed, see [`crate::cluster::membership::rules`].
 
 use kv_proto::{
     Method,
@@ -57,7 +57,12 @@ impl ClusterService {
         })
     }
 
-    async fn change(&self, session: Session, method: Method, change: Change) -> Result<Changed, ApiError> {
+    async fn change(
+        &self,
+        session: Session,
+        method: Method,
+        change: Change,
+    ) -> Result<Changed, ApiError> {
         let detail = match &change {
             Change::Add { peer_urls, .. } => peer_urls.join(","),
             Change::Update { id, peer_urls } => format!("member {id:x} at {}", peer_urls.join(",")),
@@ -68,7 +73,11 @@ impl ClusterService {
         // Resolve the caller's name for the audit log. The guard has already authorized the call.
         let _ = session.caller().await;
         let changed = session
-            .with_leader(|| self.0.node().change_members(change.clone(), self.0.deadline()))
+            .with_leader(|| {
+                self.0
+                    .node()
+                    .change_members(change.clone(), self.0.deadline())
+            })
             .await;
         session
             .account()
@@ -102,7 +111,11 @@ impl ClusterService {
         request: pb::MemberRemoveRequest,
     ) -> Result<pb::MemberRemoveResponse, ApiError> {
         let Changed { members, .. } = self
-            .change(session, Method::MemberRemove, Change::Remove { id: request.id })
+            .change(
+                session,
+                Method::MemberRemove,
+                Change::Remove { id: request.id },
+            )
             .await?;
         Ok(pb::MemberRemoveResponse {
             header: self.header(),
@@ -132,7 +145,11 @@ impl ClusterService {
         request: pb::MemberPromoteRequest,
     ) -> Result<pb::MemberPromoteResponse, ApiError> {
         let Changed { members, .. } = self
-            .change(session, Method::MemberPromote, Change::Promote { id: request.id })
+            .change(
+                session,
+                Method::MemberPromote,
+                Change::Promote { id: request.id },
+            )
             .await?;
         Ok(pb::MemberPromoteResponse {
             header: self.header(),

@@ -1,11 +1,11 @@
 //! Converts between protobuf messages and the types of the data model.
 //!
-//! Keys and values are moved, never copied. Unknown enum values are rejected. (etcd treats an unknown comparison as one
-//! that holds.)
+//! Keys and values are moved, never copied. Unknown enum values are rejected. (etcd treats an
+//! unknown comparison as one that holds.)
 
 use kv_core::{
-    Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, Error, KeyValue, Op, Put, Range,
-    RangeResult, Response, Txn,
+    Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, Error, KeyValue, Op, Put,
+    Range, RangeResult, Response, Txn,
 };
 use kv_proto::{
     etcdserverpb::{self as pb, compare::TargetUnion, request_op, response_op},
@@ -70,10 +70,15 @@ pub(in crate::api) fn compact(request: pb::CompactionRequest) -> Command {
     })
 }
 
-/// A transaction. Its depth is limited by prost, which rejects messages that are nested deeper than 100 levels.
-/// prost's limit allows 50 transactions within the outermost one, fewer than [`kv_core::NESTING_MAX`].
+/// A transaction. Its depth is limited by prost, which rejects messages that are nested deeper than
+/// 100 levels. prost's limit allows 50 transactions within the outermost one, fewer than
+/// [`kv_core::NESTING_MAX`].
 pub(in crate::api) fn txn(request: pb::TxnRequest) -> Result<Txn, ApiError> {
-    let ops = |ops: Vec<pb::RequestOp>| ops.into_iter().map(op).collect::<Result<Vec<Op>, ApiError>>();
+    let ops = |ops: Vec<pb::RequestOp>| {
+        ops.into_iter()
+            .map(op)
+            .collect::<Result<Vec<Op>, ApiError>>()
+    };
     Ok(Txn {
         compare: request
             .compare
@@ -90,13 +95,15 @@ fn op(op: pb::RequestOp) -> Result<Op, ApiError> {
     match op.request.ok_or(Error::KeyNotFound)? {
         request_op::Request::RequestRange(request) => range(request).map(Op::Range),
         request_op::Request::RequestPut(request) => Ok(Op::Put(put(request))),
-        request_op::Request::RequestDeleteRange(request) => Ok(Op::DeleteRange(delete_range(request))),
+        request_op::Request::RequestDeleteRange(request) => {
+            Ok(Op::DeleteRange(delete_range(request)))
+        }
         request_op::Request::RequestTxn(request) => txn(request).map(Op::Txn),
     }
 }
 
-/// As in etcd, `target` decides which operand is used. If that is missing or belongs to another target, it counts
-/// as zero.
+/// As in etcd, `target` decides which operand is used. If that is missing or belongs to another
+/// target, it counts as zero.
 fn compare(compare: pb::Compare) -> Result<Compare, ApiError> {
     use pb::compare::{CompareResult as PbResult, CompareTarget as PbTarget};
     let result = match PbResult::try_from(compare.result).map_err(|_| ApiError::UnknownCompare)? {
@@ -136,11 +143,11 @@ fn compare(compare: pb::Compare) -> Result<Compare, ApiError> {
     })
 }
 
-/// Whether a transaction can be answered from this node's own state, without a quorum. That is the case if it has
-/// operations, and if all operations in both branches are serializable ranges.
+/// Whether a transaction can be answered from this node's own state, without a quorum. That is the
+/// case if it has operations, and if all operations in both branches are serializable ranges.
 ///
-/// etcd also treats a transaction without operations as serializable, so that its compares can use outdated data.
-/// Here they cannot.
+/// etcd also treats a transaction without operations as serializable, so that its compares can use
+/// outdated data. Here they cannot.
 pub(in crate::api) fn is_serializable(request: &pb::TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure).peekable();
     ops.peek().is_some()
@@ -167,7 +174,10 @@ fn key_values(kvs: Vec<KeyValue>) -> Vec<mvccpb::KeyValue> {
 }
 
 /// The response to a read.
-pub(in crate::api) fn range_response(header: pb::ResponseHeader, result: RangeResult) -> pb::RangeResponse {
+pub(in crate::api) fn range_response(
+    header: pb::ResponseHeader,
+    result: RangeResult,
+) -> pb::RangeResponse {
     pb::RangeResponse {
         header: Some(header),
         kvs: key_values(result.kvs),
@@ -179,7 +189,8 @@ pub(in crate::api) fn range_response(header: pb::ResponseHeader, result: RangeRe
 /// The response to a put.
 ///
 /// # Errors
-/// [`ApiError::WrongAnswer`] if `response` is of another type. The same applies to the functions below.
+/// [`ApiError::WrongAnswer`] if `response` is of another type. The same applies to the functions
+/// below.
 pub(in crate::api) fn put_response(
     header: pb::ResponseHeader,
     response: Response,
@@ -214,10 +225,16 @@ pub(in crate::api) fn txn_response(
     response: Response,
 ) -> Result<pb::TxnResponse, ApiError> {
     match response {
-        Response::Txn { succeeded, responses } => Ok(pb::TxnResponse {
+        Response::Txn {
+            succeeded,
+            responses,
+        } => Ok(pb::TxnResponse {
             header: Some(header),
             succeeded,
-            responses: responses.into_iter().map(response_op).collect::<Result<_, _>>()?,
+            responses: responses
+                .into_iter()
+                .map(response_op)
+                .collect::<Result<_, _>>()?,
         }),
         _ => Err(ApiError::WrongAnswer),
     }
@@ -230,7 +247,9 @@ fn response_op((revision, response): (i64, Response)) -> Result<pb::ResponseOp, 
         ..pb::ResponseHeader::default()
     };
     let response = match response {
-        Response::Range(result) => response_op::Response::ResponseRange(range_response(header, result)),
+        Response::Range(result) => {
+            response_op::Response::ResponseRange(range_response(header, result))
+        }
         Response::Put { .. } => response_op::Response::ResponsePut(put_response(header, response)?),
         Response::DeleteRange { .. } => {
             response_op::Response::ResponseDeleteRange(delete_range_response(header, response)?)
@@ -389,7 +408,9 @@ mod tests {
         let request = pb::TxnRequest {
             success: vec![
                 op(request_op::Request::RequestPut(put)),
-                op(request_op::Request::RequestRange(pb::RangeRequest::default())),
+                op(request_op::Request::RequestRange(
+                    pb::RangeRequest::default(),
+                )),
             ],
             ..Default::default()
         };
@@ -425,12 +446,18 @@ mod tests {
             .unwrap()
             .target
         };
-        assert_eq!(of(0, Some(TargetUnion::Version(5))), CompareTarget::Version(5));
+        assert_eq!(
+            of(0, Some(TargetUnion::Version(5))),
+            CompareTarget::Version(5)
+        );
         assert_eq!(
             of(1, Some(TargetUnion::CreateRevision(5))),
             CompareTarget::Create(5)
         );
-        assert_eq!(of(2, Some(TargetUnion::ModRevision(5))), CompareTarget::Mod(5));
+        assert_eq!(
+            of(2, Some(TargetUnion::ModRevision(5))),
+            CompareTarget::Mod(5)
+        );
         assert_eq!(
             of(3, Some(TargetUnion::Value("v".into()))),
             CompareTarget::Value("v".into())
@@ -460,12 +487,18 @@ mod tests {
             ..Default::default()
         };
         assert!(is_serializable(&txn(vec![range_op(true)], vec![])));
-        assert!(is_serializable(&txn(vec![range_op(true)], vec![range_op(true)])));
+        assert!(is_serializable(&txn(
+            vec![range_op(true)],
+            vec![range_op(true)]
+        )));
         assert!(!is_serializable(&txn(
             vec![range_op(true)],
             vec![range_op(false)]
         )));
-        assert!(!is_serializable(&txn(vec![range_op(true), put_op()], vec![])));
+        assert!(!is_serializable(&txn(
+            vec![range_op(true), put_op()],
+            vec![]
+        )));
         assert!(!is_serializable(&txn(vec![], vec![])));
     }
 

@@ -1,5 +1,5 @@
-//! etcd's Election service. The leader is the owner of the oldest key under the election's name (see `lock_queue`), and
-//! the value of that key is what the leader proclaims.
+//! etcd's Election service. The leader is the owner of the oldest key under the election's name
+//! (see `lock_queue`), and the value of that key is what the leader proclaims.
 
 use std::pin::Pin;
 
@@ -32,17 +32,22 @@ use crate::{
 pub(super) struct ElectionService(pub(super) Api);
 
 impl ElectionService {
-    /// Returns when the caller is the leader. If the caller is already a candidate with another value, its value is
-    /// replaced.
+    /// Returns when the caller is the leader. If the caller is already a candidate with another
+    /// value, its value is replaced.
     async fn campaign(
         &self,
         session: &Session,
         request: pb::CampaignRequest,
     ) -> Result<pb::CampaignResponse, ApiError> {
         let queue = LockQueue::new(&request.name);
-        let joined = queue.join(session, request.lease, request.value.clone()).await?;
+        let joined = queue
+            .join(session, request.lease, request.value.clone())
+            .await?;
         let QueueEntry {
-            key, revision, lease, ..
+            key,
+            revision,
+            lease,
+            ..
         } = joined.entry.clone();
         if joined.held.is_some_and(|held| held != request.value) {
             let put = Put {
@@ -116,8 +121,8 @@ impl ElectionService {
     }
 }
 
-/// Changes the value of a key if it is still the one created at `revision`. Returns the revision of the store, and
-/// whether the value was changed.
+/// Changes the value of a key if it is still the one created at `revision`. Returns the revision of
+/// the store, and whether the value was changed.
 async fn proclaim(session: &Session, put: Put, revision: i64) -> Result<(i64, bool), ApiError> {
     let txn = Txn {
         compare: vec![created(&put.key, revision)],
@@ -128,7 +133,8 @@ async fn proclaim(session: &Session, put: Put, revision: i64) -> Result<(i64, bo
     Ok((revision, succeeded))
 }
 
-/// Follows the leader and its value. A slow reader can miss intermediate values, but never the latest one.
+/// Follows the leader and its value. A slow reader can miss intermediate values, but never the
+/// latest one.
 struct Observer {
     session: Session,
     queue: LockQueue,
@@ -141,7 +147,8 @@ struct Observer {
 impl Observer {
     async fn next(&mut self) -> Result<pb::LeaderResponse, ApiError> {
         loop {
-            // This node has already applied the changes that it is notified of. Only the first read needs a quorum.
+            // This node has already applied the changes that it is notified of. Only the first read
+            // needs a quorum.
             if let Some(change) = &mut self.change
                 && !is_still_subscribed(change.next().await)?
             {
@@ -163,8 +170,12 @@ impl Observer {
     }
 }
 
-/// Streams each leader and value, until the first error, until the node stops, or until another cluster takes over.
-fn observe(session: Session, queue: LockQueue) -> impl Stream<Item = Result<pb::LeaderResponse, Status>> {
+/// Streams each leader and value, until the first error, until the node stops, or until another
+/// cluster takes over.
+fn observe(
+    session: Session,
+    queue: LockQueue,
+) -> impl Stream<Item = Result<pb::LeaderResponse, Status>> {
     let node = session.node().clone();
     let observer = Observer {
         session,
@@ -202,7 +213,9 @@ impl Election for ElectionService {
     ) -> Result<Response<pb::CampaignResponse>, Status> {
         let call = self.0.metrics().call(Method::Campaign);
         let session = self.0.session(&request);
-        call.end(in_service(self.campaign(&session, request.into_inner()).await))
+        call.end(in_service(
+            self.campaign(&session, request.into_inner()).await,
+        ))
     }
 
     async fn proclaim(
@@ -211,7 +224,9 @@ impl Election for ElectionService {
     ) -> Result<Response<pb::ProclaimResponse>, Status> {
         let call = self.0.metrics().call(Method::Proclaim);
         let session = self.0.session(&request);
-        call.end(in_service(self.proclaim(&session, request.into_inner()).await))
+        call.end(in_service(
+            self.proclaim(&session, request.into_inner()).await,
+        ))
     }
 
     async fn leader(
@@ -220,10 +235,15 @@ impl Election for ElectionService {
     ) -> Result<Response<pb::LeaderResponse>, Status> {
         let call = self.0.metrics().call(Method::Leader);
         let session = self.0.session(&request);
-        call.end(in_service(self.leader(&session, request.into_inner()).await))
+        call.end(in_service(
+            self.leader(&session, request.into_inner()).await,
+        ))
     }
 
-    async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<Leaders>, Status> {
+    async fn observe(
+        &self,
+        request: Request<pb::LeaderRequest>,
+    ) -> Result<Response<Leaders>, Status> {
         let session = self.0.session(&request);
         let leaders = observe(session, LockQueue::new(&request.get_ref().name));
         Ok(Response::new(Box::pin(counted(
@@ -239,6 +259,8 @@ impl Election for ElectionService {
     ) -> Result<Response<pb::ResignResponse>, Status> {
         let call = self.0.metrics().call(Method::Resign);
         let session = self.0.session(&request);
-        call.end(in_service(self.resign(&session, request.into_inner()).await))
+        call.end(in_service(
+            self.resign(&session, request.into_inner()).await,
+        ))
     }
 }

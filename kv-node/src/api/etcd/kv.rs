@@ -51,11 +51,16 @@ impl KvService {
         request: pb::RangeRequest,
     ) -> Result<<KvService as Kv>::RangeStreamStream, ApiError> {
         let consistency = Consistency::of(request.serializable);
-        let pieces = range_stream::pieces(session, claim, convert::range(request)?, consistency).await?;
+        let pieces =
+            range_stream::pieces(session, claim, convert::range(request)?, consistency).await?;
         Ok(pieces.boxed())
     }
 
-    async fn put(&self, session: &Session, request: pb::PutRequest) -> Result<pb::PutResponse, ApiError> {
+    async fn put(
+        &self,
+        session: &Session,
+        request: pb::PutRequest,
+    ) -> Result<pb::PutResponse, ApiError> {
         session.check_size(request.encoded_len()).await?;
         let (revision, response) = session.propose(Command::Put(convert::put(request))).await?;
         convert::put_response(self.0.header(revision), response)
@@ -103,8 +108,8 @@ impl KvService {
         session: &Session,
         request: pb::CompactionRequest,
     ) -> Result<pb::CompactionResponse, ApiError> {
-        // Checked here and not when the command is applied, because two releases must apply a command with the same
-        // result.
+        // Checked here and not when the command is applied, because two releases must apply a
+        // command with the same result.
         session.allow_admin("compact").await?;
         let physical = request.physical;
         let (revision, _) = session.propose(convert::compact(request)).await?;
@@ -145,7 +150,10 @@ fn sized<T: Message>(mut response: Response<T>, claim: Claim) -> Response<T> {
 
 #[tonic::async_trait]
 impl Kv for KvService {
-    async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
+    async fn range(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> Result<Response<pb::RangeResponse>, Status> {
         let call = self.0.metrics().call(Method::Range);
         let session = self.0.session(&request).with_method(Method::Range);
         let mut claim = claim(&session, &request);
@@ -153,7 +161,10 @@ impl Kv for KvService {
         Ok(sized(response, claim))
     }
 
-    async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
+    async fn put(
+        &self,
+        request: Request<pb::PutRequest>,
+    ) -> Result<Response<pb::PutResponse>, Status> {
         let call = self.0.metrics().call(Method::Put);
         let session = self.0.session(&request).with_method(Method::Put);
         call.end(self.put(&session, request.into_inner()).await)
@@ -173,7 +184,10 @@ impl Kv for KvService {
         Ok(sized(response, claim))
     }
 
-    async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
+    async fn txn(
+        &self,
+        request: Request<pb::TxnRequest>,
+    ) -> Result<Response<pb::TxnResponse>, Status> {
         let mut call = self.0.metrics().call(Method::Txn);
         let session = self.0.session(&request).with_method(Method::Txn);
         let mut claim = claim(&session, &request);
@@ -201,7 +215,10 @@ impl Kv for KvService {
         let call = self.0.metrics().call(Method::RangeStream);
         let session = self.0.session(&request).with_method(Method::RangeStream);
         let mut claim = claim(&session, &request);
-        let mut response = call.end(self.range_stream(session, &mut claim, request.into_inner()).await)?;
+        let mut response = call.end(
+            self.range_stream(session, &mut claim, request.into_inner())
+                .await,
+        )?;
         claim.pass_on(response.extensions_mut());
         Ok(response)
     }

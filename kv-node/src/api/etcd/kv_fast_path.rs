@@ -1,8 +1,9 @@
 //! A fast path for the calls that make up most of the load.
 //!
-//! tonic treats every message as part of a stream, which may be compressed and arrive in pieces. But most requests to
-//! read or write a key arrive in a single frame. For these, preparing the stream takes longer than reading the key, so this
-//! module calls the service directly. It leaves all other requests to tonic.
+//! tonic treats every message as part of a stream, which may be compressed and arrive in pieces.
+//! But most requests to read or write a key arrive in a single frame. For these, preparing the
+//! stream takes longer than reading the key, so this module calls the service directly. It leaves
+//! all other requests to tonic.
 
 use std::{
     convert::Infallible,
@@ -55,7 +56,9 @@ where
         let (head, mut body) = request.into_parts();
         Box::pin(async move {
             let first = body.frame().await;
-            let data = first.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
+            let data = first
+                .as_ref()
+                .and_then(|frame| frame.as_ref().ok()?.data_ref());
             let message = data
                 .filter(|_| !head.headers.contains_key(ENCODING))
                 .and_then(whole_message);

@@ -1,4 +1,5 @@
-//! etcd's Lease service. `kv_core` implements leases, and `crate::cluster::lease` their renewals and expiry.
+//! etcd's Lease service. `kv_core` implements leases, and `crate::cluster::lease` their renewals
+//! and expiry.
 
 use std::{pin::Pin, time::Duration};
 
@@ -22,13 +23,15 @@ use crate::{
 
 /// How many more random IDs are tried if one is already in use.
 const ID_TRIES: usize = 10;
-/// Concurrent renewals per stream. Further requests are not read before earlier ones have been answered.
+/// Concurrent renewals per stream. Further requests are not read before earlier ones have been
+/// answered.
 const RENEWALS_MAX: usize = 256;
 
 /// The service.
 pub(super) struct LeaseService(pub(super) Api);
 
-/// Grants a lease, with a random ID if `id` is 0. Returns the revision, the ID and the TTL in seconds.
+/// Grants a lease, with a random ID if `id` is 0. Returns the revision, the ID and the TTL in
+/// seconds.
 pub(in crate::api) async fn grant(
     session: &Session,
     id: i64,
@@ -88,7 +91,9 @@ impl LeaseService {
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, ApiError> {
         let ids = [request.id];
-        let left_ms = session.with_leader(|| self.0.node().leases_left_ms(&ids)).await?[0];
+        let left_ms = session
+            .with_leader(|| self.0.node().leases_left_ms(&ids))
+            .await?[0];
         self.0.require_primary()?;
         if request.keys {
             session.allow(Asked::LeaseKeys(request.id)).await?;
@@ -134,8 +139,11 @@ async fn keep_alive(
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
     let id = request?.id;
     session.allow(Asked::LeaseRenew(id)).await?;
-    let ttl = session.with_leader(|| session.node().renew_lease(id)).await?;
-    // Only the primary decides when the lease ends. Checked afterwards, because the cluster may have been fenced meanwhile.
+    let ttl = session
+        .with_leader(|| session.node().renew_lease(id))
+        .await?;
+    // Only the primary decides when the lease ends. Checked afterwards, because the cluster may
+    // have been fenced meanwhile.
     session.require_primary()?;
     Ok(pb::LeaseKeepAliveResponse {
         header: Some(session.header(session.node().store().revision())),
@@ -144,7 +152,8 @@ async fn keep_alive(
     })
 }
 
-/// Resolves to the reason why streams must end: the node stops or, if `needs_leader` is set, is cut off.
+/// Resolves to the reason why streams must end: the node stops or, if `needs_leader` is set, is cut
+/// off.
 async fn end(api: Api, needs_leader: bool) -> ApiError {
     let stopping = api.node().stopping();
     tokio::select! {
@@ -176,8 +185,8 @@ impl Lease for LeaseService {
         call.end(self.revoke(&session, request.into_inner()).await)
     }
 
-    /// Responds in the order of the requests. The stream ends with the requests, at the first error, or when the
-    /// node stops; with [`needs_leader`] also when the leader is lost.
+    /// Responds in the order of the requests. The stream ends with the requests, at the first
+    /// error, or when the node stops; with [`needs_leader`] also when the leader is lost.
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,

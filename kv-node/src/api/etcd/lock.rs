@@ -1,4 +1,5 @@
-//! etcd's Lock service. The owner of the oldest key under a lock's name holds the lock, see `lock_queue`.
+//! etcd's Lock service. The owner of the oldest key under a lock's name holds the lock, see
+//! `lock_queue`.
 
 use bytes::Bytes;
 use kv_core::{Command, DeleteRange};
@@ -19,7 +20,11 @@ pub(super) struct LockService(pub(super) Api);
 
 impl LockService {
     /// Returns when the caller holds the lock.
-    async fn lock(&self, session: &Session, request: pb::LockRequest) -> Result<pb::LockResponse, ApiError> {
+    async fn lock(
+        &self,
+        session: &Session,
+        request: pb::LockRequest,
+    ) -> Result<pb::LockResponse, ApiError> {
         let queue = LockQueue::new(&request.name);
         let joined = queue.join(session, request.lease, Bytes::new()).await?;
         planted!("lock-not-waited-for" => return Ok(self.held(joined.entry.key)));
@@ -52,7 +57,10 @@ impl LockService {
 
 #[tonic::async_trait]
 impl Lock for LockService {
-    async fn lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockResponse>, Status> {
+    async fn lock(
+        &self,
+        request: Request<pb::LockRequest>,
+    ) -> Result<Response<pb::LockResponse>, Status> {
         let call = self.0.metrics().call(Method::Lock);
         let session = self.0.session(&request);
         call.end(in_service(self.lock(&session, request.into_inner()).await))
@@ -64,6 +72,8 @@ impl Lock for LockService {
     ) -> Result<Response<pb::UnlockResponse>, Status> {
         let call = self.0.metrics().call(Method::Unlock);
         let session = self.0.session(&request);
-        call.end(in_service(self.unlock(&session, request.into_inner()).await))
+        call.end(in_service(
+            self.unlock(&session, request.into_inner()).await,
+        ))
     }
 }

@@ -1,15 +1,17 @@
 //! The queue behind the Lock and Election services.
 //!
-//! A participant writes a key under the queue's name, attached to its lease and named after it. The oldest key holds
-//! the lock. etcd's client libraries do exactly the same, so they can share a queue with these services.
+//! A participant writes a key under the queue's name, attached to its lease and named after it. The
+//! oldest key holds the lock. etcd's client libraries do exactly the same, so they can share a
+//! queue with these services.
 //!
-//! A participant joins with a write, after which its node has applied all earlier entries of the queue. The first read of the queue therefore
-//! needs no read barrier. Each later read passes one, because the participant's own lease may have ended while it waited.
+//! A participant joins with a write, after which its node has applied all earlier entries of the
+//! queue. The first read of the queue therefore needs no read barrier. Each later read passes one,
+//! because the participant's own lease may have ended while it waited.
 
 use bytes::Bytes;
 use kv_core::{
-    Command, Compare, CompareResult, CompareTarget, DeleteRange, KeyValue, Op, Put, Range, RangeResult,
-    Response, SortOrder, SortTarget, Txn,
+    Command, Compare, CompareResult, CompareTarget, DeleteRange, KeyValue, Op, Put, Range,
+    RangeResult, Response, SortOrder, SortTarget, Txn,
 };
 use tokio::runtime::Handle;
 use tonic::Code;
@@ -96,7 +98,12 @@ impl LockQueue {
     }
 
     /// Adds an entry for a lease, or finds the existing one. If `lease` is 0, creates a lease.
-    pub(super) async fn join(&self, session: &Session, lease: i64, value: Bytes) -> Result<Joined, ApiError> {
+    pub(super) async fn join(
+        &self,
+        session: &Session,
+        lease: i64,
+        value: Bytes,
+    ) -> Result<Joined, ApiError> {
         if lease != 0 {
             return self.add_entry(session, lease, value).await;
         }
@@ -110,7 +117,12 @@ impl LockQueue {
         Ok(joined)
     }
 
-    async fn add_entry(&self, session: &Session, lease: i64, value: Bytes) -> Result<Joined, ApiError> {
+    async fn add_entry(
+        &self,
+        session: &Session,
+        lease: i64,
+        value: Bytes,
+    ) -> Result<Joined, ApiError> {
         let key = self.key(lease);
         let txn = Txn {
             compare: vec![created(&key, 0)],
@@ -148,8 +160,8 @@ impl LockQueue {
         })
     }
 
-    /// Waits until all earlier participants are gone. If the call is cancelled or fails, the entry is removed, unless its client is expected to
-    /// return to it.
+    /// Waits until all earlier participants are gone. If the call is cancelled or fails, the entry
+    /// is removed, unless its client is expected to return to it.
     ///
     /// # Errors
     /// [`ApiError::SessionExpired`] if the entry itself disappears. The entry has been written, so
@@ -168,7 +180,8 @@ impl LockQueue {
         };
         let keeps = match &waited {
             Ok(()) | Err(ApiError::SessionExpired) => true,
-            // Nobody else can remove the entry of a client that has given up, and it would soon hold the lock.
+            // Nobody else can remove the entry of a client that has given up, and it would soon
+            // hold the lock.
             Err(error) => error.row().code == Code::Unavailable && !entry.is_own_lease,
         };
         if keeps {
@@ -178,8 +191,8 @@ impl LockQueue {
     }
 
     async fn turn(&self, session: &Session, entry: &QueueEntry) -> Result<(), ApiError> {
-        // This node has just applied the write that joined the queue, so it knows all earlier entries. After a wait, only a quorum can
-        // tell that the entry has not expired meanwhile.
+        // This node has just applied the write that joined the queue, so it knows all earlier
+        // entries. After a wait, only a quorum can tell that the entry has not expired meanwhile.
         let mut consistency = Consistency::Serializable;
         loop {
             let before = Range {
@@ -212,7 +225,11 @@ impl LockQueue {
     }
 
     /// Follows the changes of all entries after a revision.
-    pub(super) fn follow(&self, session: &Session, revision: i64) -> Result<Subscription, ApiError> {
+    pub(super) fn follow(
+        &self,
+        session: &Session,
+        revision: i64,
+    ) -> Result<Subscription, ApiError> {
         follow(session, self.first.clone(), self.end.clone(), revision)
     }
 }
@@ -223,7 +240,12 @@ fn stands(session: &Session, key: &[u8], revision: i64) -> bool {
     store.with_state(|state| state.created(key) == Some(revision))
 }
 
-fn follow(session: &Session, key: Bytes, range_end: Bytes, revision: i64) -> Result<Subscription, ApiError> {
+fn follow(
+    session: &Session,
+    key: Bytes,
+    range_end: Bytes,
+    revision: i64,
+) -> Result<Subscription, ApiError> {
     let followed = session
         .node()
         .hub()
@@ -231,9 +253,11 @@ fn follow(session: &Session, key: Bytes, range_end: Bytes, revision: i64) -> Res
     followed.map_err(|AddError::TooMany| ProposeError::TooManyRequests.into())
 }
 
-/// Whether the subscription continues. It ends when changes have been compacted. That is not an error, because
-/// callers read the current state after every change anyway.
-pub(super) fn is_still_subscribed<T>(change: Result<T, SubscriptionError>) -> Result<bool, ApiError> {
+/// Whether the subscription continues. It ends when changes have been compacted. That is not an
+/// error, because callers read the current state after every change anyway.
+pub(super) fn is_still_subscribed<T>(
+    change: Result<T, SubscriptionError>,
+) -> Result<bool, ApiError> {
     match change {
         Ok(_) => Ok(true),
         Err(SubscriptionError::Compacted(_)) => Ok(false),
@@ -241,8 +265,8 @@ pub(super) fn is_still_subscribed<T>(change: Result<T, SubscriptionError>) -> Re
     }
 }
 
-/// Converts errors to those that etcd returns from these services: there, they are clients of the KV service, and
-/// the client library drops the gRPC code.
+/// Converts errors to those that etcd returns from these services: there, they are clients of the
+/// KV service, and the client library drops the gRPC code.
 pub(super) fn in_service<T>(result: Result<T, ApiError>) -> Result<T, ApiError> {
     result.map_err(service_error)
 }
@@ -255,7 +279,8 @@ fn service_error(error: ApiError) -> ApiError {
     }
 }
 
-/// A compare that succeeds if the key was created at this revision; 0 means that the key does not exist.
+/// A compare that succeeds if the key was created at this revision; 0 means that the key does not
+/// exist.
 pub(super) fn created(key: &Bytes, revision: i64) -> Compare {
     Compare {
         key: key.clone(),
@@ -266,9 +291,18 @@ pub(super) fn created(key: &Bytes, revision: i64) -> Compare {
 }
 
 /// Runs a transaction. Returns the revision, whether the compares succeeded, and the responses.
-pub(super) async fn run(session: &Session, txn: Txn) -> Result<(i64, bool, Vec<(i64, Response)>), ApiError> {
+pub(super) async fn run(
+    session: &Session,
+    txn: Txn,
+) -> Result<(i64, bool, Vec<(i64, Response)>), ApiError> {
     match session.propose(Command::Txn(txn)).await? {
-        (revision, Response::Txn { succeeded, responses }) => Ok((revision, succeeded, responses)),
+        (
+            revision,
+            Response::Txn {
+                succeeded,
+                responses,
+            },
+        ) => Ok((revision, succeeded, responses)),
         _ => Err(ApiError::WrongAnswer),
     }
 }
@@ -285,7 +319,8 @@ pub(super) fn give_up(key: &Bytes, revision: i64) -> Txn {
     }
 }
 
-/// Removes the entry of a client that has gone away. In that case, its call is dropped, and this value with it.
+/// Removes the entry of a client that has gone away. In that case, its call is dropped, and this
+/// value with it.
 struct Leave {
     session: Session,
     /// `None` if the entry must not be removed any more.
@@ -300,7 +335,8 @@ impl Drop for Leave {
         };
         let session = self.session.clone();
         runtime.spawn(async move {
-            // Proposed by the node itself, because the caller's permission was checked when it created the entry.
+            // Proposed by the node itself, because the caller's permission was checked when it
+            // created the entry.
             let command = Command::Txn(give_up(&entry.key, entry.revision));
             let deadline = session.deadline();
             if let Err(error) = session.node().propose(command, deadline).await {

@@ -79,7 +79,8 @@ impl MaintenanceService {
             Ok(pb::AlarmType::Corrupt) => Some(AlarmKind::Corrupt),
             Ok(pb::AlarmType::None) | Err(_) => None,
         };
-        let action = AlarmAction::try_from(request.action).map_err(|_| UpkeepError::UnknownAction)?;
+        let action =
+            AlarmAction::try_from(request.action).map_err(|_| UpkeepError::UnknownAction)?;
         if action != AlarmAction::Get {
             session.allow(kv_core::Request::Admin).await?;
         }
@@ -129,11 +130,13 @@ impl MaintenanceService {
 }
 
 impl MaintenanceService {
-    /// Erases compacted values from all files, and returns their space to the disk. Requests are served in the meantime.
+    /// Erases compacted values from all files, and returns their space to the disk. Requests are
+    /// served in the meantime.
     async fn defragment(&self, client: Client) -> Result<pb::DefragmentResponse, ApiError> {
         let _in_flight = self.0.metrics().defragmentation();
         self.0.node().inner.space.make_room().await;
-        // A follower may not have applied the compaction that its caller has just made. Without a quorum, it erases what it knows of.
+        // A follower may not have applied the compaction that its caller has just made. Without a
+        // quorum, it erases what it knows of.
         if self.0.node().status().leader.is_some() {
             let _ = tokio::time::timeout(CATCH_UP_WAIT_MAX, self.0.barrier()).await;
         }
@@ -147,7 +150,8 @@ impl MaintenanceService {
         })
     }
 
-    /// A header for a response that has none in etcd. Only our client library gets it, because its programs can read it.
+    /// A header for a response that has none in etcd. Only our client library gets it, because its
+    /// programs can read it.
     fn own_header(&self, client: Client, revision: i64) -> Option<pb::ResponseHeader> {
         (client == Client::Quorate).then(|| self.0.header(revision))
     }
@@ -194,7 +198,11 @@ impl MaintenanceService {
         if !node.is_voter(request.target_id) {
             return Err(UpkeepError::BadTransferee.into());
         }
-        if request.target_id != own && !node.transfer_leader(request.target_id, self.0.deadline()).await {
+        if request.target_id != own
+            && !node
+                .transfer_leader(request.target_id, self.0.deadline())
+                .await
+        {
             return Err(UpkeepError::TransferTimedOut.into());
         }
         Ok(pb::MoveLeaderResponse {
@@ -202,10 +210,12 @@ impl MaintenanceService {
         })
     }
 
-    /// No release of Quorate implements an older version of etcd's protocol, so there is nothing to downgrade to.
+    /// No release of Quorate implements an older version of etcd's protocol, so there is nothing to
+    /// downgrade to.
     fn downgrade(&self, request: &pb::DowngradeRequest) -> Result<pb::DowngradeResponse, ApiError> {
         use pb::downgrade_request::DowngradeAction;
-        let action = DowngradeAction::try_from(request.action).map_err(|_| UpkeepError::UnknownAction)?;
+        let action =
+            DowngradeAction::try_from(request.action).map_err(|_| UpkeepError::UnknownAction)?;
         let refusal = match action {
             DowngradeAction::Cancel => UpkeepError::NoDowngrade,
             DowngradeAction::Validate | DowngradeAction::Enable if is_version(&request.version) => {
@@ -228,12 +238,14 @@ fn alarm_member(alarm: Alarm) -> pb::AlarmMember {
     }
 }
 
-/// Limits how many snapshots are sent at the same time. Each keeps on disk what has been compacted since it began.
+/// Limits how many snapshots are sent at the same time. Each keeps on disk what has been compacted
+/// since it began.
 static SNAPSHOTS: Semaphore = Semaphore::const_new(SNAPSHOTS_MAX);
 const SNAPSHOTS_MAX: usize = 8;
 
 impl MaintenanceService {
-    /// Streams a backup, see [`backup`]. The metrics count the call as completed when the stream begins.
+    /// Streams a backup, see [`backup`]. The metrics count the call as completed when the stream
+    /// begins.
     async fn snapshot(
         &self,
         session: &Session,
@@ -267,14 +279,15 @@ impl MaintenanceService {
                 version: version.cluster(),
             })
         });
-        // The stream is cut off if the client stops reading for too long. End it with an error, because not
-        // all clients detect a truncated backup.
+        // The stream is cut off if the client stops reading for too long. End it with an error,
+        // because not all clients detect a truncated backup.
         let end = stream::once(async move {
-            (!is_whole.load(Ordering::Relaxed)).then(|| Err(Status::from(transport::BACKUP_INCOMPLETE)))
+            (!is_whole.load(Ordering::Relaxed))
+                .then(|| Err(Status::from(transport::BACKUP_INCOMPLETE)))
         });
         let pieces = pieces.chain(end.filter_map(std::future::ready)).boxed();
-        // A member that is joining may have learned only after the first check that authentication is enabled, and the backup contains
-        // all users.
+        // A member that is joining may have learned only after the first check that authentication
+        // is enabled, and the backup contains all users.
         session.allow(Asked::Admin).await?;
         // A backup of a standby that is still being seeded would appear complete, but lack keys.
         if was_seeding || self.0.node().is_seeding() {
@@ -307,7 +320,10 @@ impl Maintenance for MaintenanceService {
         Ok(response)
     }
 
-    async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
+    async fn alarm(
+        &self,
+        request: Request<pb::AlarmRequest>,
+    ) -> Result<Response<pb::AlarmResponse>, Status> {
         let call = self.0.metrics().call(Method::Alarm);
         let session = self.0.session(&request);
         call.end(self.alarm(&session, &request.into_inner()).await)
@@ -341,7 +357,10 @@ impl Maintenance for MaintenanceService {
         call.end(self.defragment(client).await)
     }
 
-    async fn hash(&self, _request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
+    async fn hash(
+        &self,
+        _request: Request<pb::HashRequest>,
+    ) -> Result<Response<pb::HashResponse>, Status> {
         let call = self.0.metrics().call(Method::Hash);
         call.end(self.hash().await)
     }

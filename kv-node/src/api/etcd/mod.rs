@@ -31,7 +31,8 @@ use kv_proto::{
     v3lockpb::lock_server::LockServer,
 };
 use tonic::{
-    Code, Status, body::Body, codec::CompressionEncoding::Gzip, server::NamedService, service::Routes,
+    Code, Status, body::Body, codec::CompressionEncoding::Gzip, server::NamedService,
+    service::Routes,
 };
 use tower::Service;
 
@@ -61,7 +62,10 @@ pub(super) fn kv(api: &Api) -> TooLarge<KvServer<KvService>> {
 fn behind_tonic(service: Arc<KvService>) -> TooLarge<KvServer<KvService>> {
     let limit = service.0.message_bytes_max();
     let kv = KvServer::from_arc(service).max_decoding_message_size(limit);
-    TooLarge(kv.accept_compressed(Gzip).max_encoding_message_size(usize::MAX))
+    TooLarge(
+        kv.accept_compressed(Gzip)
+            .max_encoding_message_size(usize::MAX),
+    )
 }
 
 /// The KV service for gRPC clients.
@@ -69,8 +73,8 @@ pub(super) fn kv_endpoint(api: &Api) -> KvEndpoint {
     KvEndpoint(Arc::new(KvService(api.clone())))
 }
 
-/// The other services. Requests can be compressed with gzip; the limit applies to the decompressed message. Unknown paths
-/// are left to the fallback of the router that this one is merged into.
+/// The other services. Requests can be compressed with gzip; the limit applies to the decompressed
+/// message. Unknown paths are left to the fallback of the router that this one is merged into.
 pub(super) fn router(api: &Api) -> axum::Router {
     let limit = api.message_bytes_max();
     let cluster = ClusterServer::new(ClusterService(api.clone())).max_decoding_message_size(limit);
@@ -79,7 +83,8 @@ pub(super) fn router(api: &Api) -> axum::Router {
     let auth = AuthServer::new(AuthService(api.clone())).max_decoding_message_size(limit);
     let lease = LeaseServer::new(LeaseService(api.clone())).max_decoding_message_size(limit);
     let lock = LockServer::new(LockService(api.clone())).max_decoding_message_size(limit);
-    let election = ElectionServer::new(ElectionService(api.clone())).max_decoding_message_size(limit);
+    let election =
+        ElectionServer::new(ElectionService(api.clone())).max_decoding_message_size(limit);
     Routes::new(TooLarge(cluster.accept_compressed(Gzip)))
         .add_service(TooLarge(auth.accept_compressed(Gzip)))
         .add_service(TooLarge(WatchEndpoint::new(api)))
@@ -92,8 +97,9 @@ pub(super) fn router(api: &Api) -> axum::Router {
         .route_layer(middleware::from_fn_with_state(api.clone(), guard))
 }
 
-/// Rejects messages that exceed the transport's limit with RESOURCE_EXHAUSTED, as gRPC's own implementations do.
-/// tonic returns OUT_OF_RANGE, which means a compacted or future revision to etcd's clients.
+/// Rejects messages that exceed the transport's limit with RESOURCE_EXHAUSTED, as gRPC's own
+/// implementations do. tonic returns OUT_OF_RANGE, which means a compacted or future revision to
+/// etcd's clients.
 #[derive(Clone)]
 pub(crate) struct TooLarge<S>(S);
 
@@ -107,8 +113,10 @@ where
 {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future =
-        Map<S::Future, fn(Result<Response<Body>, Infallible>) -> Result<Response<Body>, Infallible>>;
+    type Future = Map<
+        S::Future,
+        fn(Result<Response<Body>, Infallible>) -> Result<Response<Body>, Infallible>,
+    >;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.0.poll_ready(context)
@@ -119,8 +127,8 @@ where
     }
 }
 
-/// Replaces tonic's error. It is in the headers of a response without a body, so all other responses cost only one
-/// lookup.
+/// Replaces tonic's error. It is in the headers of a response without a body, so all other
+/// responses cost only one lookup.
 fn correct(response: Response<Body>) -> Response<Body> {
     let headers = response.headers();
     let out_of_range = HeaderValue::from(Code::OutOfRange as i32);

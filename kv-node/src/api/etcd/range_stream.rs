@@ -1,8 +1,9 @@
-//! etcd 3.7's `RangeStream`: returns a large range in pieces of limited size, all at the same revision. Together
-//! they are the response to `Range`. The last piece contains `header`, `count` and `more`.
+//! etcd 3.7's `RangeStream`: returns a large range in pieces of limited size, all at the same
+//! revision. Together they are the response to `Range`. The last piece contains `header`, `count`
+//! and `more`.
 //!
-//! A slow client does not delay compaction. If keys that it has yet to read are compacted, the stream ends with
-//! etcd's error for that.
+//! A slow client does not delay compaction. If keys that it has yet to read are compacted, the
+//! stream ends with etcd's error for that.
 
 use futures::Stream;
 use kv_core::{Range, SortOrder, SortTarget};
@@ -31,8 +32,8 @@ pub(super) async fn pieces(
     consistency: Consistency,
 ) -> Result<impl Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send + use<>, ApiError> {
     range.validate()?;
-    // Any other order is only known after reading everything. As in `Range`, a sort target without a sort
-    // order also requests sorting.
+    // Any other order is only known after reading everything. As in `Range`, a sort target without
+    // a sort order also requests sorting.
     if range.sort_target != SortTarget::Key || range.sort_order == SortOrder::Descend {
         return Err(ApiError::SortedStream);
     }
@@ -57,7 +58,10 @@ pub(super) async fn pieces(
 async fn next(
     api: &Api,
     mut left: RangePieces,
-) -> (Result<pb::RangeStreamResponse, ApiError>, Option<RangePieces>) {
+) -> (
+    Result<pb::RangeStreamResponse, ApiError>,
+    Option<RangePieces>,
+) {
     let read = api.scan(|| left.next_piece(PIECE_BYTES)).await;
     let kvs = match read {
         Ok(kvs) => kvs,

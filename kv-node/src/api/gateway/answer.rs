@@ -29,7 +29,9 @@ pub(super) fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
         Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
-        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+            StatusCode::BAD_REQUEST
+        }
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
         Code::PermissionDenied => StatusCode::FORBIDDEN,
         Code::NotFound => StatusCode::NOT_FOUND,
@@ -78,25 +80,34 @@ pub(super) fn no_such_path(path: &str) -> Response {
 /// The response to a method other than POST.
 pub(super) fn method_not_allowed(method: &Method) -> Response {
     let message = format!("{method} is not allowed here; use POST");
-    let mut response = problem(StatusCode::METHOD_NOT_ALLOWED, Code::Unimplemented, &message);
+    let mut response = problem(
+        StatusCode::METHOD_NOT_ALLOWED,
+        Code::Unimplemented,
+        &message,
+    );
     let headers = response.headers_mut();
     headers.insert(header::ALLOW, HeaderValue::from_static("POST"));
     response
 }
 
 /// The response of a method that returns a single message.
-pub(super) async fn one(mut answers: Answers, api: &Api, source: Source) -> Result<Response, Status> {
+pub(super) async fn one(
+    mut answers: Answers,
+    api: &Api,
+    source: Source,
+) -> Result<Response, Status> {
     // Acquire the permit first, because reading the message encodes it, which allocates memory.
     let _turn = api.turns().take_for(source, answers.bytes()).await;
     let message = answers.next().await?;
-    let message = message.ok_or_else(|| Status::internal("quorate: the service returned no response"))?;
+    let message =
+        message.ok_or_else(|| Status::internal("quorate: the service returned no response"))?;
     let mut text = Vec::new();
     json::write(&message, &mut text)?;
     Ok(([(header::CONTENT_TYPE, JSON)], answers.reservation, text).into_response())
 }
 
-/// The response of a method that returns a stream. As in etcd, it begins with the first message, so that a call
-/// that fails before has its own HTTP status.
+/// The response of a method that returns a stream. As in etcd, it begins with the first message, so
+/// that a call that fails before has its own HTTP status.
 pub(super) async fn stream(mut answers: Answers) -> Result<Response, Status> {
     let first = answers.next().await?;
     let state = first.map(|message| (Some(message), answers));
@@ -106,7 +117,8 @@ pub(super) async fn stream(mut answers: Answers) -> Result<Response, Status> {
             Some(message) => Ok(Some(message)),
             None => answers.next().await,
         };
-        let line = message.and_then(|message| message.map(|message| result_line(&message)).transpose());
+        let line =
+            message.and_then(|message| message.map(|message| result_line(&message)).transpose());
         match line {
             Ok(line) => line.map(|line| (Ok::<_, Infallible>(line), Some((None, answers)))),
             Err(status) => Some((Ok(error_line(&status)), None)),

@@ -56,7 +56,8 @@ impl Services {
         body_failure: BodyFailure,
     ) -> Result<Answers, Status> {
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-        let path = PathAndQuery::try_from(path).map_err(|error| Status::internal(error.to_string()))?;
+        let path =
+            PathAndQuery::try_from(path).map_err(|error| Status::internal(error.to_string()))?;
         let mut extensions = Extensions::new();
         extensions.insert(caller.source);
         extensions.insert(caller.policy);
@@ -86,7 +87,8 @@ impl Services {
 /// The responses to a call.
 pub(super) struct Answers {
     bytes: usize,
-    /// The memory that the service has reserved for a single response. It must be passed on to the port.
+    /// The memory that the service has reserved for a single response. It must be passed on to the
+    /// port.
     pub(super) reservation: Option<Extension<Arc<Reservation>>>,
     messages: Streaming<DynamicMessage>,
     body_failure: BodyFailure,

@@ -16,7 +16,8 @@ static METHODS: LazyLock<Vec<MethodDescriptor>> = LazyLock::new(|| ROUTES.all().
 /// Uses the input as a request. The first byte is the index of the method, the rest is the body.
 ///
 /// # Panics
-/// If the service cannot decode a message, or a message changes when it is converted to JSON and back.
+/// If the service cannot decode a message, or a message changes when it is converted to JSON and
+/// back.
 pub fn json(input: &[u8]) {
     let Some((number, body)) = input.split_first() else {
         return;

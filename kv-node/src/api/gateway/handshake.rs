@@ -35,7 +35,11 @@ pub(super) fn token(headers: &HeaderMap) -> Option<HeaderValue> {
     let mut cookies = items(headers, header::COOKIE, ';');
     let cookie = cookies.find_map(|cookie| cookie.strip_prefix("token="));
     let token = cookie.map(|token| token.trim_matches('"'));
-    let token = token.or_else(|| subprotocols(headers).skip_while(|name| *name != BEARER).nth(1));
+    let token = token.or_else(|| {
+        subprotocols(headers)
+            .skip_while(|name| *name != BEARER)
+            .nth(1)
+    });
     token?.parse().ok()
 }
 
@@ -43,8 +47,14 @@ fn subprotocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     items(headers, header::SEC_WEBSOCKET_PROTOCOL, ',')
 }
 
-fn items(headers: &HeaderMap, name: header::HeaderName, separator: char) -> impl Iterator<Item = &str> {
+fn items(
+    headers: &HeaderMap,
+    name: header::HeaderName,
+    separator: char,
+) -> impl Iterator<Item = &str> {
     let values = headers.get_all(name).into_iter();
     let texts = values.filter_map(|value| value.to_str().ok());
-    texts.flat_map(move |text| text.split(separator)).map(str::trim)
+    texts
+        .flat_map(move |text| text.split(separator))
+        .map(str::trim)
 }

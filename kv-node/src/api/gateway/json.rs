@@ -1,11 +1,13 @@
 //! Converts between JSON and protobuf messages.
 //!
-//! prost-reflect follows protobuf's JSON rules. Where etcd's gateway differs in a way that clients notice, this module
-//! adapts them: unknown fields are ignored but unknown enum names are rejected, the last of two fields with the same
-//! name wins, and `null` or an empty body is an empty message.
+//! prost-reflect follows protobuf's JSON rules. Where etcd's gateway differs in a way that clients
+//! notice, this module adapts them: unknown fields are ignored but unknown enum names are rejected,
+//! the last of two fields with the same name wins, and `null` or an empty body is an empty message.
 
 use prost::Message;
-use prost_reflect::{DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, SerializeOptions};
+use prost_reflect::{
+    DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, SerializeOptions,
+};
 use serde::Deserialize;
 use serde_json::Value;
 use tonic::Status;
@@ -17,7 +19,8 @@ const LARGE_BYTES: usize = 256 << 10;
 /// The fields of requests that contain the ID of a lease or a member.
 const IDS: [&str; 4] = ["ID", "lease", "memberID", "targetID"];
 
-/// Runs a conversion of this many bytes; if there are many, on a thread that serves no other request.
+/// Runs a conversion of this many bytes; if there are many, on a thread that serves no other
+/// request.
 pub(super) fn translate<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     if bytes > LARGE_BYTES {
         block_in_place(work)
@@ -38,13 +41,15 @@ fn parse(desc: MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, Status>
     if text.trim_ascii().is_empty() {
         return Ok(DynamicMessage::new(desc));
     }
-    let invalid = |error: serde_json::Error| Status::invalid_argument(format!("invalid JSON: {error}"));
+    let invalid =
+        |error: serde_json::Error| Status::invalid_argument(format!("invalid JSON: {error}"));
     let mut json = serde_json::Deserializer::from_slice(text);
     let mut value = Value::deserialize(&mut json).map_err(invalid)?;
     if value.is_null() {
         return Ok(DynamicMessage::new(desc));
     }
-    let asks_for_dry_run = |(name, value): (&String, &Value)| limiting::is_dry_run(name) && *value != false;
+    let asks_for_dry_run =
+        |(name, value): (&String, &Value)| limiting::is_dry_run(name) && *value != false;
     if value
         .as_object()
         .is_some_and(|fields| fields.iter().any(asks_for_dry_run))
@@ -75,9 +80,12 @@ fn drop_unknown(desc: &MessageDescriptor, value: &mut Value) {
     }
 }
 
-/// Converts a hexadecimal ID, as the CLI prints it, to decimal. An ID with only digits is taken as decimal.
+/// Converts a hexadecimal ID, as the CLI prints it, to decimal. An ID with only digits is taken as
+/// decimal.
 fn to_decimal(kind: &Kind, value: &mut Value) {
-    let hexadecimal = value.as_str().filter(|text| text.contains(char::is_alphabetic));
+    let hexadecimal = value
+        .as_str()
+        .filter(|text| text.contains(char::is_alphabetic));
     match (hexadecimal.and_then(kv_process::numbers::id), kind) {
         (Some(id), Kind::Int64) => *value = id.cast_signed().into(),
         (Some(id), Kind::Uint64) => *value = id.into(),
@@ -88,7 +96,8 @@ fn to_decimal(kind: &Kind, value: &mut Value) {
 /// Appends the message's JSON to `text`.
 ///
 /// # Errors
-/// INTERNAL if the message cannot be represented in JSON, which does not happen with messages of these services.
+/// INTERNAL if the message cannot be represented in JSON, which does not happen with messages of
+/// these services.
 pub(super) fn write(message: &DynamicMessage, text: &mut Vec<u8>) -> Result<(), Status> {
     let options = SerializeOptions::new().use_proto_field_name(true);
     let mut json = serde_json::Serializer::new(text);
@@ -102,8 +111,8 @@ pub(super) fn write(message: &DynamicMessage, text: &mut Vec<u8>) -> Result<(), 
 #[derive(Default)]
 pub(super) struct Splitter {
     pending: Vec<u8>,
-    /// Number of bytes of `pending` that have been returned. Removing each object at once would take
-    /// quadratic time if a large part has many.
+    /// Number of bytes of `pending` that have been returned. Removing each object at once would
+    /// take quadratic time if a large part has many.
     returned: usize,
     looked_at: usize,
     depth: usize,
@@ -122,7 +131,8 @@ impl Splitter {
         self.pending.len() - self.returned
     }
 
-    /// The next object, or text that cannot be the beginning of one, for which [`read`] returns an error.
+    /// The next object, or text that cannot be the beginning of one, for which [`read`] returns an
+    /// error.
     pub(super) fn next(&mut self) -> Option<Vec<u8>> {
         while let Some(&byte) = self.pending.get(self.looked_at) {
             self.looked_at += 1;
@@ -179,7 +189,8 @@ mod tests {
         LazyLock::new(|| DescriptorPool::decode(kv_proto::FILE_DESCRIPTOR_SET).unwrap());
 
     fn desc(name: &str) -> MessageDescriptor {
-        POOL.get_message_by_name(&format!("etcdserverpb.{name}")).unwrap()
+        POOL.get_message_by_name(&format!("etcdserverpb.{name}"))
+            .unwrap()
     }
 
     fn parsed<M: Message + Default>(name: &str, text: &str) -> Result<M, String> {
@@ -193,7 +204,8 @@ mod tests {
     }
 
     fn show(name: &str, message: &impl Message) -> String {
-        let message = DynamicMessage::decode(desc(name), message.encode_to_vec().as_slice()).unwrap();
+        let message =
+            DynamicMessage::decode(desc(name), message.encode_to_vec().as_slice()).unwrap();
         let mut text = Vec::new();
         write(&message, &mut text).unwrap();
         String::from_utf8(text).unwrap()
@@ -219,14 +231,27 @@ mod tests {
             r#" {"key":"eA==","key":"Zm9v","range_end":"//s=","limit":7,"revision":"9223372036854775807",
                 "sort_order":"DESCEND","sort_target":"MOD","serializable":true} {"key":"eA=="} whatever"#,
         ] {
-            assert_eq!(parsed("RangeRequest", text).as_ref(), Ok(&expected), "{text}");
+            assert_eq!(
+                parsed("RangeRequest", text).as_ref(),
+                Ok(&expected),
+                "{text}"
+            );
         }
         for nothing in ["", " \n", "{}", "null", r#"{"keyy":"eA=="}"#] {
-            assert_eq!(parsed("RangeRequest", nothing), Ok(pb::RangeRequest::default()));
+            assert_eq!(
+                parsed("RangeRequest", nothing),
+                Ok(pb::RangeRequest::default())
+            );
         }
-        let lease = parsed("LeaseGrantRequest", r#"{"TTL":"60","ID":77,"ttl":5,"id":6}"#);
+        let lease = parsed(
+            "LeaseGrantRequest",
+            r#"{"TTL":"60","ID":77,"ttl":5,"id":6}"#,
+        );
         assert_eq!(lease, Ok(pb::LeaseGrantRequest { ttl: 60, id: 77 }));
-        let member = parsed("MemberAddRequest", r#"{"peerURLs":["a","b"],"isLearner":true}"#);
+        let member = parsed(
+            "MemberAddRequest",
+            r#"{"peerURLs":["a","b"],"isLearner":true}"#,
+        );
         let urls = vec!["a".to_owned(), "b".to_owned()];
         assert_eq!(
             member,
@@ -368,17 +393,19 @@ mod tests {
         let bytes = || proptest::collection::vec(any::<u8>(), 0..20);
         let strategy = (bytes(), bytes(), any::<(i64, i64, i32, i32, bool, bool)>());
         strategy.prop_map(
-            |(key, range_end, (limit, revision, order, target, serializable, keys_only))| pb::RangeRequest {
-                key: key.into(),
-                range_end: range_end.into(),
-                limit,
-                revision,
-                sort_order: order,
-                sort_target: target,
-                serializable,
-                keys_only,
-                max_create_revision: revision.wrapping_mul(31),
-                ..Default::default()
+            |(key, range_end, (limit, revision, order, target, serializable, keys_only))| {
+                pb::RangeRequest {
+                    key: key.into(),
+                    range_end: range_end.into(),
+                    limit,
+                    revision,
+                    sort_order: order,
+                    sort_target: target,
+                    serializable,
+                    keys_only,
+                    max_create_revision: revision.wrapping_mul(31),
+                    ..Default::default()
+                }
             },
         )
     }

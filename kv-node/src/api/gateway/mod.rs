@@ -1,8 +1,8 @@
 //! etcd's JSON gateway: the gRPC services as JSON over HTTP, at `POST /v3/…` and `POST /v3beta/…`.
 //!
-//! The gateway calls the same services in this process as gRPC does, including all checks in front of them, so both
-//! give the same responses. It contains no code for single methods: `routes` is the table of paths, and kv-proto
-//! provides the descriptors of the messages.
+//! The gateway calls the same services in this process as gRPC does, including all checks in front
+//! of them, so both give the same responses. It contains no code for single methods: `routes` is
+//! the table of paths, and kv-proto provides the descriptors of the messages.
 //!
 //! | | |
 //! | --- | --- |
@@ -59,8 +59,8 @@ const TOKEN: HeaderName = HeaderName::from_static("token");
 struct Gateway {
     api: Api,
     services: Services,
-    /// Size limit for a JSON object. Base64 turns three bytes into four, so anything larger would also be too large
-    /// for a message.
+    /// Size limit for a JSON object. Base64 turns three bytes into four, so anything larger would
+    /// also be too large for a message.
     json_bytes_max: usize,
 }
 
@@ -136,7 +136,8 @@ impl Gateway {
         self.answer(method, caller, requests).await
     }
 
-    /// Accepts a WebSocket. As in etcd, the call is the same as with POST, whatever `?method=` says.
+    /// Accepts a WebSocket. As in etcd, the call is the same as with POST, whatever `?method=`
+    /// says.
     fn open_socket(
         self: Arc<Self>,
         method: &'static MethodDescriptor,
@@ -185,7 +186,10 @@ impl Gateway {
         (requests, body_failure): (Requests, BodyFailure),
     ) -> Result<Response, Status> {
         let source = caller.source;
-        let answers = self.services.call(method, caller, requests, body_failure).await?;
+        let answers = self
+            .services
+            .call(method, caller, requests, body_failure)
+            .await?;
         if method.is_server_streaming() {
             answer::stream(answers).await
         } else {

@@ -49,7 +49,11 @@ pub(super) async fn first(
 }
 
 /// Parses a body into messages as it arrives.
-pub(super) fn stream(body: Body, desc: MessageDescriptor, limits: Limits) -> (Requests, BodyFailure) {
+pub(super) fn stream(
+    body: Body,
+    desc: MessageDescriptor,
+    limits: Limits,
+) -> (Requests, BodyFailure) {
     let (report, reported) = oneshot::channel();
     let body_failure = async move {
         match reported.await {
@@ -105,7 +109,9 @@ impl BodyReader {
                 Some(Err(_)) => return Err(Status::cancelled("the request body is incomplete")),
                 None => {
                     let rest = std::mem::take(&mut self.splitter).rest();
-                    return rest.map(|text| json::read(self.desc.clone(), &text)).transpose();
+                    return rest
+                        .map(|text| json::read(self.desc.clone(), &text))
+                        .transpose();
                 }
             }
             if self.splitter.pending_bytes() > self.limits.json_bytes {

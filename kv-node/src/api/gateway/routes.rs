@@ -19,7 +19,9 @@ impl Routes {
         for method in Method::ALL {
             let service = pool.get_service_by_name(method.service());
             let service = service.expect("every method belongs to a service");
-            let descriptor = service.methods().find(|found| found.name() == method.name());
+            let descriptor = service
+                .methods()
+                .find(|found| found.name() == method.name());
             let descriptor = descriptor.unwrap_or_else(|| panic!("{service:?} has no {method:?}"));
             for path in method.gateway_paths() {
                 let before = routes.insert(*path, descriptor.clone());

@@ -1,11 +1,13 @@
 //! Lets a request wait until there is memory for its response, before any value is read.
 //!
-//! Dropping a finished response instead would waste the read, and etcd's clients would repeat it at once. The index knows
-//! the size of every value, so the size of a read is known once it is planned.
+//! Dropping a finished response instead would waste the read, and etcd's clients would repeat it at
+//! once. The index knows the size of every value, so the size of a read is known once it is
+//! planned.
 //!
-//! Small responses never wait. The others are in one of two lanes with separate memory, so that single values and short
-//! pages do not wait behind whole lists. Within a lane, clients take turns, and so do the connections of a client. The
-//! request at the front takes memory away from responses that are stalled.
+//! Small responses never wait. The others are in one of two lanes with separate memory, so that
+//! single values and short pages do not wait behind whole lists. Within a lane, clients take turns,
+//! and so do the connections of a client. The request at the front takes memory away from responses
+//! that are stalled.
 //!
 //! A request holds no other resource while it waits.
 
@@ -33,14 +35,16 @@ use crate::{
     security::auth::{ConnectionInfo, Source},
 };
 
-/// Reads up to this size are in the first lane. It is more than the largest value with the default limit for requests.
+/// Reads up to this size are in the first lane. It is more than the largest value with the default
+/// limit for requests.
 const MEDIUM_BYTES: usize = 2 << 20;
 /// The lane for medium reads gets the total memory divided by this number.
 const MEDIUM_PART: usize = 4;
 /// How long a request waits at most: Kubernetes' timeout for a list.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// A response that has not moved for this long can be aborted. A client may have to wait for this twice, at its own turn and
-/// at that of a client that does not read, and etcdctl gives up after 5 s.
+/// A response that has not moved for this long can be aborted. A client may have to wait for this
+/// twice, at its own turn and at that of a client that does not read, and etcdctl gives up after
+/// 5 s.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the request at the front of the queue checks for stalled responses.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -159,7 +163,8 @@ impl Admission {
         }
     }
 
-    /// Reserves memory for a read of this size. Always succeeds after [`Admission::wait`], even if the read has grown since.
+    /// Reserves memory for a read of this size. Always succeeds after [`Admission::wait`], even if
+    /// the read has grown since.
     ///
     /// # Errors
     /// [`ApiError::NoMemory`] if the request has to wait.
@@ -168,7 +173,11 @@ impl Admission {
         if let Some(reservation) = &claim.reservation {
             reservation.resize(claim.cost());
         } else if Reservation::is_needed(claim.held_bytes()) {
-            claim.reservation = Some(self.lane(claim).try_reserve(claim).ok_or(ApiError::NoMemory)?);
+            claim.reservation = Some(
+                self.lane(claim)
+                    .try_reserve(claim)
+                    .ok_or(ApiError::NoMemory)?,
+            );
         }
         Ok(())
     }
@@ -189,8 +198,8 @@ struct Lane {
     bytes: usize,
     pool: Room,
     freed: Arc<Notify>,
-    /// The pool counts a response as half of its size at most, so that a slow client leaves memory for others. Responses
-    /// that are larger than that are built one at a time.
+    /// The pool counts a response as half of its size at most, so that a slow client leaves memory
+    /// for others. Responses that are larger than that are built one at a time.
     oversized: Arc<Semaphore>,
     /// Connections from a balancer carry many clients.
     by_connection: Queues<(Option<SocketAddr>, Source)>,
@@ -219,8 +228,10 @@ impl Lane {
 
     fn place(&self, claim: &Claim) -> Option<Place> {
         let peer = claim.source.host().peer;
-        self.pool
-            .place(peer.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), claim.cost())
+        self.pool.place(
+            peer.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
+            claim.cost(),
+        )
     }
 
     /// Reserves memory without waiting, unless other requests are queued or the claim is oversized.
@@ -228,7 +239,11 @@ impl Lane {
         if self.waiting.load(Relaxed) > 0 || self.is_oversized(claim) {
             return None;
         }
-        Some(Reservation::new(self.place(claim)?, None, self.freed.clone()))
+        Some(Reservation::new(
+            self.place(claim)?,
+            None,
+            self.freed.clone(),
+        ))
     }
 
     async fn reserve(&self, claim: &Claim) -> Reservation {
@@ -292,7 +307,12 @@ mod tests {
         };
         Claim {
             connection: Some((address, port).into()),
-            ..Claim::new(source, &HeaderMap::new(), &Extensions::new(), Encoding::Binary)
+            ..Claim::new(
+                source,
+                &HeaderMap::new(),
+                &Extensions::new(),
+                Encoding::Binary,
+            )
         }
     }
 
@@ -336,7 +356,11 @@ mod tests {
         drop(first);
         let mut large = large.now_or_never().unwrap().unwrap();
         let _smaller = smaller.now_or_never().unwrap().unwrap();
-        assert_eq!(admission.admit(&mut large, 2 * LIST), Ok(()), "it may have grown");
+        assert_eq!(
+            admission.admit(&mut large, 2 * LIST),
+            Ok(()),
+            "it may have grown"
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -344,10 +368,15 @@ mod tests {
         for other in [claim(1, 2), claim(2, 1)] {
             let admission = admission();
             let held = [admitted(&admission, LIST), admitted(&admission, LIST)];
-            let mut greedy: Vec<_> = (0..20).map(|_| waiting(&admission, claim(1, 1), LIST)).collect();
+            let mut greedy: Vec<_> = (0..20)
+                .map(|_| waiting(&admission, claim(1, 1), LIST))
+                .collect();
             let other = waiting(&admission, other, LIST);
             drop(held);
-            let served: Vec<_> = greedy.iter_mut().filter_map(FutureExt::now_or_never).collect();
+            let served: Vec<_> = greedy
+                .iter_mut()
+                .filter_map(FutureExt::now_or_never)
+                .collect();
             assert_eq!(served.len(), 1);
             assert!(other.now_or_never().is_some_and(|other| other.is_ok()));
         }
@@ -381,7 +410,12 @@ mod tests {
                 kv_proto::internals::hold::TIMEOUT_HEADER,
                 HeaderValue::from_static(given),
             )]);
-            let claim = Claim::new(Source::default(), &headers, &Extensions::new(), Encoding::Binary);
+            let claim = Claim::new(
+                Source::default(),
+                &headers,
+                &Extensions::new(),
+                Encoding::Binary,
+            );
             let began = Instant::now();
             assert_eq!(
                 waiting(&admission, claim, LIST).await.err(),

@@ -1,8 +1,8 @@
 //! Fairness between clients that request large responses.
 //!
-//! Encoding megabytes of JSON occupies a core for tens of milliseconds. Each client gets one turn at a time, so a
-//! client that requests many large responses only delays itself. Clients also take turns when they wait for memory: see
-//! [`admission`], and [`returned`] for writes.
+//! Encoding megabytes of JSON occupies a core for tens of milliseconds. Each client gets one turn
+//! at a time, so a client that requests many large responses only delays itself. Clients also take
+//! turns when they wait for memory: see [`admission`], and [`returned`] for writes.
 
 pub(super) mod admission;
 pub(super) mod returned;
@@ -19,8 +19,8 @@ const LARGE_BYTES: usize = 256 << 10;
 /// Beyond this number of clients, idle ones are forgotten.
 const CLIENTS_MAX: usize = 1024;
 
-/// Limits who can occupy a core. All clients behind one proxy share a single turn, because their addresses are only
-/// claimed.
+/// Limits who can occupy a core. All clients behind one proxy share a single turn, because their
+/// addresses are only claimed.
 pub(super) struct Turns {
     all: Arc<Semaphore>,
     by_peer: Queues<Source>,
@@ -37,7 +37,8 @@ pub(super) struct Turn {
 }
 
 impl Turns {
-    /// Allows one turn at a time per worker thread, which by default leaves half of the cores to everything else.
+    /// Allows one turn at a time per worker thread, which by default leaves half of the cores to
+    /// everything else.
     pub(super) fn new() -> Turns {
         Turns::at_a_time(worker_threads())
     }
@@ -50,8 +51,8 @@ impl Turns {
         }
     }
 
-    /// Waits for a turn if a response is large: for earlier requests of the same client, and then for at most one
-    /// of each other client.
+    /// Waits for a turn if a response is large: for earlier requests of the same client, and then
+    /// for at most one of each other client.
     pub(super) async fn take_for(&self, source: Source, bytes: usize) -> Option<Turn> {
         if bytes > LARGE_BYTES {
             Some(self.take(source).await)
@@ -66,8 +67,8 @@ impl Turns {
             client: None,
             ..client
         };
-        // Always in this order, to avoid deadlocks. The semaphore that all clients share comes last, so that nobody
-        // holds it while waiting.
+        // Always in this order, to avoid deadlocks. The semaphore that all clients share comes
+        // last, so that nobody holds it while waiting.
         let of_client = wait(self.by_client.of(client)).await;
         let of_peer = wait(self.by_peer.of(peer)).await;
         Turn {
@@ -77,7 +78,10 @@ impl Turns {
 }
 
 async fn wait(queue: Arc<Semaphore>) -> OwnedSemaphorePermit {
-    queue.acquire_owned().await.expect("the queue is never closed")
+    queue
+        .acquire_owned()
+        .await
+        .expect("the queue is never closed")
 }
 
 /// A first-come, first-served queue for each key.
@@ -125,7 +129,9 @@ mod tests {
     async fn a_client_waits_for_itself_and_once_for_others() {
         let turns = Turns::at_a_time(1);
         let first = turns.take(source(1, None)).await;
-        let mut greedy: Vec<_> = (0..100).map(|_| Box::pin(turns.take(source(1, None)))).collect();
+        let mut greedy: Vec<_> = (0..100)
+            .map(|_| Box::pin(turns.take(source(1, None))))
+            .collect();
         // Claiming to be many clients gains nothing.
         greedy.extend((0..100).map(|client| Box::pin(turns.take(source(1, Some(client))))));
         for waiting in &mut greedy {
@@ -138,9 +144,10 @@ mod tests {
             next.now_or_never()
                 .expect("the other client has waited for one turn"),
         );
-        let (turn, ..) = tokio::time::timeout(Duration::from_secs(5), futures::future::select_all(greedy))
-            .await
-            .unwrap();
+        let (turn, ..) =
+            tokio::time::timeout(Duration::from_secs(5), futures::future::select_all(greedy))
+                .await
+                .unwrap();
         let mut next = Box::pin(turns.take(source(3, None)));
         assert!((&mut next).now_or_never().is_none());
         drop(turn);

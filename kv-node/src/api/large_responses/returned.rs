@@ -4,7 +4,8 @@ use bytes::Bytes;
 use kv_core::{Caller, Command, DeleteRange, Op, Range, Request, State, Txn};
 use kv_store::Store;
 
-/// Writes that return at most this many keys never wait for memory. These include Kubernetes' updates and etcd's locks.
+/// Writes that return at most this many keys never wait for memory. These include Kubernetes'
+/// updates and etcd's locks.
 const FEW_KEYS: usize = 4;
 
 /// Whether a command can return more than a few keys, whatever the store contains.
@@ -17,17 +18,21 @@ pub(in crate::api) fn may_be_many(command: &Command) -> bool {
     weigh(command, &keys_max) > FEW_KEYS
 }
 
-/// The memory for the keys that a command would return in this node's state. 0 if the caller lacks permission there, so
-/// that it cannot make others wait.
+/// The memory for the keys that a command would return in this node's state. 0 if the caller lacks
+/// permission there, so that it cannot make others wait.
 pub(in crate::api) fn memory_bytes(store: &Store, caller: &Caller, command: &Command) -> usize {
     if store.authorize(caller, Request::Command(command)).is_err() {
         return 0;
     }
-    let bytes = |state: &State, range: &Range| state.plan(range).map_or(0, |plan| plan.memory_bytes());
-    weigh(command, &|range| store.with_state(|state| bytes(state, range)))
+    let bytes =
+        |state: &State, range: &Range| state.plan(range).map_or(0, |plan| plan.memory_bytes());
+    weigh(command, &|range| {
+        store.with_state(|state| bytes(state, range))
+    })
 }
 
-/// Sums up the weights of the ranges that a command returns. Of two branches, the heavier one counts.
+/// Sums up the weights of the ranges that a command returns. Of two branches, the heavier one
+/// counts.
 fn weigh(command: &Command, weight: &dyn Fn(&Range) -> usize) -> usize {
     match command {
         Command::DeleteRange(delete) => weigh_delete(delete, weight),
@@ -98,7 +103,10 @@ mod tests {
         assert!(may_be_many(&Command::DeleteRange(delete(true))));
         assert!(is_many(vec![], vec![one(); 5]));
         assert!(is_many(list(-1, false), vec![]));
-        assert!(is_many(vec![one(), Op::Txn(txn(vec![], list(4, false)))], vec![]));
+        assert!(is_many(
+            vec![one(), Op::Txn(txn(vec![], list(4, false)))],
+            vec![]
+        ));
         assert!(is_many(vec![Op::DeleteRange(delete(true)); 2], vec![]));
     }
 }

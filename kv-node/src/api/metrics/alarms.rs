@@ -23,7 +23,10 @@ pub(super) fn name(kind: AlarmKind) -> &'static str {
 impl Alarms {
     /// Updates the series in the current recorder.
     pub(super) fn set(&self, raised: &[Alarm]) {
-        describe_gauge!(ALARMS, "1 while this alarm is raised for this member, else 0.");
+        describe_gauge!(
+            ALARMS,
+            "1 while this alarm is raised for this member, else 0."
+        );
         let raised: BTreeSet<_> = raised
             .iter()
             .map(|alarm| (alarm.member_id, name(alarm.kind)))
@@ -31,7 +34,8 @@ impl Alarms {
         let mut shown = self.0.lock();
         shown.extend(&raised);
         for alarm @ (member, kind) in shown.iter() {
-            let series = gauge!(ALARMS, "server_id" => format!("{member:x}"), "alarm_type" => *kind);
+            let series =
+                gauge!(ALARMS, "server_id" => format!("{member:x}"), "alarm_type" => *kind);
             series.set(u8::from(raised.contains(alarm)));
         }
     }

@@ -60,8 +60,12 @@ impl Gauges {
             keys: gauge!("etcd_debugging_mvcc_keys_total"),
             autopilot_healthy: gauge!("quorate_autopilot_healthy"),
             failure_tolerance: gauge!("quorate_autopilot_failure_tolerance"),
-            alarms: [AlarmKind::NoSpace, AlarmKind::Corrupt]
-                .map(|kind| (kind, gauge!("quorate_alarms", "alarm" => alarms::name(kind)))),
+            alarms: [AlarmKind::NoSpace, AlarmKind::Corrupt].map(|kind| {
+                (
+                    kind,
+                    gauge!("quorate_alarms", "alarm" => alarms::name(kind)),
+                )
+            }),
             process: process::ProcessGauges::new(),
             watch: watch::Gauges::new(),
         }
@@ -71,7 +75,10 @@ impl Gauges {
         let status = node.status();
         let flag = |gauge: &Gauge, on: bool| gauge.set(if on { 1.0 } else { 0.0 });
         flag(&self.has_leader, status.leader.is_some());
-        flag(&self.is_leader, status.leader == Some(node.identity().member_id));
+        flag(
+            &self.is_leader,
+            status.leader == Some(node.identity().member_id),
+        );
         flag(&self.is_learner, status.is_learner);
         self.committed.set(status.committed_index as f64);
         self.pending.set(node.pending_proposals() as f64);
@@ -108,7 +115,10 @@ impl Gauges {
 
 /// Registers the descriptions of all metrics of a node.
 pub(super) fn describe() {
-    describe_gauge!("etcd_server_has_leader", "1 while a leader is known, else 0.");
+    describe_gauge!(
+        "etcd_server_has_leader",
+        "1 while a leader is known, else 0."
+    );
     describe_gauge!(
         "etcd_server_is_leader",
         "1 while this member is the leader, else 0."
@@ -169,7 +179,10 @@ pub(super) fn describe() {
         "quorate_wal_queued_bytes",
         "Bytes waiting to be written to the log."
     );
-    describe_gauge!("etcd_disk_wal_write_bytes_total", "Bytes written to the log.");
+    describe_gauge!(
+        "etcd_disk_wal_write_bytes_total",
+        "Bytes written to the log."
+    );
     describe_gauge!("quorate_store_disk_bytes", "Size of the store on disk.");
     describe_gauge!(
         "etcd_mvcc_db_total_size_in_bytes",

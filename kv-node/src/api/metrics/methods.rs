@@ -45,7 +45,8 @@ pub(super) struct Methods {
 }
 
 impl Methods {
-    /// Registers the counters with the value zero. `durations` returns the histogram for a method, if its calls are measured.
+    /// Registers the counters with the value zero. `durations` returns the histogram for a method,
+    /// if its calls are measured.
     pub(super) fn new(durations: impl Fn(Method) -> Option<Histogram>) -> Methods {
         let methods = Method::ALL.iter().copied();
         Methods {
@@ -56,8 +57,8 @@ impl Methods {
         }
     }
 
-    /// Counts a call as started. Its code is `Canceled` unless [`Call::end`] is called: when a client goes away,
-    /// the future of its request is dropped.
+    /// Counts a call as started. Its code is `Canceled` unless [`Call::end`] is called: when a
+    /// client goes away, the future of its request is dropped.
     pub(super) fn start(&self, method: Method) -> Call<'_> {
         let method = self.of(method);
         Call {

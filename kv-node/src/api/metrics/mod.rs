@@ -1,8 +1,8 @@
 //! The `/metrics` page: Prometheus text, with etcd's names for the metrics that etcd has.
 //!
-//! Each node has its own recorder, so that several nodes in one process, as in tests, do not mix. Metrics of the
-//! whole process are in [`crate::telemetry::metrics`] and are appended to every page. Each name belongs to only one of the
-//! two.
+//! Each node has its own recorder, so that several nodes in one process, as in tests, do not mix.
+//! Metrics of the whole process are in [`crate::telemetry::metrics`] and are appended to every
+//! page. Each name belongs to only one of the two.
 //!
 //! Counting a call takes no lock, because the handles are created once.
 
@@ -52,7 +52,11 @@ impl Metrics {
     /// Registers all metrics with the value zero.
     pub(super) fn new(node: &Node, profile: EtcdProfile) -> Metrics {
         // Histograms are metrics of the process, which merges their samples regularly.
-        let durations: Vec<_> = Method::ALL.iter().copied().map(process_metrics::calls).collect();
+        let durations: Vec<_> = Method::ALL
+            .iter()
+            .copied()
+            .map(process_metrics::calls)
+            .collect();
         let recorder = Arc::new(PrometheusBuilder::new().build_recorder());
         metrics::with_local_recorder(&*recorder, || {
             gauges::describe();
@@ -64,7 +68,9 @@ impl Metrics {
             gauge!("etcd_server_id", "server_id" => id).set(1.0);
             show(profile);
             gauge!("quorate_version", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
-            let start = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            let start = SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .unwrap_or_default();
             gauge!("process_start_time_seconds").set(start.as_secs_f64());
             Metrics {
                 recorder: recorder.clone(),
@@ -133,6 +139,7 @@ fn show(profile: EtcdProfile) {
         ("StopGRPCServiceOnDefrag", "ALPHA", false),
         ("TxnModeWriteWithSharedBuffer", "BETA", false),
     ] {
-        gauge!("etcd_server_feature_enabled", "name" => name, "stage" => stage).set(u8::from(is_on));
+        gauge!("etcd_server_feature_enabled", "name" => name, "stage" => stage)
+            .set(u8::from(is_on));
     }
 }

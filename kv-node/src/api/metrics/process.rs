@@ -1,4 +1,5 @@
-//! Metrics of this process from the operating system, with the names that Prometheus clients usually use.
+//! Metrics of this process from the operating system, with the names that Prometheus clients
+//! usually use.
 //!
 //! The values are read from `/proc` at each scrape. If that fails, a metric keeps its last value.
 
@@ -6,7 +7,8 @@ use std::fs;
 
 use metrics::{Gauge, describe_gauge, gauge};
 
-/// The unit of `utime` and `stime`. Linux always reports 100 ticks per second, whatever the kernel uses internally.
+/// The unit of `utime` and `stime`. Linux always reports 100 ticks per second, whatever the kernel
+/// uses internally.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Handles of the process's metrics.
@@ -51,10 +53,19 @@ impl ProcessGauges {
 }
 
 pub(super) fn describe() {
-    describe_gauge!("process_resident_memory_bytes", "Resident memory size in bytes.");
-    describe_gauge!("process_virtual_memory_bytes", "Virtual memory size in bytes.");
+    describe_gauge!(
+        "process_resident_memory_bytes",
+        "Resident memory size in bytes."
+    );
+    describe_gauge!(
+        "process_virtual_memory_bytes",
+        "Virtual memory size in bytes."
+    );
     describe_gauge!("process_open_fds", "Open file descriptors.");
-    describe_gauge!("process_max_fds", "Maximum number of open file descriptors.");
+    describe_gauge!(
+        "process_max_fds",
+        "Maximum number of open file descriptors."
+    );
     describe_gauge!("os_fd_used", "Open file descriptors.");
     describe_gauge!("os_fd_limit", "Maximum number of open file descriptors.");
     describe_gauge!(
@@ -85,8 +96,8 @@ fn soft_limit(limits: &str, name: &str) -> Option<f64> {
         .ok()
 }
 
-/// User and system time. The command name in parentheses can contain anything, so the fields are counted from the
-/// last closing parenthesis.
+/// User and system time. The command name in parentheses can contain anything, so the fields are
+/// counted from the last closing parenthesis.
 fn cpu_seconds(stat: &str) -> Option<f64> {
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
     let mut ticks = || fields.next()?.parse::<f64>().ok();

@@ -32,7 +32,10 @@ impl Gauges {
             "quorate_watch_waiting_bytes",
             "Bytes of events queued for slow clients."
         );
-        describe_counter!("etcd_debugging_mvcc_events_total", "Events delivered to watches.");
+        describe_counter!(
+            "etcd_debugging_mvcc_events_total",
+            "Events delivered to watches."
+        );
         describe_counter!(
             "quorate_watch_fell_behind_total",
             "Number of times a watch stream fell behind and continued from the history."

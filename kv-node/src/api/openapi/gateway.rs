@@ -1,6 +1,8 @@
-//! Derives the paths and schemas of the JSON gateway from the protobuf descriptors, which the gateway itself is driven by.
+//! Derives the paths and schemas of the JSON gateway from the protobuf descriptors, which the
+//! gateway itself is driven by.
 //!
-//! The schemas give the form in which the gateway writes a message. It also reads others, such as numbers without quotes.
+//! The schemas give the form in which the gateway writes a message. It also reads others, such as
+//! numbers without quotes.
 
 use kv_proto::Method;
 use prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor};
@@ -12,7 +14,11 @@ pub(super) fn add(document: &mut Value, notes: &Value) {
     let pool = pool.expect("the generated descriptors are valid");
     for method in Method::ALL {
         let service = pool.get_service_by_name(method.service());
-        let found = service.and_then(|service| service.methods().find(|found| found.name() == method.name()));
+        let found = service.and_then(|service| {
+            service
+                .methods()
+                .find(|found| found.name() == method.name())
+        });
         let descriptor = found.expect("every method has a descriptor");
         for (index, path) in method.gateway_paths().iter().enumerate() {
             let mut operation = operation(&descriptor, &notes["methods"][method.name()]);
@@ -24,7 +30,11 @@ pub(super) fn add(document: &mut Value, notes: &Value) {
             }
             document["paths"][format!("/v3/{path}")]["post"] = operation;
             for message in [descriptor.input(), descriptor.output()] {
-                add_schema(&mut document["components"]["schemas"], &message, &notes["fields"]);
+                add_schema(
+                    &mut document["components"]["schemas"],
+                    &message,
+                    &notes["fields"],
+                );
             }
         }
     }
@@ -79,7 +89,8 @@ fn add_schema(schemas: &mut Value, message: &MessageDescriptor, notes: &Value) {
             .fields()
             .map(|field| format!("`{}`", field.name()))
             .collect();
-        schemas[name]["description"] = format!("At most one of {} is set.", fields.join(", ")).into();
+        schemas[name]["description"] =
+            format!("At most one of {} is set.", fields.join(", ")).into();
     }
     for field in message.fields() {
         let mut schema = field_schema(&field);
@@ -110,8 +121,12 @@ fn field_schema(field: &FieldDescriptor) -> Value {
         Kind::Uint64 | Kind::Fixed64 => {
             json!({"type": "string", "format": "uint64", "pattern": "^[0-9]{1,20}$"})
         }
-        Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => json!({"type": "integer", "format": "int32"}),
-        Kind::Uint32 | Kind::Fixed32 => json!({"type": "integer", "minimum": 0, "maximum": u32::MAX}),
+        Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => {
+            json!({"type": "integer", "format": "int32"})
+        }
+        Kind::Uint32 | Kind::Fixed32 => {
+            json!({"type": "integer", "minimum": 0, "maximum": u32::MAX})
+        }
         Kind::Float | Kind::Double => json!({"type": "number"}),
     };
     if field.is_list() {

@@ -1,7 +1,8 @@
 //! `GET /openapi.json`: the OpenAPI document of the client port.
 //!
-//! `node.yaml` describes Quorate's own routes, and [`gateway`] adds those of etcd's JSON gateway. `tests/system/surface/openapi`
-//! checks the document against a running node, and generates `docs/reference/http-api.md` from it.
+//! `node.yaml` describes Quorate's own routes, and [`gateway`] adds those of etcd's JSON gateway.
+//! `tests/system/surface/openapi` checks the document against a running node, and generates
+//! `docs/reference/http-api.md` from it.
 
 mod gateway;
 

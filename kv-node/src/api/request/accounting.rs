@@ -1,4 +1,5 @@
-//! Records requests in the audit log and in the per-client request counts. If both are disabled, the cost is two checks.
+//! Records requests in the audit log and in the per-client request counts. If both are disabled,
+//! the cost is two checks.
 
 use kv_core::{Caller, Command, Error, KeyRange, Op, Response, Txn};
 
@@ -41,7 +42,11 @@ impl<'a> Account<'a> {
     fn count(&self, key: Option<&[u8]>, is_write: bool) {
         let instruments = self.node.instruments();
         if instruments.are_on() {
-            let address = self.from.client_and_proxy().0.map(|client| client.to_string());
+            let address = self
+                .from
+                .client_and_proxy()
+                .0
+                .map(|client| client.to_string());
             let user = self.user.unwrap_or_default();
             let address = address.unwrap_or_default();
             instruments.clients().count(user, &address, key, is_write);
@@ -55,7 +60,9 @@ impl<'a> Account<'a> {
         error: Option<&ApiError>,
         describe: impl FnOnce(&mut Line<'_>),
     ) {
-        let Some(audit) = self.node.audit() else { return };
+        let Some(audit) = self.node.audit() else {
+            return;
+        };
         let (address, through) = self.from.client_and_proxy();
         let row = error.map(ApiError::row);
         let mut line = Line {
@@ -100,7 +107,12 @@ impl<'a> Account<'a> {
     }
 
     /// Notes the keys whose values a report shows.
-    pub(in crate::api) fn shown<'k>(&self, action: &str, detail: &str, keys: impl Iterator<Item = &'k [u8]>) {
+    pub(in crate::api) fn shown<'k>(
+        &self,
+        action: &str,
+        detail: &str,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) {
         self.count(None, false);
         if self.logs_read(None) {
             self.log(action, None, |line| {
@@ -137,16 +149,25 @@ impl<'a> Account<'a> {
     }
 }
 
-/// A write that is not in the audit log yet. It is logged on drop, because it may be executed even if its
-/// client disconnects.
+/// A write that is not in the audit log yet. It is logged on drop, because it may be executed even
+/// if its client disconnects.
 pub(in crate::api) struct PendingWrite<'a>(Option<(Account<'a>, Option<Purpose<'a>>, &'a Command)>);
 
 impl PendingWrite<'_> {
     pub(in crate::api) fn end(mut self, result: Result<&(i64, Response), &ApiError>) {
-        let has_purpose = self.0.as_ref().is_some_and(|(_, purpose, _)| purpose.is_some());
+        let has_purpose = self
+            .0
+            .as_ref()
+            .is_some_and(|(_, purpose, _)| purpose.is_some());
         match result {
-            // The node generated the comparisons of this transaction, so the client sees their failure as an error.
-            Ok((_, Response::Txn { succeeded: false, .. })) if has_purpose => self.log(None, None, |line| {
+            // The node generated the comparisons of this transaction, so the client sees their
+            // failure as an error.
+            Ok((
+                _,
+                Response::Txn {
+                    succeeded: false, ..
+                },
+            )) if has_purpose => self.log(None, None, |line| {
                 line.outcome = "refused";
                 line.error = Some("changed");
             }),
@@ -187,12 +208,15 @@ impl Drop for PendingWrite<'_> {
 fn first_key(txn: &Txn) -> Option<&[u8]> {
     let compared = txn.compare.first().map(|compare| &compare.key[..]);
     compared.or_else(|| {
-        txn.success.iter().chain(&txn.failure).find_map(|op| match op {
-            Op::Range(range) => Some(&range.key[..]),
-            Op::Put(put) => Some(&put.key[..]),
-            Op::DeleteRange(delete) => Some(&delete.key[..]),
-            Op::Txn(inner) => first_key(inner),
-        })
+        txn.success
+            .iter()
+            .chain(&txn.failure)
+            .find_map(|op| match op {
+                Op::Range(range) => Some(&range.key[..]),
+                Op::Put(put) => Some(&put.key[..]),
+                Op::DeleteRange(delete) => Some(&delete.key[..]),
+                Op::Txn(inner) => first_key(inner),
+            })
     })
 }
 
@@ -226,9 +250,15 @@ fn describe(command: &Command, response: Option<&Response>, line: &mut Line<'_>)
         Command::Alarm(change) => {
             let alarm = change.alarm;
             let verb = if change.raise { "raised" } else { "disarmed" };
-            line.detail = Some(format!("{:?} of member {:x} {verb}", alarm.kind, alarm.member_id));
+            line.detail = Some(format!(
+                "{:?} of member {:x} {verb}",
+                alarm.kind, alarm.member_id
+            ));
         }
-        Command::As { .. } | Command::LeaseRenew(_) | Command::LeaseExpire(_) | Command::Standby(_) => {}
+        Command::As { .. }
+        | Command::LeaseRenew(_)
+        | Command::LeaseExpire(_)
+        | Command::Standby(_) => {}
     }
     if let Some(Response::DeleteRange { deleted, .. }) = response {
         line.deleted = Some(*deleted);
@@ -238,7 +268,10 @@ fn describe(command: &Command, response: Option<&Response>, line: &mut Line<'_>)
 /// Lists the operations that a transaction has run; without a response, those of both branches.
 fn list(txn: &Txn, response: Option<&Response>, line: &mut Line<'_>) {
     let (branches, responses) = match response {
-        Some(Response::Txn { succeeded, responses }) => (
+        Some(Response::Txn {
+            succeeded,
+            responses,
+        }) => (
             [
                 if *succeeded {
                     &txn.success[..]

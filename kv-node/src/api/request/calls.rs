@@ -1,9 +1,11 @@
-//! Operations shared by all protocols of the API: linearizable reads, proposals, limits and response headers.
+//! Operations shared by all protocols of the API: linearizable reads, proposals, limits and
+//! response headers.
 //!
-//! These operations are separate from `session`, because probes and metrics use them without a caller.
+//! These operations are separate from `session`, because probes and metrics use them without a
+//! caller.
 //!
-//! A read of a single key runs on the worker thread, which hands its other tasks over only if the kernel has not cached the
-//! value. Scans and transactions go through [`block_in_place`].
+//! A read of a single key runs on the worker thread, which hands its other tasks over only if the
+//! kernel has not cached the value. Scans and transactions go through [`block_in_place`].
 
 use std::time::Duration;
 
@@ -59,19 +61,22 @@ struct ApiInner {
 /// Decides whether a read may proceed, once it knows how many bytes it will take.
 type Admit<'a> = &'a mut dyn FnMut(usize) -> Result<(), ApiError>;
 
-/// Ranges of keys that are read at the same time. Each can block a thread, and the number of threads is limited.
+/// Ranges of keys that are read at the same time. Each can block a thread, and the number of
+/// threads is limited.
 const SCANS_MAX: usize = 16;
 
 /// Undos, reverts and imports that run at the same time. Each can take a few hundred MB of memory.
 const REWRITES_MAX: usize = 2;
 
-/// How long a sweep waits for open snapshots: less than the 5 s after which clients usually time out.
+/// How long a sweep waits for open snapshots: less than the 5 s after which clients usually time
+/// out.
 const READER_WAIT_MAX: Duration = Duration::from_secs(3);
 /// How often a sweep checks for open snapshots.
 const READER_PAUSE: Duration = Duration::from_millis(50);
 
-/// How much larger than the limit for requests a message can be and still be read, so that a request slightly over
-/// the limit gets etcd's own error and not the transport's. Same value as in etcd.
+/// How much larger than the limit for requests a message can be and still be read, so that a
+/// request slightly over the limit gets etcd's own error and not the transport's. Same value as in
+/// etcd.
 const OVERHEAD_BYTES: usize = 512 << 10;
 
 /// The consistency of a read.
@@ -150,7 +155,10 @@ impl Api {
     }
 
     /// Waits until this node can serve a read with this consistency.
-    pub(in crate::api) async fn wait_until_readable(&self, consistency: Consistency) -> Result<(), ApiError> {
+    pub(in crate::api) async fn wait_until_readable(
+        &self,
+        consistency: Consistency,
+    ) -> Result<(), ApiError> {
         match consistency {
             Consistency::Linearizable => {
                 self.barrier().await?;
@@ -160,7 +168,8 @@ impl Api {
         }
     }
 
-    /// Fails on a standby, whose source may have newer data. The node must have caught up with its leader.
+    /// Fails on a standby, whose source may have newer data. The node must have caught up with its
+    /// leader.
     pub(in crate::api) fn require_primary(&self) -> Result<(), ApiError> {
         if self.0.node.is_standby() || self.0.node.awaits_source() {
             Err(ApiError::not_promoted())
@@ -169,8 +178,8 @@ impl Api {
         }
     }
 
-    /// For a stream that must not miss writes: waits for an election in progress, and fails if the stream would end at once, see
-    /// [`Api::cut_off`].
+    /// For a stream that must not miss writes: waits for an election in progress, and fails if the
+    /// stream would end at once, see [`Api::cut_off`].
     pub(in crate::api) async fn require_leader(&self) -> Result<(), ApiError> {
         if !self.0.node.is_led().await {
             return Err(ReadBarrierError::NoLeader.into());
@@ -182,8 +191,8 @@ impl Api {
         }
     }
 
-    /// Resolves, with the reason, once writes may proceed without this node: another cluster has taken over, or the node has lost its leader,
-    /// and has not found one within `grace`.
+    /// Resolves, with the reason, once writes may proceed without this node: another cluster has
+    /// taken over, or the node has lost its leader, and has not found one within `grace`.
     pub(in crate::api) fn cut_off(&self, grace: Duration) -> BoxFuture<'static, ApiError> {
         let node = self.0.node.clone();
         Box::pin(async move {
@@ -195,7 +204,8 @@ impl Api {
         })
     }
 
-    /// Like [`Api::cut_off`], and also once this node no longer stores what its leader commits. It can still renew leases then.
+    /// Like [`Api::cut_off`], and also once this node no longer stores what its leader commits. It
+    /// can still renew leases then.
     pub(in crate::api) fn misses_changes(&self, grace: Duration) -> BoxFuture<'static, ApiError> {
         let cut_off = self.cut_off(grace);
         let left_behind = self.left_behind(Duration::ZERO);
@@ -211,7 +221,14 @@ impl Api {
     /// Resolves once the cluster has committed entries for `grace` that this node does not store or
     /// apply. After the error, etcd's Go client resumes its watches on another member.
     pub(in crate::api) fn left_behind(&self, grace: Duration) -> BoxFuture<'static, ApiError> {
-        let left_behind = self.0.node.inner.leadership.serving().left_behind.subscribe();
+        let left_behind = self
+            .0
+            .node
+            .inner
+            .leadership
+            .serving()
+            .left_behind
+            .subscribe();
         // The sender lives as long as the node.
         let node = self.0.node.clone();
         Box::pin(async move {
@@ -221,7 +238,8 @@ impl Api {
         })
     }
 
-    /// Fails if a new watch would stay silent, because another cluster has taken over and this one does not follow it.
+    /// Fails if a new watch would stay silent, because another cluster has taken over and this one
+    /// does not follow it.
     pub(in crate::api) fn require_not_retired(&self) -> Result<(), ApiError> {
         if self.0.node.is_retired() {
             Err(ApiError::not_promoted())
@@ -230,7 +248,8 @@ impl Api {
         }
     }
 
-    /// Resolves once [`Api::require_not_retired`] fails. That ends even the watches that accept stale data.
+    /// Resolves once [`Api::require_not_retired`] fails. That ends even the watches that accept
+    /// stale data.
     pub(in crate::api) fn retired(&self) -> BoxFuture<'static, ApiError> {
         let node = self.0.node.clone();
         Box::pin(async move {
@@ -266,7 +285,8 @@ impl Api {
         self.turn(&self.0.rewrites).await
     }
 
-    /// Waits until another import may be read. A slow client must not hold a rewrite permit meanwhile.
+    /// Waits until another import may be read. A slow client must not hold a rewrite permit
+    /// meanwhile.
     pub(in crate::api) async fn turn_to_upload(&self) -> Result<SemaphorePermit<'_>, ApiError> {
         self.turn(&self.0.uploads).await
     }
@@ -278,8 +298,8 @@ impl Api {
         }
     }
 
-    /// Runs a read once there is memory for it. A read that has to wait keeps nothing meanwhile, and is planned again, so
-    /// compactions cannot overtake it.
+    /// Runs a read once there is memory for it. A read that has to wait keeps nothing meanwhile,
+    /// and is planned again, so compactions cannot overtake it.
     async fn admitted<T>(
         &self,
         claim: &mut Claim,
@@ -311,7 +331,8 @@ impl Api {
         self.range_for(&mut Claim::exempt(), caller, range).await
     }
 
-    /// Reads a validated range, with the caller's permissions. Returns the current revision and the result.
+    /// Reads a validated range, with the caller's permissions. Returns the current revision and the
+    /// result.
     pub(in crate::api) async fn range_for(
         &self,
         claim: &mut Claim,
@@ -378,8 +399,12 @@ impl Api {
         .await
     }
 
-    /// Proposes a validated command with its caller, see [`Node::sent`]. Returns the revision after it, and the response.
-    pub(in crate::api) async fn propose_sent(&self, command: &Command) -> Result<(i64, Response), ApiError> {
+    /// Proposes a validated command with its caller, see [`Node::sent`]. Returns the revision after
+    /// it, and the response.
+    pub(in crate::api) async fn propose_sent(
+        &self,
+        command: &Command,
+    ) -> Result<(i64, Response), ApiError> {
         self.0.node.hub().priority().yield_to_watches().await;
         self.0.node.check_values(command)?;
         let proposed = self.0.node.propose_sent(command, self.deadline()).await;

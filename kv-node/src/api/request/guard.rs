@@ -1,7 +1,8 @@
 //! Decides who may call which gRPC method, before the method runs.
 //!
-//! Checks that depend on the request are made later: keys when they are read or written, the keys of a watch when it is
-//! created, the keys of a lease when it is renewed or listed, and users and roles in their service.
+//! Checks that depend on the request are made later: keys when they are read or written, the keys
+//! of a watch when it is created, the keys of a lease when it is renewed or listed, and users and
+//! roles in their service.
 
 use axum::{
     body::Body,
@@ -24,7 +25,11 @@ use crate::{
 const HEALTH: &str = "/grpc.health.v1.Health/";
 
 /// Rejects the request if the caller may not call the method.
-pub(in crate::api) async fn guard(State(api): State<Api>, mut request: Request, next: Next) -> Response {
+pub(in crate::api) async fn guard(
+    State(api): State<Api>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let method = Method::of_path(request.uri().path());
     let policy = HoldPolicy::new(method, request.headers());
     request.extensions_mut().get_or_insert(policy);
@@ -35,9 +40,9 @@ pub(in crate::api) async fn guard(State(api): State<Api>, mut request: Request, 
     let session = api.session_of(request.headers(), request.extensions());
     let action = method.map_or("request", Method::name);
     let (allowed, request) = if matches!(asked, Asked::Admin) {
-        // Read the whole message before authorizing. Otherwise a client could begin a call, and complete it
-        // after it has lost the role or, on a member that is still joining, after the member has learned that
-        // authentication is enabled.
+        // Read the whole message before authorizing. Otherwise a client could begin a call, and
+        // complete it after it has lost the role or, on a member that is still joining, after the
+        // member has learned that authentication is enabled.
         let (head, body) = request.into_parts();
         let message = match whole(body, api.message_bytes_max(), api.deadline()).await {
             Ok(message) => message,
@@ -46,7 +51,8 @@ pub(in crate::api) async fn guard(State(api): State<Api>, mut request: Request, 
         let allowed = if Service::of_path(head.uri.path()) == Some(Service::Cluster) {
             allow_membership_change(&session, action).await
         } else {
-            // Calls such as a backup are audited here. The Cluster service audits its own calls, with their outcome.
+            // Calls such as a backup are audited here. The Cluster service audits its own calls,
+            // with their outcome.
             session.allow_as(action, asked).await.inspect(|()| {
                 session
                     .account()
@@ -81,7 +87,8 @@ async fn allow_membership_change(session: &Session, action: &str) -> Result<(), 
     session.allow_as(action, Asked::Admin).await
 }
 
-/// The permission required to call a method; `None` if the method checks it itself, or if every caller may call it.
+/// The permission required to call a method; `None` if the method checks it itself, or if every
+/// caller may call it.
 ///
 /// All methods that are not listed require the role root.
 fn asked(path: &str) -> Option<Asked<'static>> {

@@ -40,7 +40,13 @@ pub(in crate::api) async fn compared(session: &Session, txn: Txn) -> Result<Txn,
     let (_, response) = session
         .read_txn(&mut Claim::exempt(), compares, Consistency::Serializable)
         .await?;
-    let holds = matches!(response, Response::Txn { succeeded: true, .. });
+    let holds = matches!(
+        response,
+        Response::Txn {
+            succeeded: true,
+            ..
+        }
+    );
     Ok(Txn {
         compare: if holds { Vec::new() } else { txn.compare },
         ..txn

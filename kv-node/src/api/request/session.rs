@@ -1,12 +1,12 @@
 //! Authenticates requests and checks their permissions.
 //!
-//! Clients read and write keys through a [`Session`], which passes on who they are: a command is checked when it is
-//! applied, and a read in the state that it reads.
+//! Clients read and write keys through a [`Session`], which passes on who they are: a command is
+//! checked when it is applied, and a read in the state that it reads.
 //!
-//! [`Api::node`] gives access without a check. Services use it where there is nothing to check, such as for a login or
-//! the revision in a header; after [`Session::allow`] or `guard.rs` has checked the caller, such as for
-//! users, leases and backups; and for what the node does itself, such as removing a client that has gone away from the
-//! queue for a lock.
+//! [`Api::node`] gives access without a check. Services use it where there is nothing to check,
+//! such as for a login or the revision in a header; after [`Session::allow`] or `guard.rs` has
+//! checked the caller, such as for users, leases and backups; and for what the node does itself,
+//! such as removing a client that has gone away from the queue for a lock.
 
 use std::{
     ops::Deref,
@@ -20,8 +20,8 @@ use futures::{
 };
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
 use kv_core::{
-    AuthError, Caller, Command, Error, KeyRange, Level, LevelRequest, Range, RangeResult, Request, Response,
-    Txn,
+    AuthError, Caller, Command, Error, KeyRange, Level, LevelRequest, Range, RangeResult, Request,
+    Response, Txn,
 };
 use kv_proto::{
     Method,
@@ -47,7 +47,8 @@ use crate::{
     telemetry::instruments::Meter,
 };
 
-/// The header in which gRPC clients send their token. They can also use that of HTTP clients, `authorization`.
+/// The header in which gRPC clients send their token. They can also use that of HTTP clients,
+/// `authorization`.
 const TOKEN: HeaderName = HeaderName::from_static("token");
 
 /// Whether the client prefers an error to waiting for a leader.
@@ -83,8 +84,8 @@ enum Credentials {
 
 /// A token, and its caller once it has been verified.
 ///
-/// A stream remains authenticated after its token has expired, because its messages cannot carry a new one. Only a
-/// change of the user's credentials ends that.
+/// A stream remains authenticated after its token has expired, because its messages cannot carry a
+/// new one. Only a change of the user's credentials ends that.
 #[derive(Debug)]
 struct PresentedToken {
     value: HeaderValue,
@@ -144,7 +145,11 @@ impl Api {
     }
 
     /// The session of a request with these headers and extensions.
-    pub(in crate::api) fn session_of(&self, headers: &HeaderMap, extensions: &Extensions) -> Session {
+    pub(in crate::api) fn session_of(
+        &self,
+        headers: &HeaderMap,
+        extensions: &Extensions,
+    ) -> Session {
         let token = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION));
         let credentials = match (token, extensions.get::<PeerCertificate>()) {
             (Some(token), _) => Credentials::Token(Arc::new(PresentedToken {
@@ -193,7 +198,9 @@ impl Session {
     pub(in crate::api) async fn caller(&self) -> Result<Caller, ApiError> {
         let token = match &self.credentials {
             Credentials::Nothing => return Ok(Caller::Anonymous),
-            Credentials::Certificate(name) => return Ok(self.node().authenticator().certified(name)),
+            Credentials::Certificate(name) => {
+                return Ok(self.node().authenticator().certified(name));
+            }
             Credentials::Token(token) => token,
         };
         if let Some(caller) = token.caller.get() {
@@ -202,29 +209,36 @@ impl Session {
             return Ok(caller.clone());
         }
 
-        let Some(caller) = self.with_leader(|| self.token_caller(token.bytes())).await? else {
+        let Some(caller) = self
+            .with_leader(|| self.token_caller(token.bytes()))
+            .await?
+        else {
             return Ok(Caller::Anonymous);
         };
         Ok(token.caller.get_or_init(|| caller).clone())
     }
 
-    /// The token of the request, if it only shows the state of the cluster. [`Session::caller`] rejects it.
+    /// The token of the request, if it only shows the state of the cluster. [`Session::caller`]
+    /// rejects it.
     pub(in crate::api) fn diagnosis_token(&self) -> Option<&[u8]> {
         match &self.credentials {
-            Credentials::Token(token) => Some(token.bytes()).filter(|token| is_diagnosis_token(token)),
+            Credentials::Token(token) => {
+                Some(token.bytes()).filter(|token| is_diagnosis_token(token))
+            }
             Credentials::Nothing | Credentials::Certificate(_) => None,
         }
     }
 
-    /// Returns an error unless the caller may see the state of the cluster. Every user may, also after a login without a leader.
+    /// Returns an error unless the caller may see the state of the cluster. Every user may, also
+    /// after a login without a leader.
     pub(in crate::api) async fn check_diagnosis(&self) -> Result<(), ApiError> {
         let node = self.node();
         match self.diagnosis_token() {
-            Some(token) => {
-                Ok(node
-                    .authenticator()
-                    .verify_for_diagnosis(node.store(), token, node.token_salt())?)
-            }
+            Some(token) => Ok(node.authenticator().verify_for_diagnosis(
+                node.store(),
+                token,
+                node.token_salt(),
+            )?),
             None if self.needs_diagnosis_login() => Err(AuthError::InvalidToken.into()),
             None => self.check(Request::User).await,
         }
@@ -248,15 +262,20 @@ impl Session {
         allowed.inspect_err(|refused| self.account().log(action, Some(refused), |_| {}))
     }
 
-    /// Whether to refuse the request at once, because its client requires a leader and this node has long had none. If the request
-    /// waited, the client's deadline could come first, and it would not learn that nothing was executed.
+    /// Whether to refuse the request at once, because its client requires a leader and this node
+    /// has long had none. If the request waited, the client's deadline could come first, and it
+    /// would not learn that nothing was executed.
     pub(in crate::api) fn lacks_leader(&self) -> bool {
         self.policy.requires_leader && self.node().is_leaderless()
     }
 
-    /// Runs an operation that needs a leader. While it finds none, and so has done nothing, it is repeated for as long as the call
-    /// is to be held. The error is then one after which the client repeats the call, if there is one.
-    pub(in crate::api) async fn with_leader<T, E, F>(&self, operation: impl Fn() -> F) -> Result<T, ApiError>
+    /// Runs an operation that needs a leader. While it finds none, and so has done nothing, it is
+    /// repeated for as long as the call is to be held. The error is then one after which the client
+    /// repeats the call, if there is one.
+    pub(in crate::api) async fn with_leader<T, E, F>(
+        &self,
+        operation: impl Fn() -> F,
+    ) -> Result<T, ApiError>
     where
         F: Future<Output = Result<T, E>>,
         ApiError: From<E>,
@@ -267,7 +286,9 @@ impl Session {
                 Err(
                     error @ (ApiError::Propose(ProposeError::NoLeader)
                     | ApiError::Members(ChangeError::NoLeader)
-                    | ApiError::Read(ReadBarrierError::NoLeader | ReadBarrierError::TimedOut)),
+                    | ApiError::Read(
+                        ReadBarrierError::NoLeader | ReadBarrierError::TimedOut,
+                    )),
                 ) if !self.policy.requires_leader => error,
                 result => return result,
             };
@@ -288,8 +309,8 @@ impl Session {
 
     /// Resolves when a watch has to end, because it would miss changes.
     ///
-    /// etcd never ends a watch at a member that has fallen behind, and most of its clients would not
-    /// resume one. Their watches are held like calls, unless they require a leader.
+    /// etcd never ends a watch at a member that has fallen behind, and most of its clients would
+    /// not resume one. Their watches are held like calls, unless they require a leader.
     pub(in crate::api) fn watch_end(&self) -> BoxFuture<'static, ApiError> {
         let (cut_off, grace) = match (self.policy.requires_leader, self.client()) {
             (true, Client::EtcdGo) => (self.cut_off(self.watch_grace()), Duration::ZERO),
@@ -341,15 +362,20 @@ impl Session {
         }
     }
 
-    /// Returns an error if the caller lacks permission, according to the locally applied state. The audit log does not learn of it,
-    /// so this is for checks that are repeated, or that only decide how much is shown.
+    /// Returns an error if the caller lacks permission, according to the locally applied state. The
+    /// audit log does not learn of it, so this is for checks that are repeated, or that only decide
+    /// how much is shown.
     pub(in crate::api) async fn check(&self, request: Request<'_>) -> Result<(), ApiError> {
         let caller = self.caller().await?;
         Ok(self.node().store().authorize(&caller, request)?)
     }
 
     /// Like [`Session::check`], and logs a refusal of this action. Reading keys counts as a read.
-    pub(in crate::api) async fn allow_as(&self, action: &str, request: Request<'_>) -> Result<(), ApiError> {
+    pub(in crate::api) async fn allow_as(
+        &self,
+        action: &str,
+        request: Request<'_>,
+    ) -> Result<(), ApiError> {
         let allowed = self.check(request).await;
         match (request, &allowed) {
             (Request::Read(keys), _) => self.account().read(action, keys, allowed.as_ref().err()),
@@ -376,7 +402,8 @@ impl Session {
         if bytes <= self.node().limits().max_request_bytes {
             return Ok(());
         }
-        // Resolve the caller's name for the audit log. A failure does not change the returned error.
+        // Resolve the caller's name for the audit log. A failure does not change the returned
+        // error.
         let _ = Box::pin(self.caller()).await;
         self.account()
             .log("write", Some(&ApiError::RequestTooLarge), |_| {});
@@ -384,17 +411,23 @@ impl Session {
     }
 
     /// Waits until keys can be read, and identifies the caller.
-    async fn reader(&self, keys: KeyRange<'_>, consistency: Consistency) -> Result<Caller, ApiError> {
+    async fn reader(
+        &self,
+        keys: KeyRange<'_>,
+        consistency: Consistency,
+    ) -> Result<Caller, ApiError> {
         if consistency == Consistency::Linearizable && self.lacks_leader() {
             return Err(ReadBarrierError::NoLeader.into());
         }
-        self.with_leader(|| self.wait_until_readable(consistency)).await?;
+        self.with_leader(|| self.wait_until_readable(consistency))
+            .await?;
         let caller = self.caller().await;
         caller.inspect_err(|refused| self.account().read("get", keys, Some(refused)))
     }
 
-    /// Like [`Session::allow_as`], for actions that require the role root and are not checked again in the log. A member that
-    /// has just joined does not know yet that authentication is enabled, and must not let anybody pass.
+    /// Like [`Session::allow_as`], for actions that require the role root and are not checked again
+    /// in the log. A member that has just joined does not know yet that authentication is enabled,
+    /// and must not let anybody pass.
     ///
     /// # Errors
     /// Also if this node has not had a quorum since its start.
@@ -409,10 +442,12 @@ impl Session {
         range: &Range,
         consistency: Consistency,
     ) -> Result<(i64, RangeResult), ApiError> {
-        self.range_for(&mut Claim::exempt(), range, consistency).await
+        self.range_for(&mut Claim::exempt(), range, consistency)
+            .await
     }
 
-    /// Reads keys, once there is memory for the response. Returns the current revision and the result.
+    /// Reads keys, once there is memory for the response. Returns the current revision and the
+    /// result.
     pub(in crate::api) async fn range_for(
         &self,
         claim: &mut Claim,
@@ -446,8 +481,8 @@ impl Session {
         decided
     }
 
-    /// The current revision and the IDs of all leases, ordered by expiry as in etcd. The caller must be allowed to
-    /// read every key that is attached to a lease.
+    /// The current revision and the IDs of all leases, ordered by expiry as in etcd. The caller
+    /// must be allowed to read every key that is attached to a lease.
     pub(in crate::api) async fn leases(&self) -> Result<(i64, Vec<i64>), ApiError> {
         self.with_leader(|| self.wait_until_readable(Consistency::Linearizable))
             .await?;
@@ -463,7 +498,9 @@ impl Session {
                 Ok::<_, ApiError>((state.revision(), ids))
             })
             .inspect_err(|refused| self.account().log("lease_keys", Some(refused), |_| {}))?;
-        let left_ms = self.with_leader(|| self.node().leases_left_ms(&ids)).await?;
+        let left_ms = self
+            .with_leader(|| self.node().leases_left_ms(&ids))
+            .await?;
         let mut by_end: Vec<_> = left_ms.into_iter().zip(ids).collect();
         by_end.sort_unstable();
         Ok((revision, by_end.into_iter().map(|(_, id)| id).collect()))
@@ -506,7 +543,11 @@ impl Session {
     }
 
     /// Waits until there is memory for the response to a command, if that can contain many keys.
-    pub(in crate::api) async fn reserve(&self, claim: &mut Claim, command: &Command) -> Result<(), ApiError> {
+    pub(in crate::api) async fn reserve(
+        &self,
+        claim: &mut Claim,
+        command: &Command,
+    ) -> Result<(), ApiError> {
         if !returned::may_be_many(command) {
             return Ok(());
         }
@@ -533,28 +574,36 @@ impl Session {
         let address = self.from.to_address() + purpose.map_or("", |purpose| purpose.mark);
         let command = self.node().sent(command, caller, address);
         let pending = self.account().write(purpose, &command);
-        let written = if self.node().awaits_source() && !matches!(command.bare(), Command::Standby(_)) {
-            Err(ApiError::not_promoted())
-        } else if self.lacks_leader() {
-            Err(ProposeError::NoLeader.into())
-        } else {
-            self.with_leader(|| self.api.propose_sent(&command)).await
-        };
+        let written =
+            if self.node().awaits_source() && !matches!(command.bare(), Command::Standby(_)) {
+                Err(ApiError::not_promoted())
+            } else if self.lacks_leader() {
+                Err(ProposeError::NoLeader.into())
+            } else {
+                self.with_leader(|| self.api.propose_sent(&command)).await
+            };
         pending.end(written.as_ref());
         written
     }
 
     /// Proposes a command. Returns the revision after it, and the response.
-    pub(in crate::api) async fn propose(&self, command: Command) -> Result<(i64, Response), ApiError> {
+    pub(in crate::api) async fn propose(
+        &self,
+        command: Command,
+    ) -> Result<(i64, Response), ApiError> {
         let measured = Measured::write(self);
         let caller = self.writer(&command).await?;
-        // Authentication is disabled here, but this node may not have applied yet that it was enabled. The command is then rejected, although
-        // its token is valid.
-        let is_unsure = matches!(self.credentials, Credentials::Token(_)) && caller == Caller::Anonymous;
+        // Authentication is disabled here, but this node may not have applied yet that it was
+        // enabled. The command is then rejected, although its token is valid.
+        let is_unsure =
+            matches!(self.credentials, Credentials::Token(_)) && caller == Caller::Anonymous;
         let again = is_unsure.then(|| command.clone());
         let mut written = self.propose_by(caller, None, command).await;
         if let Some(command) = again
-            && matches!(written, Err(ApiError::Refused(Error::Auth(AuthError::UserEmpty))))
+            && matches!(
+                written,
+                Err(ApiError::Refused(Error::Auth(AuthError::UserEmpty)))
+            )
         {
             self.barrier().await?;
             written = Box::pin(self.propose_by(self.caller().await?, None, command)).await;
@@ -570,11 +619,19 @@ impl Session {
         fence: Command,
     ) -> Result<(), ApiError> {
         let node = self.node();
-        let fence = node.sent(fence.clone(), self.writer(&fence).await?, self.from.to_address());
+        let fence = node.sent(
+            fence.clone(),
+            self.writer(&fence).await?,
+            self.from.to_address(),
+        );
         let pending = self.account().write(None, &fence);
         let amendment = seen.fenced(node.role(), fence.clone());
         let written = async {
-            let outcome = node.inner.proposer.amend(amendment, self.api.deadline()).await?;
+            let outcome = node
+                .inner
+                .proposer
+                .amend(amendment, self.api.deadline())
+                .await?;
             Ok((outcome.revision, outcome.result?))
         };
         let written = written.await;

@@ -1,9 +1,9 @@
-//! The position at which the next page of a list begins. Clients treat it as opaque; it is checked when they return
-//! it.
+//! The position at which the next page of a list begins. Clients treat it as opaque; it is checked
+//! when they return it.
 //!
-//! Layout, in URL-safe base64: version (1 byte), revision (8, big endian), length of the prefix (4, big endian),
-//! prefix, start of the page, CRC32C of everything before it (4, big endian). The checksum detects truncated and
-//! mixed-up cursors. It does not prevent forgery.
+//! Layout, in URL-safe base64: version (1 byte), revision (8, big endian), length of the prefix (4,
+//! big endian), prefix, start of the page, CRC32C of everything before it (4, big endian). The
+//! checksum detects truncated and mixed-up cursors. It does not prevent forgery.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
@@ -24,7 +24,8 @@ pub(super) struct Cursor {
 impl Cursor {
     /// Encodes the cursor as text.
     pub(super) fn encode(&self) -> String {
-        let prefix_bytes = u32::try_from(self.prefix.len()).expect("a prefix fits into a request line");
+        let prefix_bytes =
+            u32::try_from(self.prefix.len()).expect("a prefix fits into a request line");
         let mut bytes = vec![VERSION];
         bytes.extend_from_slice(&self.revision.to_be_bytes());
         bytes.extend_from_slice(&prefix_bytes.to_be_bytes());

@@ -1,4 +1,5 @@
-//! Fuzz target for the REST API, and for the headers of all HTTP requests. Ordinary tests run it, too.
+//! Fuzz target for the REST API, and for the headers of all HTTP requests. Ordinary tests run it,
+//! too.
 
 use axum::response::IntoResponse;
 use bytes::Bytes;
@@ -20,8 +21,8 @@ use crate::{
 /// Parses the input as a request: a line with method and URI, headers, an empty line, the body.
 ///
 /// # Panics
-/// If a request is rejected with anything but a client error, or if it leads to a command or read that the log or
-/// the state cannot process.
+/// If a request is rejected with anything but a client error, or if it leads to a command or read
+/// that the log or the state cannot process.
 pub fn rest(input: &[u8]) {
     let Some((method, uri, headers, body)) = request(input) else {
         return;

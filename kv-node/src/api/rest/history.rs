@@ -63,10 +63,14 @@ async fn page(session: &Session, head: &Parts) -> Result<Response, Problem> {
     session
         .wait_until_readable(query.consistency(&head.headers)?)
         .await?;
-    session.allow_as("history", Asked::Read(keys.range())).await?;
+    session
+        .allow_as("history", Asked::Read(keys.range()))
+        .await?;
     let query = query.with_revision(session).await?;
     let first = match query.since {
-        Some(since) => history::first_since(session, since).await?.unwrap_or(i64::MAX),
+        Some(since) => history::first_since(session, since)
+            .await?
+            .unwrap_or(i64::MAX),
         None => 0,
     };
     let request = history::Request {
@@ -79,7 +83,9 @@ async fn page(session: &Session, head: &Parts) -> Result<Response, Problem> {
         with_values: query.values,
         with_addresses: session.check(Asked::Admin).await.is_ok(),
     };
-    let page = session.scan(|| history::page(session.node(), &request)).await;
+    let page = session
+        .scan(|| history::page(session.node(), &request))
+        .await;
     // The page must not show what was written after the permission was revoked.
     session.check(Asked::Read(keys.range())).await?;
     Ok(Json(page.map_err(ApiError::from)?).into_response())
@@ -87,7 +93,9 @@ async fn page(session: &Session, head: &Parts) -> Result<Response, Problem> {
 
 async fn moment(session: &Session, head: &Parts) -> Result<Response, Problem> {
     let query = Query::parse(&head.uri, &["at"])?;
-    session.wait_until_readable(Consistency::Linearizable).await?;
+    session
+        .wait_until_readable(Consistency::Linearizable)
+        .await?;
     session.allow_as("revision", Asked::User).await?;
     let query = query.with_revision(session).await?;
     let store = session.node().store();

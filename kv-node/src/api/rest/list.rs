@@ -51,18 +51,25 @@ struct Page {
 
 /// Returns a page.
 pub(super) async fn get(api: &Session, head: &Parts) -> Result<Response, Problem> {
-    let query = Query::parse(&head.uri, PARAMETERS)?.with_revision(api).await?;
+    let query = Query::parse(&head.uri, PARAMETERS)?
+        .with_revision(api)
+        .await?;
     let mut consistency = query.consistency(&head.headers)?;
     let from = place(&query)?;
-    // The contents of a revision never change. If this node has applied the cursor's revision, it needs no quorum
-    // for further pages. If not, it must catch up first, whatever the request says.
+    // The contents of a revision never change. If this node has applied the cursor's revision, it
+    // needs no quorum for further pages. If not, it must catch up first, whatever the request says.
     if query.cursor.is_some() {
         consistency = Consistency::of(api.node().store().revision() >= from.revision);
     }
     if let Some(delimiter) = &query.delimiter {
         return level::get(api, from, delimiter, &query, consistency).await;
     }
-    let mut claim = Claim::new(api.source(), &head.headers, &head.extensions, Encoding::Json);
+    let mut claim = Claim::new(
+        api.source(),
+        &head.headers,
+        &head.extensions,
+        Encoding::Json,
+    );
     // A page can exceed its limit by one piece, and a piece by one value.
     claim.hold_at_most(PAGE_BYTES_MAX + PIECE_BYTES + api.node().limits().max_request_bytes);
     let found = page(api, &mut claim, &from, &query, consistency).await?;
@@ -231,10 +238,16 @@ mod tests {
         };
         let text = cursor.encode();
         for with in ["", "&prefix=a", "&rev=7", "&limit=3"] {
-            assert_eq!(place(&query(&format!("cursor={text}{with}"))).unwrap(), cursor);
+            assert_eq!(
+                place(&query(&format!("cursor={text}{with}"))).unwrap(),
+                cursor
+            );
         }
         for with in ["&prefix=b", "&rev=8", "x"] {
-            assert!(place(&query(&format!("cursor={text}{with}"))).is_err(), "{with}");
+            assert!(
+                place(&query(&format!("cursor={text}{with}"))).is_err(),
+                "{with}"
+            );
         }
     }
 

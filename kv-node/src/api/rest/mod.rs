@@ -1,7 +1,7 @@
 //! A REST API for curl and browsers: each key has a path, and values are sent as they are.
 //!
-//! The key is the part of the path after `/v1/kv/`, percent-decoded. It can contain slashes and any bytes. The
-//! value is the body.
+//! The key is the part of the path after `/v1/kv/`, percent-decoded. It can contain slashes and any
+//! bytes. The value is the body.
 //!
 //! `../openapi/node.yaml` specifies the parameters, headers, responses and errors.
 
@@ -52,7 +52,9 @@ pub(super) fn router() -> Router<Api> {
 
 async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
     let is_event_source = event_source::is_asking(&request);
-    let response = route(&api, request).await.unwrap_or_else(Problem::into_response);
+    let response = route(&api, request)
+        .await
+        .unwrap_or_else(Problem::into_response);
     api.metrics().rest(response.status());
     if is_event_source {
         return event_source::prompt_reconnect(response);
@@ -70,21 +72,29 @@ async fn route(api: &Api, request: Request<Body>) -> Result<Response, Problem> {
         }
         (&Method::GET | &Method::HEAD, true) => list::get(session, &head).await,
         (&Method::GET | &Method::HEAD, false) => single::get(session, key, &head).await,
-        (&Method::PUT | &Method::DELETE, true) => Err(ApiError::from(kv_core::Error::EmptyKey).into()),
+        (&Method::PUT | &Method::DELETE, true) => {
+            Err(ApiError::from(kv_core::Error::EmptyKey).into())
+        }
         (&Method::PUT, false) => single::put(session, key, &head, body).await,
         (&Method::DELETE, false) => {
             limiting::refuse_body(body, session.deadline()).await?;
             single::delete(session, key, &head).await
         }
         (method, true) => Err(Problem::method_not_allowed(method, "GET, HEAD")),
-        (method, false) => Err(Problem::method_not_allowed(method, "GET, HEAD, PUT, DELETE")),
+        (method, false) => Err(Problem::method_not_allowed(
+            method,
+            "GET, HEAD, PUT, DELETE",
+        )),
     }
 }
 
 fn key_of(path: &str) -> Result<Bytes, Problem> {
     let encoded = path.strip_prefix(PREFIX).unwrap_or_default();
     let key = text::percent_decode(encoded).ok_or_else(|| {
-        Problem::bad_request("bad_key", "a % in the key must be followed by two hex digits")
+        Problem::bad_request(
+            "bad_key",
+            "a % in the key must be followed by two hex digits",
+        )
     })?;
     Ok(key.into())
 }

@@ -45,7 +45,9 @@ impl Precondition {
         let (result, target) = match self {
             Precondition::Exists => (CompareResult::NotEqual, CompareTarget::Version(0)),
             Precondition::Absent => (CompareResult::Equal, CompareTarget::Version(0)),
-            Precondition::ModRevision(revision) => (CompareResult::Equal, CompareTarget::Mod(revision)),
+            Precondition::ModRevision(revision) => {
+                (CompareResult::Equal, CompareTarget::Mod(revision))
+            }
         };
         Compare {
             key,
@@ -66,8 +68,8 @@ pub(super) enum Write {
 }
 
 impl Write {
-    /// Converts the write to a command. With a precondition, it is a transaction that reads the key if the
-    /// condition does not hold.
+    /// Converts the write to a command. With a precondition, it is a transaction that reads the key
+    /// if the condition does not hold.
     pub(super) fn command(self, precondition: Option<Precondition>) -> Command {
         let Some(precondition) = precondition else {
             return match self {
@@ -138,7 +140,10 @@ mod tests {
             of(&[("if-match", "\"12\"")]),
             Some(Some(Precondition::ModRevision(12)))
         );
-        assert_eq!(of(&[("if-none-match", "*")]), Some(Some(Precondition::Absent)));
+        assert_eq!(
+            of(&[("if-none-match", "*")]),
+            Some(Some(Precondition::Absent))
+        );
     }
 
     #[test]
@@ -177,6 +182,8 @@ mod tests {
             (CompareResult::Equal, CompareTarget::Mod(7))
         );
         assert!(matches!(&txn.success[..], [Op::Put(put)] if put.value == "v"));
-        assert!(matches!(&txn.failure[..], [Op::Range(range)] if range.key == "k" && range.keys_only));
+        assert!(
+            matches!(&txn.failure[..], [Op::Range(range)] if range.key == "k" && range.keys_only)
+        );
     }
 }

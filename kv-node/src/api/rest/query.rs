@@ -125,7 +125,9 @@ impl Query {
             "limit" => self.limit = Some(number(name, text()?, 1, LIMIT_MAX)?),
             "cursor" => self.cursor = Some(text()?.to_owned()),
             "keys_only" => self.keys_only = flag(name, text()?)?,
-            "delimiter" if value.is_empty() => return Err(bad("delimiter must not be empty".into())),
+            "delimiter" if value.is_empty() => {
+                return Err(bad("delimiter must not be empty".into()));
+            }
             "delimiter" => self.delimiter = Some(value.into()),
             "ttl" => self.ttl_s = Some(ttl_s(text()?)?),
             "key" => self.key = Some(value.into()),
@@ -142,7 +144,9 @@ impl Query {
             "part_of" => self.rewrite.part_of = Some(number(name, text()?, 1, i64::MAX)?),
             "from" => self.rewrite.from = Some(value.into()),
             "before" => self.rewrite.before = Some(value.into()),
-            "part_bytes" => self.rewrite.part_bytes = Some(number(name, text()?, 1, PART_BYTES_MAX)?),
+            "part_bytes" => {
+                self.rewrite.part_bytes = Some(number(name, text()?, 1, PART_BYTES_MAX)?)
+            }
             // `asks_for_watch` has chosen the handler.
             "watch" => flag(name, text()?).map(drop)?,
             _ => unreachable!("unhandled query parameter: {name}"),
@@ -232,7 +236,9 @@ fn consistency(text: &str) -> Result<Consistency, Problem> {
     match text {
         "linearizable" => Ok(Consistency::Linearizable),
         "serializable" => Ok(Consistency::Serializable),
-        _ => Err(bad("consistency must be linearizable or serializable".into())),
+        _ => Err(bad(
+            "consistency must be linearizable or serializable".into()
+        )),
     }
 }
 
@@ -250,7 +256,9 @@ where
 {
     match kv_process::numbers::ungrouped(text).parse::<N>() {
         Ok(number) if number >= min && number <= max => Ok(number),
-        _ => Err(bad(format!("{name} must be a whole number from {min} to {max}"))),
+        _ => Err(bad(format!(
+            "{name} must be a whole number from {min} to {max}"
+        ))),
     }
 }
 
@@ -277,8 +285,9 @@ mod tests {
     #[test]
     fn understood() {
         assert_eq!(parse("").unwrap(), Query::default());
-        let query =
-            parse("rev=7&prev&prefix=a%2Fb+%ff&limit=5&cursor=x&keys_only=false&consistency=serializable");
+        let query = parse(
+            "rev=7&prev&prefix=a%2Fb+%ff&limit=5&cursor=x&keys_only=false&consistency=serializable",
+        );
         let expected = Query {
             consistency: Some(Consistency::Serializable),
             rev: Some(7),
@@ -343,8 +352,14 @@ mod tests {
     #[test]
     fn the_error_lists_the_supported_parameters() {
         let uri: Uri = "/v1/kv/a?prev=1".parse().unwrap();
-        let problem = format!("{:?}", Query::parse(&uri, &["rev", "consistency"]).unwrap_err());
-        assert!(problem.contains("supported here: rev, consistency"), "{problem}");
+        let problem = format!(
+            "{:?}",
+            Query::parse(&uri, &["rev", "consistency"]).unwrap_err()
+        );
+        assert!(
+            problem.contains("supported here: rev, consistency"),
+            "{problem}"
+        );
     }
 
     #[test]
@@ -360,7 +375,10 @@ mod tests {
             Consistency::Serializable
         );
         let query = parse("consistency=linearizable").unwrap();
-        assert_eq!(query.consistency(&headers).unwrap(), Consistency::Linearizable);
+        assert_eq!(
+            query.consistency(&headers).unwrap(),
+            Consistency::Linearizable
+        );
         headers.insert(CONSISTENCY_HEADER, "stale".parse().unwrap());
         assert!(parse("").unwrap().consistency(&headers).is_err());
     }

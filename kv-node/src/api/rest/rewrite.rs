@@ -26,7 +26,8 @@ use crate::api::{
 
 /// The size of a part, unless the client chooses one. Other writes wait behind it.
 const PART_BYTES: usize = 128 << 10;
-/// An import of up to this size does not wait for a turn to upload, which a client on a slow link can hold for minutes.
+/// An import of up to this size does not wait for a turn to upload, which a client on a slow link
+/// can hold for minutes.
 const SMALL_UPLOAD_BYTES: u64 = 1 << 20;
 
 const UNDO: &[&str] = &[
@@ -87,14 +88,18 @@ async fn run(api: &Api, request: Request<Body>) -> Result<Report, Problem> {
         "/v1/undo" => {
             undo(
                 session,
-                Query::parse(&head.uri, UNDO)?.with_revision(session).await?,
+                Query::parse(&head.uri, UNDO)?
+                    .with_revision(session)
+                    .await?,
             )
             .await
         }
         _ => {
             revert(
                 session,
-                Query::parse(&head.uri, REVERT)?.with_revision(session).await?,
+                Query::parse(&head.uri, REVERT)?
+                    .with_revision(session)
+                    .await?,
             )
             .await
         }
@@ -105,18 +110,27 @@ fn bad(why: impl Into<String>) -> Problem {
     Problem::bad_request("bad_query", why)
 }
 
-async fn in_turn(session: &Session, rewrite: &Rewrite, options: &Options) -> Result<Report, Problem> {
+async fn in_turn(
+    session: &Session,
+    rewrite: &Rewrite,
+    options: &Options,
+) -> Result<Report, Problem> {
     let _turn = session.turn_to_rewrite().await?;
     rewrite::run(session, rewrite, options).await
 }
 
 fn options(
     Query {
-        keys, rewrite: query, ..
+        keys,
+        rewrite: query,
+        ..
     }: &Query,
 ) -> Result<Options, Problem> {
     if query.part_of.is_none()
-        && (query.from.is_some() || query.before.is_some() || query.part_bytes.is_some() || query.all_parts)
+        && (query.from.is_some()
+            || query.before.is_some()
+            || query.part_bytes.is_some()
+            || query.all_parts)
     {
         return Err(bad("from, before, part_bytes and all_parts need part_of"));
     }
@@ -144,18 +158,26 @@ async fn undo(session: &Session, query: Query) -> Result<Report, Problem> {
             ..
         } => return Err(bad("force and keep_later exclude each other")),
         RewriteQuery { force: true, .. } => Later::Overwrite,
-        RewriteQuery { keep_later: true, .. } => Later::Keep,
-        RewriteQuery { resume: true, .. } | RewriteQuery { part_of: Some(_), .. } => Later::Resume,
+        RewriteQuery {
+            keep_later: true, ..
+        } => Later::Keep,
+        RewriteQuery { resume: true, .. }
+        | RewriteQuery {
+            part_of: Some(_), ..
+        } => Later::Resume,
         _ => Later::Refuse,
     };
     let mut options = options(&query)?;
     match options.part.take_if(|_| query.rewrite.all_parts) {
-        Some(Part { from, .. }) => undo_next_part(session, (revision, later), &from, &options).await,
+        Some(Part { from, .. }) => {
+            undo_next_part(session, (revision, later), &from, &options).await
+        }
         None => in_turn(session, &Rewrite::Undo { revision, later }, &options).await,
     }
 }
 
-/// Undoes one part of the multi-part rewrite that a revision belongs to. Here, `from` is a revision.
+/// Undoes one part of the multi-part rewrite that a revision belongs to. Here, `from` is a
+/// revision.
 async fn undo_next_part(
     session: &Session,
     (revision, later): (i64, Later),
@@ -166,7 +188,9 @@ async fn undo_next_part(
     let from = number
         .or(from.is_empty().then_some(0))
         .ok_or_else(|| bad("from must be the next of a report"))?;
-    session.wait_until_readable(Consistency::Linearizable).await?;
+    session
+        .wait_until_readable(Consistency::Linearizable)
+        .await?;
     let (part, next) = session
         .scan(|| mark::parts(session.node().store(), revision, from))
         .await?;
@@ -224,7 +248,9 @@ async fn import(session: &Session, uri: &Uri, body: Body) -> Result<Report, Prob
         json => json?,
     };
     // A permission may have been granted through another node.
-    session.wait_until_readable(Consistency::Linearizable).await?;
+    session
+        .wait_until_readable(Consistency::Linearizable)
+        .await?;
     let caller = session.caller().await?;
     let node = session.node();
     let parse = move || {

@@ -39,7 +39,12 @@ pub(super) async fn get(api: &Session, key: Bytes, head: &Parts) -> Result<Respo
         revision: query.rev.unwrap_or(0),
         ..Range::default()
     };
-    let mut claim = Claim::new(api.source(), &head.headers, &head.extensions, Encoding::Binary);
+    let mut claim = Claim::new(
+        api.source(),
+        &head.headers,
+        &head.extensions,
+        Encoding::Binary,
+    );
     let (revision, found) = api
         .range_for(&mut claim, &range, query.consistency(&head.headers)?)
         .await?;
@@ -70,11 +75,17 @@ pub(super) async fn get(api: &Session, key: Bytes, head: &Parts) -> Result<Respo
 }
 
 /// Writes a key.
-pub(super) async fn put(api: &Session, key: Bytes, head: &Parts, body: Body) -> Result<Response, Problem> {
+pub(super) async fn put(
+    api: &Session,
+    key: Bytes,
+    head: &Parts,
+    body: Body,
+) -> Result<Response, Problem> {
     let query = Query::parse(&head.uri, &["prev", "ttl"])?;
     let precondition = Precondition::of(&head.headers)?;
     let value = whole(api, body).await?;
-    api.check_size(key.len().saturating_add(value.len())).await?;
+    api.check_size(key.len().saturating_add(value.len()))
+        .await?;
     let lease = match query.ttl_s {
         Some(ttl_s) => Box::pin(grant(api, 0, ttl_s)).await?.1,
         None => 0,
@@ -155,12 +166,18 @@ async fn write(
     if precondition.is_none() {
         return Ok((revision, answer));
     }
-    let Answer::Txn { succeeded, responses } = answer else {
+    let Answer::Txn {
+        succeeded,
+        responses,
+    } = answer
+    else {
         return Err(ApiError::WrongAnswer.into());
     };
     match (succeeded, responses.into_iter().next()) {
         (true, Some((_, answer))) => Ok((revision, answer)),
-        (false, Some((_, Answer::Range(found)))) => Err(precondition_failed(revision, found.kvs.first())),
+        (false, Some((_, Answer::Range(found)))) => {
+            Err(precondition_failed(revision, found.kvs.first()))
+        }
         _ => Err(ApiError::WrongAnswer.into()),
     }
 }
@@ -224,13 +241,18 @@ pub(super) fn is_known(headers: &HeaderMap, mod_revision: i64) -> bool {
         // `If-None-Match` uses weak comparison, so a proxy may have marked the tag as weak.
         .any(|tag| {
             tag == "*"
-                || precondition::parse_etag(tag.strip_prefix("W/").unwrap_or(tag)) == Some(mod_revision)
+                || precondition::parse_etag(tag.strip_prefix("W/").unwrap_or(tag))
+                    == Some(mod_revision)
         })
 }
 
 fn key_not_found(revision: i64) -> Problem {
-    Problem::new(StatusCode::NOT_FOUND, "key_not_found", "there is no such key")
-        .header(REVISION, HeaderValue::from(revision))
+    Problem::new(
+        StatusCode::NOT_FOUND,
+        "key_not_found",
+        "there is no such key",
+    )
+    .header(REVISION, HeaderValue::from(revision))
 }
 
 fn precondition_failed(revision: i64, current: Option<&KeyValue>) -> Problem {
@@ -273,7 +295,10 @@ mod tests {
             value: "v".into(),
             ..KeyValue::default()
         };
-        assert_eq!(written(3, false, Some(kv.clone()), None), json!({"revision": 3}));
+        assert_eq!(
+            written(3, false, Some(kv.clone()), None),
+            json!({"revision": 3})
+        );
         assert_eq!(
             written(3, true, None, Some(1)),
             json!({"revision": 3, "deleted": 1, "prev": null})

@@ -103,7 +103,10 @@ mod tests {
 
     #[test]
     fn percent_encoding() {
-        assert_eq!(percent_decode("a%2Fb/c%ff%00+"), Some(b"a/b/c\xff\0+".to_vec()));
+        assert_eq!(
+            percent_decode("a%2Fb/c%ff%00+"),
+            Some(b"a/b/c\xff\0+".to_vec())
+        );
         for bad in ["%", "%4", "a%4x", "%+1", "%%41", "%é"] {
             assert_eq!(percent_decode(bad), None, "{bad}");
         }
@@ -117,8 +120,7 @@ mod tests {
             version: 1,
             ..Default::default()
         };
-        let expected =
-            json!({"key": "ä", "value": "\u{1}\"", "create_revision": 0, "mod_revision": 0, "version": 1});
+        let expected = json!({"key": "ä", "value": "\u{1}\"", "create_revision": 0, "mod_revision": 0, "version": 1});
         assert_eq!(serde_json::to_value(Item::new(&kv)).unwrap(), expected);
         let kv = KeyValue {
             key: vec![0xff].into(),

@@ -1,8 +1,9 @@
 //! Watches as server-sent events, for `curl -N` and a browser's `EventSource`.
 //!
-//! The ID of an event says how far its client is: `12` after all events of revision 12, and `12.3` within that revision. A client that
-//! sends it back as `Last-Event-ID` continues exactly there, on any node. An idle watch gets IDs without data, so that
-//! compactions do not overtake it, and a last one before the server ends it.
+//! The ID of an event says how far its client is: `12` after all events of revision 12, and `12.3`
+//! within that revision. A client that sends it back as `Last-Event-ID` continues exactly there, on
+//! any node. An idle watch gets IDs without data, so that compactions do not overtake it, and a
+//! last one before the server ends it.
 
 use std::{convert::Infallible, iter, sync::Arc, time::Duration};
 
@@ -40,7 +41,10 @@ type Messages = Box<dyn Iterator<Item = Message> + Send>;
 /// Watches a key or, if that is empty, a prefix.
 pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<Response, Problem> {
     let query = if key.is_empty() {
-        Query::parse(&head.uri, &["watch", "prefix", "rev", "prev", "consistency"])?
+        Query::parse(
+            &head.uri,
+            &["watch", "prefix", "rev", "prev", "consistency"],
+        )?
     } else {
         Query::parse(&head.uri, &["watch", "rev", "prev", "consistency"])?
     };
@@ -91,7 +95,9 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
         },
         has_ended: false,
     };
-    let first = Message::default().retry(RECONNECT_AFTER).id(id_before(from));
+    let first = Message::default()
+        .retry(RECONNECT_AFTER)
+        .id(id_before(from));
     let rest = stream::unfold(Box::new(watch), |mut watch| async move {
         Some((stream::iter(watch.next().await?), watch))
     });
@@ -101,8 +107,8 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
     Ok((UNBUFFERED, Sse::new(messages)).into_response())
 }
 
-/// Refuses the ID of an event that has not happened here. It is from another history, such as that before a restore, and the watch
-/// would be silent until the revisions have caught up.
+/// Refuses the ID of an event that has not happened here. It is from another history, such as that
+/// before a restore, and the watch would be silent until the revisions have caught up.
 async fn check_has_happened(session: &Session, next: Revision) -> Result<(), Problem> {
     let last = next.main - i64::from(next.sub == 0);
     if last > session.node().store().revision() {

@@ -1,7 +1,9 @@
 //! Collects the transaction of a rewrite, key by key and in order.
 
 use bytes::Bytes;
-use kv_core::{Compare, CompareResult, CompareTarget, DeleteRange, KeyRange, KeyValue, Op, Put, Txn};
+use kv_core::{
+    Compare, CompareResult, CompareTarget, DeleteRange, KeyRange, KeyValue, Op, Put, Txn,
+};
 use kv_proto::rewrite::{OPERATION_BYTES, REWRITE_BYTES_MAX};
 
 use super::{error::RewriteError, select::Candidate};
@@ -32,8 +34,8 @@ pub(super) struct Draft {
     newest: Option<Written>,
 }
 
-/// The part of a guarded range that has no comparison yet. Single-key comparisons detect deletions, and range
-/// comparisons detect new keys.
+/// The part of a guarded range that has no comparison yet. Single-key comparisons detect deletions,
+/// and range comparisons detect new keys.
 #[derive(Debug)]
 struct Rest {
     start: Bytes,
@@ -66,23 +68,32 @@ impl Draft {
     pub(super) fn guard(
         &mut self,
         Candidate {
-            key, now, last_write, ..
+            key,
+            now,
+            last_write,
+            ..
         }: &Candidate<'_>,
         guard: Guard,
     ) -> Result<(), RewriteError> {
-        // Count the key even without a comparison: a record is larger than its put, and a standby must fit a revision's records into its log.
+        // Count the key even without a comparison: a record is larger than its put, and a standby
+        // must fit a revision's records into its log.
         self.count(key.len())?;
         let targets = match guard {
             Guard::None => return Ok(()),
             Guard::Leased => return self.begin_leased(),
             Guard::Revision => {
-                if self.newest.as_ref().is_none_or(|(newest, _)| last_write > newest) {
+                if self
+                    .newest
+                    .as_ref()
+                    .is_none_or(|(newest, _)| last_write > newest)
+                {
                     self.newest = Some((*last_write, key.clone()));
                 }
                 self.pass(key, false)?;
                 let is_covered = now.is_none() && self.rest.is_some();
                 [
-                    Some(CompareTarget::Mod(now.map_or(0, |now| now.at.main))).filter(|_| !is_covered),
+                    Some(CompareTarget::Mod(now.map_or(0, |now| now.at.main)))
+                        .filter(|_| !is_covered),
                     None,
                 ]
             }
@@ -107,8 +118,8 @@ impl Draft {
         Ok(())
     }
 
-    /// Starts a range of leased keys right after the previous key. Leased keys such as locks are short-lived,
-    /// and do not count as conflicts.
+    /// Starts a range of leased keys right after the previous key. Leased keys such as locks are
+    /// short-lived, and do not count as conflicts.
     fn begin_leased(&mut self) -> Result<(), RewriteError> {
         if let Some(last) = self.rest.as_mut().and_then(|rest| rest.last.take()) {
             self.close(after(&last))?;
@@ -119,7 +130,8 @@ impl Draft {
 
     /// Moves on to a key that has a guard of its own. With `is_exempt`, no range contains it.
     fn pass(&mut self, key: &Bytes, is_exempt: bool) -> Result<(), RewriteError> {
-        // No key precedes the start of the range, and the smallest key would mean "unbounded" as a range end.
+        // No key precedes the start of the range, and the smallest key would mean "unbounded" as a
+        // range end.
         if self
             .rest
             .as_ref()

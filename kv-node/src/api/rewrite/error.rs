@@ -15,7 +15,8 @@ const QUOTED_BYTES_MAX: usize = 2 << 10;
 #[derive(Debug)]
 pub(super) enum RewriteError {
     Api(ApiError),
-    /// A key was written at the revision `at`. Without `is_since_undone`, that was after the preview.
+    /// A key was written at the revision `at`. Without `is_since_undone`, that was after the
+    /// preview.
     Changed {
         key: Bytes,
         at: i64,
@@ -27,7 +28,8 @@ pub(super) enum RewriteError {
         at: i64,
         is_part: bool,
     },
-    /// Every attempt conflicted with a concurrent write. Holds a key that may have caused the conflict.
+    /// Every attempt conflicted with a concurrent write. Holds a key that may have caused the
+    /// conflict.
     Overtaken(Option<Bytes>),
     Compacted {
         oldest: i64,
@@ -57,7 +59,10 @@ impl From<RewriteError> for Problem {
                 } else {
                     messages::CHANGED_SINCE_PREVIEW
                 };
-                changed(format!("key {} {has_changed}, at revision {at}", quoted(&key)))
+                changed(format!(
+                    "key {} {has_changed}, at revision {at}",
+                    quoted(&key)
+                ))
             }
             RewriteError::Repeated { key, at, is_part } => changed(format!(
                 "key {} has changed at revision {at}, which {}",
@@ -83,7 +88,9 @@ impl From<RewriteError> for Problem {
                 Problem::new(StatusCode::GONE, "history_compacted", message)
             }
             RewriteError::TooLarge => too_large(),
-            RewriteError::NotUpgraded => Problem::new(StatusCode::CONFLICT, "not_upgraded", NOT_UPGRADED),
+            RewriteError::NotUpgraded => {
+                Problem::new(StatusCode::CONFLICT, "not_upgraded", NOT_UPGRADED)
+            }
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Marks the revisions that a rewrite has written.
 //!
-//! The mark follows the address of the author, as in `10.0.0.9;undo=1433;part_of=1500`. So it reaches all members, backups, archives and
-//! standbys without a new format, and release 0.1.2 shows it as a part of the address.
+//! The mark follows the address of the author, as in `10.0.0.9;undo=1433;part_of=1500`. So it
+//! reaches all members, backups, archives and standbys without a new format, and release 0.1.2
+//! shows it as a part of the address.
 
 use kv_core::{Author, Authorship};
 use kv_proto::history::Mark;
@@ -48,26 +49,39 @@ pub(in crate::api) fn split(stored: &str) -> (&str, Option<Mark>) {
     (address, mark)
 }
 
-/// The user and the mark of a part. Its addresses are left out, because a client can reach each node in another way.
+/// The user and the mark of a part. Its addresses are left out, because a client can reach each
+/// node in another way.
 fn part(authorship: &Authorship) -> Option<(&str, Mark)> {
     let Author::Client { user, address } = &authorship.author else {
         return None;
     };
-    Some((user, split(address).1.filter(|mark| mark.part_of.is_some())?))
+    Some((
+        user,
+        split(address).1.filter(|mark| mark.part_of.is_some())?,
+    ))
 }
 
 /// The mark of a revision.
 pub(super) fn of(store: &Store, revision: i64) -> Result<Option<Mark>, RewriteError> {
     Ok(
-        match store.authors(revision..=revision, 1)?.pop().map(|one| one.author) {
+        match store
+            .authors(revision..=revision, 1)?
+            .pop()
+            .map(|one| one.author)
+        {
             Some(Author::Client { address, .. }) => split(&address).1,
             _ => None,
         },
     )
 }
 
-/// Of the parts that belong with `revision`, the first one from `from` on, and the one after it. Any other revision is its only part.
-pub(in crate::api) fn parts(store: &Store, revision: i64, from: i64) -> Result<(i64, Option<i64>), Problem> {
+/// Of the parts that belong with `revision`, the first one from `from` on, and the one after it.
+/// Any other revision is its only part.
+pub(in crate::api) fn parts(
+    store: &Store,
+    revision: i64,
+    from: i64,
+) -> Result<(i64, Option<i64>), Problem> {
     Ok(find_parts(store, revision, from)?)
 }
 
@@ -93,6 +107,9 @@ fn find_parts(store: &Store, revision: i64, from: i64) -> Result<(i64, Option<i6
     // Check for compaction after the search, which silently misses compacted parts.
     match store.compacted() {
         oldest if oldest >= first => Err(RewriteError::Compacted { oldest }),
-        _ => Ok((found.first().copied().unwrap_or(revision), found.get(1).copied())),
+        _ => Ok((
+            found.first().copied().unwrap_or(revision),
+            found.get(1).copied(),
+        )),
     }
 }

@@ -1,15 +1,19 @@
-//! Undo, revert and import: writes that give many keys the values of an earlier revision or a file, in one new revision.
+//! Undo, revert and import: writes that give many keys the values of an earlier revision or a file,
+//! in one new revision.
 //!
-//! The node that is asked compares the keys with what they should be, and proposes the difference as one ordinary transaction,
-//! which is exempt from `--max-txn-ops`. The transaction compares every key that the result depends on, so it has no effect if
-//! any has changed meanwhile. Permissions, leases, the quota and watches need nothing new that way. The price is that all values go
-//! through the log, which limits their size.
+//! The node that is asked compares the keys with what they should be, and proposes the difference
+//! as one ordinary transaction, which is exempt from `--max-txn-ops`. The transaction compares
+//! every key that the result depends on, so it has no effect if any has changed meanwhile.
+//! Permissions, leases, the quota and watches need nothing new that way. The price is that all
+//! values go through the log, which limits their size.
 //!
-//! Beyond that limit, the client asks for one *part* after another: the next keys in order, each in a revision of its own. No node
-//! remembers anything between two parts, and a part writes only keys that still differ. So any node can continue, and a part whose
-//! outcome is unknown can be sent again.
+//! Beyond that limit, the client asks for one *part* after another: the next keys in order, each in
+//! a revision of its own. No node remembers anything between two parts, and a part writes only keys
+//! that still differ. So any node can continue, and a part whose outcome is unknown can be sent
+//! again.
 //!
-//! `select` finds the keys in the index, `plan` decides on each, `draft` collects the transaction, and `report` what the caller is told.
+//! `select` finds the keys in the index, `plan` decides on each, `draft` collects the transaction,
+//! and `report` what the caller is told.
 
 mod draft;
 mod error;
@@ -43,7 +47,11 @@ use crate::format::protocol::Feature;
 const ATTEMPTS_MAX: usize = 10;
 
 /// Runs a rewrite with the permissions of the caller.
-pub(super) async fn run(session: &Session, rewrite: &Rewrite, options: &Options) -> Result<Report, Problem> {
+pub(super) async fn run(
+    session: &Session,
+    rewrite: &Rewrite,
+    options: &Options,
+) -> Result<Report, Problem> {
     let subject = rewrite.subject();
     let mark = mark::suffix(rewrite, options);
     let purpose = Purpose {
@@ -56,7 +64,9 @@ pub(super) async fn run(session: &Session, rewrite: &Rewrite, options: &Options)
     let mut began = None;
     let mut busy = None;
     for _ in 0..ATTEMPTS_MAX {
-        let planned = prepare(session, rewrite, options, began).await.map_err(refused)?;
+        let planned = prepare(session, rewrite, options, began)
+            .await
+            .map_err(refused)?;
         let Planned {
             txn,
             mut report,
@@ -71,7 +81,12 @@ pub(super) async fn run(session: &Session, rewrite: &Rewrite, options: &Options)
                 .propose_by(session.caller().await?, Some(purpose), txn)
                 .await
             {
-                Ok((revision, Response::Txn { succeeded: true, .. })) => {
+                Ok((
+                    revision,
+                    Response::Txn {
+                        succeeded: true, ..
+                    },
+                )) => {
                     report.revision = revision;
                     report.applied = true;
                 }
@@ -102,14 +117,17 @@ fn log_refusal(session: &Session, purpose: Purpose<'_>, problem: Problem) -> Pro
     problem
 }
 
-/// Finds out what has to change, and whether the caller may do that. `began` is the revision of an earlier attempt.
+/// Finds out what has to change, and whether the caller may do that. `began` is the revision of an
+/// earlier attempt.
 async fn prepare(
     session: &Session,
     rewrite: &Rewrite,
     options: &Options,
     began: Option<i64>,
 ) -> Result<Planned, RewriteError> {
-    session.wait_until_readable(Consistency::Linearizable).await?;
+    session
+        .wait_until_readable(Consistency::Linearizable)
+        .await?;
     if !session.node().may_use(Feature::Rewrites) {
         return Err(RewriteError::NotUpgraded);
     }

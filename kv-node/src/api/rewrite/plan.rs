@@ -20,12 +20,13 @@ use crate::api::errors::ApiError;
 pub(super) struct Planned {
     pub(super) txn: Command,
     pub(super) report: Report,
-    /// Of the keys that the transaction depends on, the one that was written last, with its revision.
+    /// Of the keys that the transaction depends on, the one that was written last, with its
+    /// revision.
     pub(super) newest: Option<Written>,
 }
 
-/// Compares the keys, as they are now, with what they should become. `began` is the revision of an earlier
-/// attempt that failed with a conflict.
+/// Compares the keys, as they are now, with what they should become. `began` is the revision of an
+/// earlier attempt that failed with a conflict.
 pub(super) fn plan(
     store: &Store,
     caller: &Caller,
@@ -45,7 +46,10 @@ pub(super) fn plan(
         rewrite,
         options,
         began: began.unwrap_or(now),
-        draft: Draft::new(guarded_range(rewrite).filter(|_| options.part.is_none()), now),
+        draft: Draft::new(
+            guarded_range(rewrite).filter(|_| options.part.is_none()),
+            now,
+        ),
         reporter: Reporter::new(now, options.listed),
     };
     planner.run(&selecting).map_err(|error| match error {
@@ -56,7 +60,8 @@ pub(super) fn plan(
     })
 }
 
-/// The range in which a new key would have to be deleted, too. Between the keys of a pattern, others come and go all the time.
+/// The range in which a new key would have to be deleted, too. Between the keys of a pattern,
+/// others come and go all the time.
 fn guarded_range(rewrite: &Rewrite) -> Option<(Bytes, Bytes)> {
     match rewrite {
         Rewrite::Revert { keys, .. }
@@ -73,7 +78,8 @@ enum Target {
     /// The key is already in its target state, so its value need not be read.
     Same,
     Absent,
-    /// The lease of its earlier value has ended, and would have taken the key with it. A lock whose holder is gone must not return.
+    /// The lease of its earlier value has ended, and would have taken the key with it. A lock whose
+    /// holder is gone must not return.
     Expired,
     Value {
         value: Bytes,
@@ -106,7 +112,8 @@ impl Planner<'_> {
         let candidates = &selection.candidates;
         let oldest = selecting.oldest_needed(self.rewrite);
         let mut earlier = self.values(candidates.iter().map(|one| to_read(one).0), oldest)?;
-        let mut current = self.values(candidates.iter().map(|one| to_read(one).1), selecting.now)?;
+        let mut current =
+            self.values(candidates.iter().map(|one| to_read(one).1), selecting.now)?;
         for candidate in candidates {
             let (of_earlier, of_now) = to_read(candidate);
             let earlier = of_earlier.and_then(|_| earlier.next()).transpose()?;
@@ -133,7 +140,8 @@ impl Planner<'_> {
         &self,
         places: P,
         revision: i64,
-    ) -> Result<impl Iterator<Item = Result<KeyValue, kv_store::ReadError>> + use<P>, RewriteError> {
+    ) -> Result<impl Iterator<Item = Result<KeyValue, kv_store::ReadError>> + use<P>, RewriteError>
+    {
         Ok(self
             .store
             .puts_at(places.flatten().collect(), revision, REWRITE_BYTES_MAX)?)
@@ -225,11 +233,12 @@ impl Planner<'_> {
         if candidate.last_write <= revision {
             return Ok(None);
         }
-        // If the undone revision attached a lease to the key, a deletion by that lease does not count as a
-        // later change.
+        // If the undone revision attached a lease to the key, a deletion by that lease does not
+        // count as a later change.
         let mistake = self.store.with_state(|state| {
             let trail = Trail::of(state, &candidate.key);
-            let writes = trail.writes_through(candidate.last_write) - trail.writes_through(revision);
+            let writes =
+                trail.writes_through(candidate.last_write) - trail.writes_through(revision);
             trail
                 .at(revision)
                 .filter(|_| writes == 1 && candidate.now.is_none())
@@ -247,7 +256,8 @@ impl Planner<'_> {
         later: Option<Later>,
         is_reached: bool,
     ) -> Result<(), RewriteError> {
-        let is_since_undone = later == Some(Later::Refuse) || (later == Some(Later::Resume) && !is_reached);
+        let is_since_undone =
+            later == Some(Later::Refuse) || (later == Some(Later::Resume) && !is_reached);
         let is_written = !is_reached && later != Some(Later::Keep);
         let is_unseen = is_written
             && self
@@ -277,8 +287,8 @@ impl Planner<'_> {
         })
     }
 
-    /// The guard for a key that the rewrite does not write. Concurrent writes should fail the transaction
-    /// only if they move the key out of its target state.
+    /// The guard for a key that the rewrite does not write. Concurrent writes should fail the
+    /// transaction only if they move the key out of its target state.
     fn guard_of_unchanged(
         &self,
         candidate: &Candidate<'_>,
@@ -296,8 +306,8 @@ impl Planner<'_> {
         match (target, current) {
             _ if may_change => Guard::None,
             (Target::Spared, _) => Guard::Leased,
-            // Comparing values makes every member read them, so do it only for keys that were written since
-            // the earlier attempt.
+            // Comparing values makes every member read them, so do it only for keys that were
+            // written since the earlier attempt.
             (_, Some(kv)) if candidate.last_write > self.began => Guard::Value(kv),
             _ => Guard::Revision,
         }

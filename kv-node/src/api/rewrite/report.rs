@@ -38,7 +38,8 @@ pub(super) struct Listed {
 #[derive(Debug)]
 pub(super) struct Reporter {
     report: Report,
-    /// Keys with a later change. The report lists them first, because the user has to decide on them.
+    /// Keys with a later change. The report lists them first, because the user has to decide on
+    /// them.
     contested: Vec<Listed>,
     others: Vec<Listed>,
     others_max: usize,
@@ -84,16 +85,29 @@ impl Reporter {
             .chain(self.others)
             .take(REPORTED_KEYS_MAX)
         {
-            let before = listed.before.map(|at| store.put_at(at)).transpose()?.flatten();
+            let before = listed
+                .before
+                .map(|at| store.put_at(at))
+                .transpose()?
+                .flatten();
             let mut change = Change::default();
             change.action = listed.action.name().to_owned();
             change.key = excerpt(&listed.key, REPORTED_BYTES_MAX);
             change.later = listed.later;
             change.cut = listed.key.len() > REPORTED_BYTES_MAX;
-            let values = [before.as_ref().map(|kv| &kv.value[..]), listed.after.as_deref()];
+            let values = [
+                before.as_ref().map(|kv| &kv.value[..]),
+                listed.after.as_deref(),
+            ];
             // A new or deleted value differs in every line, and its beginning says enough.
-            let is_object = || values.into_iter().flatten().any(|value| title(value).is_some());
-            let is_wanted = listed.action == Action::Update || (listed.action != Action::Keep && is_object());
+            let is_object = || {
+                values
+                    .into_iter()
+                    .flatten()
+                    .any(|value| title(value).is_some())
+            };
+            let is_wanted =
+                listed.action == Action::Update || (listed.action != Action::Keep && is_object());
             let with_diff = is_wanted && diff_bytes < DIFFS_BYTES_MAX;
             describe(&mut change, values, REPORTED_BYTES_MAX, with_diff);
             diff_bytes += change.diff.as_ref().map_or(0, String::len);
@@ -115,7 +129,8 @@ impl Action {
     }
 }
 
-/// Adds the values before and after a change: up to `bytes_max` of each, and the difference of all of them.
+/// Adds the values before and after a change: up to `bytes_max` of each, and the difference of all
+/// of them.
 pub(in crate::api) fn describe(
     change: &mut Change,
     values @ [before, after]: [Option<&[u8]>; 2],
@@ -123,10 +138,12 @@ pub(in crate::api) fn describe(
     with_diff: bool,
 ) {
     let existing = || values.into_iter().flatten();
-    [change.before, change.after] = values.map(|value| value.map(|value| excerpt(value, bytes_max)));
+    [change.before, change.after] =
+        values.map(|value| value.map(|value| excerpt(value, bytes_max)));
     change.cut |= existing().any(|value| value.len() > bytes_max);
     change.object = after.or(before).and_then(title);
-    let is_plain = |value: &[u8]| value.len() <= REPORTED_BYTES_MAX && str::from_utf8(value).is_ok();
+    let is_plain =
+        |value: &[u8]| value.len() <= REPORTED_BYTES_MAX && str::from_utf8(value).is_ok();
     if with_diff && (change.object.is_some() || !existing().all(is_plain)) {
         change.diff = Some(diff(before, after));
     }

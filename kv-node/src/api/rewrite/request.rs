@@ -26,7 +26,8 @@ pub(in crate::api) enum Rewrite {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::api) enum Later {
     Refuse,
-    /// Like `Refuse`, unless the key already is what it should be: an earlier attempt may have written it.
+    /// Like `Refuse`, unless the key already is what it should be: an earlier attempt may have
+    /// written it.
     Resume,
     Keep,
     Overwrite,
@@ -37,13 +38,16 @@ impl Rewrite {
     pub(super) fn action(&self) -> &'static str {
         match self {
             Rewrite::Undo { .. } => "undo",
-            Rewrite::Revert { .. } | Rewrite::Import { is_restore: true, .. } => "revert",
+            Rewrite::Revert { .. }
+            | Rewrite::Import {
+                is_restore: true, ..
+            } => "revert",
             Rewrite::Import { .. } => "import",
         }
     }
 
-    /// Describes the target of the rewrite for the audit log. A rewrite can be rejected before its keys are
-    /// known.
+    /// Describes the target of the rewrite for the audit log. A rewrite can be rejected before its
+    /// keys are known.
     pub(super) fn subject(&self) -> String {
         match self {
             Rewrite::Undo { revision, .. } => format!("revision {revision}"),
@@ -65,7 +69,8 @@ impl Rewrite {
 pub(in crate::api) struct Options {
     /// Only report what would change.
     pub(in crate::api) dry_run: bool,
-    /// The revision of a preview. Nothing is changed if a key that would be written has been written since.
+    /// The revision of a preview. Nothing is changed if a key that would be written has been
+    /// written since.
     pub(in crate::api) previewed: Option<i64>,
     /// How many keys the report lists, besides those with a later change.
     pub(in crate::api) listed: usize,
@@ -77,7 +82,8 @@ pub(in crate::api) struct Options {
     pub(in crate::api) part: Option<Part>,
 }
 
-/// The keys of one part: from `from` on, until `before` or about `bytes` of their old and new values.
+/// The keys of one part: from `from` on, until `before` or about `bytes` of their old and new
+/// values.
 #[derive(Debug, Clone, Default)]
 pub(in crate::api) struct Part {
     pub(in crate::api) from: Bytes,

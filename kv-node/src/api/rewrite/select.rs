@@ -1,4 +1,5 @@
-//! Finds the keys of a rewrite in the index, in order. Reads it at fixed revisions, and holds its lock only for moments.
+//! Finds the keys of a rewrite in the index, in order. Reads it at fixed revisions, and holds its
+//! lock only for moments.
 
 use std::{cell::Cell, collections::BTreeSet};
 
@@ -17,7 +18,8 @@ use super::{
 
 /// Keys visited at a time, while the state is locked.
 const KEYS_PER_SLICE: usize = 1024;
-/// Per-key overhead in the size of a part: applying a key takes about as long as copying this many bytes.
+/// Per-key overhead in the size of a part: applying a key takes about as long as copying this many
+/// bytes.
 const KEY_COST_BYTES: usize = 256;
 
 /// A key that may have to change.
@@ -64,11 +66,12 @@ impl Selecting<'_> {
         match rewrite {
             Rewrite::Undo { revision, .. } => self.undo(*revision, &mut selection)?,
             Rewrite::Revert { keys, to } => self.revert(keys, *to, &mut selection)?,
-            Rewrite::Import { entries, pruned, .. } => {
-                self.import(entries, pruned.as_ref(), &mut selection)?
-            }
+            Rewrite::Import {
+                entries, pruned, ..
+            } => self.import(entries, pruned.as_ref(), &mut selection)?,
         }
-        // Check for compaction after selecting, because a compacted value is indistinguishable from one that did not exist.
+        // Check for compaction after selecting, because a compacted value is indistinguishable from
+        // one that did not exist.
         self.check_revision(self.oldest_needed(rewrite))?;
         if selection.is_full && self.part.is_none() {
             Err(RewriteError::TooLarge)
@@ -114,7 +117,8 @@ impl Selecting<'_> {
             }
             return Ok(());
         }
-        // The records of a revision are not ordered by key, and reading them all for each part would take quadratic time.
+        // The records of a revision are not ordered by key, and reading them all for each part
+        // would take quadratic time.
         let written = |key: &[u8], trail: Trail<'_>| {
             (trail.last_write_through(revision) == revision).then(|| undone(key, trail))
         };
@@ -152,7 +156,12 @@ impl Selecting<'_> {
             .collect())
     }
 
-    fn revert(&self, keys: &Selector, to: i64, selection: &mut Selection<'_>) -> Result<(), RewriteError> {
+    fn revert(
+        &self,
+        keys: &Selector,
+        to: i64,
+        selection: &mut Selection<'_>,
+    ) -> Result<(), RewriteError> {
         let (start, end) = self.readable_range(keys)?;
         self.check_revision(to)?;
         let selected = |key: &[u8], trail: Trail<'_>| {
@@ -160,7 +169,8 @@ impl Selecting<'_> {
             let now = trail.at(self.now);
             // An atomic rewrite also depends on the unchanged keys. A rewrite in parts does not.
             let matters = earlier != now || (now.is_some() && self.part.is_none());
-            (matters && keys.contains(key)).then(|| self.candidate(key, trail, Source::Earlier(earlier)))
+            (matters && keys.contains(key))
+                .then(|| self.candidate(key, trail, Source::Earlier(earlier)))
         };
         self.walk(&start, &end, selected, |candidate| {
             Ok(self.add(selection, candidate))
@@ -175,8 +185,13 @@ impl Selecting<'_> {
     ) -> Result<(), RewriteError> {
         let given = |entry: &'r Entry| {
             self.may_read(KeyRange::One(&entry.key))?;
-            let candidate =
-                |state: &_| self.candidate(&entry.key, Trail::of(state, &entry.key), Source::Given(entry));
+            let candidate = |state: &_| {
+                self.candidate(
+                    &entry.key,
+                    Trail::of(state, &entry.key),
+                    Source::Given(entry),
+                )
+            };
             Ok::<_, RewriteError>(self.store.with_state(candidate))
         };
         let mut entries = entries.iter().peekable();
@@ -235,8 +250,8 @@ impl Selecting<'_> {
         !selection.is_full
     }
 
-    /// Maps each key that is in both the range and the part with `pick`, and passes the results to `take`
-    /// until it returns false.
+    /// Maps each key that is in both the range and the part with `pick`, and passes the results to
+    /// `take` until it returns false.
     fn walk<'r>(
         &self,
         start: &[u8],
@@ -247,17 +262,18 @@ impl Selecting<'_> {
         let (from, before) = self
             .part
             .map_or((&[][..], None), |part| (&part.from, part.before.as_ref()));
-        let is_in_part =
-            |key: &[u8]| KeyRange::new(start, end).contains(key) && before.is_none_or(|before| key < before);
+        let is_in_part = |key: &[u8]| {
+            KeyRange::new(start, end).contains(key) && before.is_none_or(|before| key < before)
+        };
         let mut next = Some(Bytes::copy_from_slice(start.max(from)));
         while let Some(first) = next.filter(|first| is_in_part(first)) {
             let mut picked = Vec::new();
             let visit = |key: &[u8], trail: Trail<'_>| {
                 picked.extend(is_in_part(key).then(|| pick(key, trail)).flatten())
             };
-            next = self
-                .store
-                .with_state(|state| Trail::visit(state, KeyRange::new(&first, end), KEYS_PER_SLICE, visit));
+            next = self.store.with_state(|state| {
+                Trail::visit(state, KeyRange::new(&first, end), KEYS_PER_SLICE, visit)
+            });
             for candidate in picked {
                 if !take(candidate)? {
                     return Ok(());

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_core::{
-    Caller, Command, DeleteRange, LeaseGrant, LeaseRevoke, Op, Put, Range, Response, Txn, internals::Selector,
+    Caller, Command, DeleteRange, LeaseGrant, LeaseRevoke, Op, Put, Range, Response, Txn,
+    internals::Selector,
 };
 use kv_proto::rewrite::REWRITE_BYTES_MAX;
 use kv_store::{Options, Store};
@@ -20,7 +21,9 @@ use crate::format::types::Proposal;
 
 fn apply(store: &Store, command: Command) -> Option<Response> {
     let index = store.applied().map_or(1, |point| point.index + 1);
-    let mut applied = store.apply(&[(index, Some(command))], Bytes::new()).unwrap();
+    let mut applied = store
+        .apply(&[(index, Some(command))], Bytes::new())
+        .unwrap();
     applied.outcomes.pop().unwrap().result.ok()
 }
 
@@ -92,7 +95,10 @@ fn run_in_parts(store: &Store, mut rewrite: Rewrite, bytes: usize) {
 fn succeeds(store: &Store, txn: Txn) -> bool {
     matches!(
         apply(store, Command::Txn(txn)),
-        Some(Response::Txn { succeeded: true, .. })
+        Some(Response::Txn {
+            succeeded: true,
+            ..
+        })
     )
 }
 
@@ -105,7 +111,10 @@ fn below_a() -> Selector {
 }
 
 fn revert(to: i64) -> Rewrite {
-    Rewrite::Revert { keys: below_a(), to }
+    Rewrite::Revert {
+        keys: below_a(),
+        to,
+    }
 }
 
 fn undo(revision: i64, later: Later) -> Rewrite {
@@ -239,7 +248,11 @@ fn busy_keys_that_stay_as_they_are_do_not_stop_an_import() {
         put("a4", "surplus", 0),
     ]);
     let txn = txn_in(planned(&store, &pruning_import(), &Default::default(), Some(1)).unwrap());
-    for busy in [put("a1", "x", 0), put("a3/lock", "2", 1), put("a3/other", "1", 1)] {
+    for busy in [
+        put("a1", "x", 0),
+        put("a3/lock", "2", 1),
+        put("a3/other", "1", 1),
+    ] {
         apply(&store, busy);
     }
     assert!(succeeds(&store, txn));
@@ -253,7 +266,10 @@ fn busy_keys_that_stay_as_they_are_do_not_stop_an_import() {
 fn a_mistake_goes_whatever_has_happened_to_leases() {
     // The good value would have gone with its lease.
     let store = store_after([grant(1), put("a", "good", 1), put("a", "bad", 0), revoke(1)]);
-    assert!(succeeds(&store, txn_of(&store, &undo(3, Later::Refuse)).unwrap()));
+    assert!(succeeds(
+        &store,
+        txn_of(&store, &undo(3, Later::Refuse)).unwrap()
+    ));
     assert!(keys_at(&store, 0).is_empty());
     // The lease of the mistake has taken the key with it.
     for later in [Later::Refuse, Later::Keep] {

@@ -1,5 +1,5 @@
-//! Reads the body of an import. As values in memory, small keys take ten times the size of their JSON. So a first pass, which keeps
-//! nothing, checks the caller's permissions and the limits.
+//! Reads the body of an import. As values in memory, small keys take ten times the size of their
+//! JSON. So a first pass, which keeps nothing, checks the caller's permissions and the limits.
 
 use std::{borrow::Cow, fmt};
 
@@ -27,7 +27,8 @@ fn bad(why: impl ToString) -> Problem {
     Problem::bad_request("bad_import", why.to_string())
 }
 
-/// Parses a body, if the caller may read its keys and they fit. `entry_bytes_max` is the limit for a key with its value.
+/// Parses a body, if the caller may read its keys and they fit. `entry_bytes_max` is the limit for
+/// a key with its value.
 pub(in crate::api) fn parse(
     store: &Store,
     caller: &Caller,
@@ -99,8 +100,9 @@ impl Import<'_> {
                 .binary_search_by(|entry| entry.key.cmp(&leased.key.0))
                 .ok()
                 .filter(|_| self.is_restore);
-            let at =
-                at.ok_or_else(|| bad("`leases` needs `restore`, and may name only keys of the import"))?;
+            let at = at.ok_or_else(|| {
+                bad("`leases` needs `restore`, and may name only keys of the import")
+            })?;
             entries[at].lease = Some(leased.lease);
         }
         Ok(Rewrite::Import {
@@ -111,8 +113,9 @@ impl Import<'_> {
     }
 
     fn fault_of(&self, key: &[u8], pruned: Option<&Selector>) -> Option<&'static str> {
-        let is_outside =
-            |part: &Part| key < part.from || part.before.as_ref().is_some_and(|before| key >= before);
+        let is_outside = |part: &Part| {
+            key < part.from || part.before.as_ref().is_some_and(|before| key >= before)
+        };
         if key.is_empty() {
             Some("is empty")
         } else if pruned.is_some_and(|pruned| !pruned.contains(key)) {

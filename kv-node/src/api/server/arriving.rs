@@ -1,8 +1,9 @@
 //! The body of an incoming request.
 //!
-//! Limits the memory and time that incomplete messages may take. Data is passed on as it arrives. A message is a gRPC
-//! message, or the whole body of any other request. Incomplete messages count towards the memory limit for clients, and
-//! a request fails if its client pauses for too long in the middle of a message.
+//! Limits the memory and time that incomplete messages may take. Data is passed on as it arrives. A
+//! message is a gRPC message, or the whole body of any other request. Incomplete messages count
+//! towards the memory limit for clients, and a request fails if its client pauses for too long in
+//! the middle of a message.
 
 use std::{
     net::IpAddr,
@@ -27,8 +28,8 @@ use crate::telemetry::metrics::Traffic;
 
 /// How long a client may pause in the middle of a message.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Paths of the JSON gateway. It limits the time for a single message itself, and a body with a stream of messages may
-/// stay open between them, as with gRPC.
+/// Paths of the JSON gateway. It limits the time for a single message itself, and a body with a
+/// stream of messages may stay open between them, as with gRPC.
 const GATEWAY: [&str; 2] = ["/v3/", "/v3beta/"];
 /// Length of the prefix of each gRPC message: a compression flag and the length of the message.
 pub(crate) const PREFIX_BYTES: usize = 5;
@@ -78,7 +79,9 @@ impl Arriving {
             client,
             memory: memory.clone(),
             place: None,
-            may_pause: GATEWAY.iter().any(|path| request.uri().path().starts_with(path)),
+            may_pause: GATEWAY
+                .iter()
+                .any(|path| request.uri().path().starts_with(path)),
             pause: None,
         };
         let is_http2 = request.version() == Version::HTTP_2;
@@ -109,7 +112,8 @@ impl Message {
         if has_room { Ok(()) } else { Err(no_room()) }
     }
 
-    /// Called when no data is available. Ready with an error once the rest of the message is no longer awaited.
+    /// Called when no data is available. Ready with an error once the rest of the message is no
+    /// longer awaited.
     fn wait(&mut self, context: &mut Context<'_>) -> Poll<Status> {
         if self.framing.bytes() == 0 {
             return Poll::Pending;
@@ -144,7 +148,8 @@ impl Framing {
         let mut has_ended = false;
         while let Some((first, rest)) = data.split_first() {
             if self.prefix_bytes < PREFIX_BYTES {
-                // The first of the five bytes is the compression flag. The others shift it out of the length.
+                // The first of the five bytes is the compression flag. The others shift it out of
+                // the length.
                 self.length = self.length << 8 | u32::from(*first);
                 self.prefix_bytes += 1;
                 data = rest;
@@ -179,7 +184,12 @@ impl Body for Arriving {
         let this = self.get_mut();
         let frame = Pin::new(&mut this.body).poll_frame(context);
         match &frame {
-            Poll::Pending => return this.message.wait(context).map(|status| Some(Err(status.into()))),
+            Poll::Pending => {
+                return this
+                    .message
+                    .wait(context)
+                    .map(|status| Some(Err(status.into())));
+            }
             Poll::Ready(Some(Ok(frame))) => {
                 if let Some(data) = frame.data_ref() {
                     if let Some(traffic) = this.traffic {
@@ -188,11 +198,13 @@ impl Body for Arriving {
                     this.message.take(data)?;
                 }
             }
-            // hyper reports a reset with the code NO_ERROR like the end of the body. Half a value must never be written.
+            // hyper reports a reset with the code NO_ERROR like the end of the body. Half a value
+            // must never be written.
             Poll::Ready(None) if this.is_http2 && !this.body.is_end_stream() => {
-                return Poll::Ready(Some(Err(
-                    Status::cancelled("the client has reset the stream").into()
-                )));
+                return Poll::Ready(Some(Err(Status::cancelled(
+                    "the client has reset the stream",
+                )
+                .into())));
             }
             Poll::Ready(_) => {}
         }

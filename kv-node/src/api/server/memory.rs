@@ -1,4 +1,5 @@
-//! How much memory incomplete requests and unread responses may use, and memory that is reserved for a response.
+//! How much memory incomplete requests and unread responses may use, and memory that is reserved
+//! for a response.
 
 use std::{env, sync::Arc};
 
@@ -15,14 +16,15 @@ const BYTES_MIN: u64 = 256 << 20;
 /// Sets the result of [`for_reads`].
 const READS_VARIABLE: &str = "QUORATE_READ_MEMORY_BYTES";
 
-/// The limit for messages of all clients together, in bytes, except for responses with a [`Reservation`].
+/// The limit for messages of all clients together, in bytes, except for responses with a
+/// [`Reservation`].
 pub(super) fn for_messages() -> usize {
     let available = memory_limit_bytes().unwrap_or(0);
     usize::try_from((available / PART).max(BYTES_MIN)).unwrap_or(usize::MAX)
 }
 
-/// The limit for all [`Reservation`]s together, in bytes. It is apart from the one for messages, so that lists, which
-/// can wait, leave memory for writes and watches, which cannot.
+/// The limit for all [`Reservation`]s together, in bytes. It is apart from the one for messages, so
+/// that lists, which can wait, leave memory for writes and watches, which cannot.
 pub(crate) fn for_reads() -> usize {
     let Some(given) = env::var_os(READS_VARIABLE) else {
         return for_messages();
@@ -39,7 +41,8 @@ pub(crate) fn for_reads() -> usize {
 
 /// Memory for a response, from before its keys are read until its client has received them.
 ///
-/// The server finds the reservation in the response's extensions, in an `Arc`. Such a response is never refused for lack of memory.
+/// The server finds the reservation in the response's extensions, in an `Arc`. Such a response is
+/// never refused for lack of memory.
 pub(crate) struct Reservation {
     place: Place,
     /// Keeps others waiting until the response is built.
@@ -63,7 +66,8 @@ impl Reservation {
         bytes > super::SMALL_BYTES
     }
 
-    /// Keeps a place for a response that is yet to be built. `freed` is notified whenever the place may have become smaller.
+    /// Keeps a place for a response that is yet to be built. `freed` is notified whenever the place
+    /// may have become smaller.
     pub(crate) fn new(
         place: Place,
         exclusive: Option<OwnedSemaphorePermit>,
@@ -83,8 +87,9 @@ impl Reservation {
         self.freed.0.notify_one();
     }
 
-    /// Takes the reservation of a response that this task is about to send. From now on, the response is aborted if its
-    /// client stalls while others wait. That includes a client that accepts not even the first byte.
+    /// Takes the reservation of a response that this task is about to send. From now on, the
+    /// response is aborted if its client stalls while others wait. That includes a client that
+    /// accepts not even the first byte.
     pub(super) fn take_over(extensions: &mut Extensions) -> Option<Reservation> {
         let mut reservation = Arc::into_inner(extensions.remove::<Arc<Reservation>>()?)?;
         reservation.exclusive = None;

@@ -1,7 +1,8 @@
 //! The ports of a node, and limits on the resources that clients can use.
 //!
-//! Under load, the kernel, HTTP/2, the runtime and allocations take more than half of a node's CPU time. Reducing that much further would need
-//! our own HTTP/2 server, which would have to match every security fix of `h2`.
+//! Under load, the kernel, HTTP/2, the runtime and allocations take more than half of a node's CPU
+//! time. Reducing that much further would need our own HTTP/2 server, which would have to match
+//! every security fix of `h2`.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -54,7 +55,8 @@ pub(crate) use websocket::SocketCall;
 /// How long clients' requests in progress may continue after shutdown has begun.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// File descriptors reserved for the log, the store and calls to other members; the same number as in etcd.
+/// File descriptors reserved for the log, the store and calls to other members; the same number as
+/// in etcd.
 const OWN_FILES: usize = 150;
 /// Maximum number of connections from other members.
 const MEMBER_CONNECTIONS_MAX: usize = 100;
@@ -66,11 +68,11 @@ const MEMBER_REQUESTS_MAX: usize = 1 << 16;
 const MEMBER_WINDOW_BYTES: u32 = 8 << 20;
 /// Maximum number of client connections, if there are enough file descriptors.
 const CONNECTIONS_MAX: usize = 1 << 15;
-/// Maximum number of client requests in progress. Each takes up to two of the feeds for watches, so one client
-/// gets at most half of them.
+/// Maximum number of client requests in progress. Each takes up to two of the feeds for watches, so
+/// one client gets at most half of them.
 const REQUESTS_MAX: usize = crate::watch::FEEDS_MAX / 2;
-/// HTTP/2 flow-control window for requests from clients. If a client keeps sending requests without reading the
-/// responses, the node buffers up to this much for each of them.
+/// HTTP/2 flow-control window for requests from clients. If a client keeps sending requests without
+/// reading the responses, the node buffers up to this much for each of them.
 const WINDOW_BYTES: u32 = 64 << 10;
 
 /// Messages up to this size do not count towards the memory limit. Each request has at most one.
@@ -111,8 +113,8 @@ impl Bounds {
         &self.clients
     }
 
-    /// Limits for ports that only serve probes and metrics. Clients of other ports do not use them up: a node with too
-    /// many clients still works, and a failing probe would restart it.
+    /// Limits for ports that only serve probes and metrics. Clients of other ports do not use them
+    /// up: a node with too many clients still works, and a failing probe would restart it.
     #[must_use]
     pub(crate) fn for_probes() -> Bounds {
         Bounds {
@@ -163,7 +165,10 @@ fn advice(error: &io::Error, flag: &str) -> String {
 ///
 /// # Errors
 /// When one of them cannot be bound.
-pub(crate) async fn listen(place: &Listen, flag: &'static str) -> Result<Vec<Listener>, ListenError> {
+pub(crate) async fn listen(
+    place: &Listen,
+    flag: &'static str,
+) -> Result<Vec<Listener>, ListenError> {
     let failed = |source| ListenError {
         address: place.address.clone(),
         flag,
@@ -177,8 +182,9 @@ pub(crate) async fn listen(place: &Listen, flag: &'static str) -> Result<Vec<Lis
     Ok(listeners.into_iter().map(Listener::from).collect())
 }
 
-/// As in etcd, `0.0.0.0` means all addresses, including those of IPv6. They get a socket of their own, so that clients of IPv4 keep
-/// their addresses, and a machine without IPv6 loses nothing. `None` for any other address.
+/// As in etcd, `0.0.0.0` means all addresses, including those of IPv6. They get a socket of their
+/// own, so that clients of IPv4 keep their addresses, and a machine without IPv6 loses nothing.
+/// `None` for any other address.
 pub(crate) fn ipv6_beside(listener: &Listener, flag: &'static str) -> Option<Listener> {
     let Listener::Tcp(listener) = listener else {
         return None;
@@ -190,9 +196,13 @@ pub(crate) fn ipv6_beside(listener: &Listener, flag: &'static str) -> Option<Lis
     let address = SocketAddr::from((Ipv6Addr::UNSPECIFIED, ipv4.port()));
     let bound = bind_ipv6_only(address);
     match &bound {
-        Ok(_) => tracing::info!("{flag}: {ipv4} also accepts IPv6, at {address}; --ipv4-only prevents that"),
+        Ok(_) => tracing::info!(
+            "{flag}: {ipv4} also accepts IPv6, at {address}; --ipv4-only prevents that"
+        ),
         Err(error) => {
-            tracing::info!("{flag}: {ipv4} accepts only IPv4, because {address} cannot be used: {error}")
+            tracing::info!(
+                "{flag}: {ipv4} accepts only IPv4, because {address} cannot be used: {error}"
+            )
         }
     }
     bound.ok().map(Listener::from)
@@ -207,8 +217,8 @@ pub(crate) fn security(place: &Listen, tls: Option<&ServerTls>) -> Option<Securi
     })
 }
 
-/// Serves until `stop`, then gives requests in progress `drain_timeout` to finish. All connections are closed when
-/// this returns.
+/// Serves until `stop`, then gives requests in progress `drain_timeout` to finish. All connections
+/// are closed when this returns.
 pub async fn serve<S>(
     listener: impl Into<Listener>,
     security: Security,
@@ -217,7 +227,11 @@ pub async fn serve<S>(
     stop: CancellationToken,
     drain_timeout: Duration,
 ) where
-    S: Service<Request<Arriving>, Response = Response, Error = Infallible> + Clone + Send + Sync + 'static,
+    S: Service<Request<Arriving>, Response = Response, Error = Infallible>
+        + Clone
+        + Send
+        + Sync
+        + 'static,
     S::Future: Send,
 {
     let Bounds {
@@ -250,13 +264,19 @@ pub async fn serve<S>(
             let memory = memory.clone();
             let is_grpc = is_grpc(request.headers());
             let version = request.version();
-            let traffic = if is_grpc { traffic(request.headers()) } else { None };
+            let traffic = if is_grpc {
+                traffic(request.headers())
+            } else {
+                None
+            };
             let traced = Traced::start(&request, is_grpc, &sender);
             async move {
                 let mut response = match place_for_head(request.headers(), client, &memory) {
                     Ok(_place) => {
                         let Ok(response) = service
-                            .call(Arriving::request(request, is_grpc, client, &memory, traffic))
+                            .call(Arriving::request(
+                                request, is_grpc, client, &memory, traffic,
+                            ))
                             .await;
                         response
                     }
@@ -277,7 +297,11 @@ pub async fn serve<S>(
 }
 
 /// Reserves memory for the headers of a request while it is answered, if they are large.
-fn place_for_head(headers: &HeaderMap, client: IpAddr, memory: &Room) -> Result<Option<Place>, Status> {
+fn place_for_head(
+    headers: &HeaderMap,
+    client: IpAddr,
+    memory: &Room,
+) -> Result<Option<Place>, Status> {
     let bytes = |(name, value): (&HeaderName, &HeaderValue)| name.as_str().len() + value.len();
     let bytes: usize = headers.iter().map(bytes).sum();
     if bytes <= SMALL_BYTES {
@@ -292,7 +316,8 @@ fn is_grpc(headers: &HeaderMap) -> bool {
         .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// The error if there is no memory for a client's messages, with etcd's text for an overloaded server.
+/// The error if there is no memory for a client's messages, with etcd's text for an overloaded
+/// server.
 fn no_room() -> Status {
     ApiError::NoMemory.into()
 }

@@ -1,7 +1,9 @@
-//! Routes the requests of a port to the gRPC service that is called most often, or to a router for everything else.
+//! Routes the requests of a port to the gRPC service that is called most often, or to a router for
+//! everything else.
 //!
-//! The gRPC service is called directly, because a router boxes and clones every request, which costs more than most
-//! reads. A node answers requests even before it is up, so the service of a port is set later.
+//! The gRPC service is called directly, because a router boxes and clones every request, which
+//! costs more than most reads. A node answers requests even before it is up, so the service of a
+//! port is set later.
 
 use std::{
     convert::Infallible,
@@ -44,7 +46,8 @@ where
 {
     type Response = Response;
     type Error = Infallible;
-    type Future = Either<MapOk<G::Future, fn(http::Response<B>) -> Response>, RouteFuture<Infallible>>;
+    type Future =
+        Either<MapOk<G::Future, fn(http::Response<B>) -> Response>, RouteFuture<Infallible>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         // A router is always ready.
@@ -53,7 +56,11 @@ where
 
     fn call(&mut self, request: Request<R>) -> Self::Future {
         if request.uri().path().starts_with(self.path) {
-            Either::Left(self.grpc.call(request).map_ok(|response| response.map(Body::new)))
+            Either::Left(
+                self.grpc
+                    .call(request)
+                    .map_ok(|response| response.map(Body::new)),
+            )
         } else {
             Either::Right(self.rest.call(request))
         }
@@ -136,8 +143,7 @@ where
         if is_probe(request.uri()) {
             return Either::Left(self.0.call(request));
         }
-        let text =
-            "this port (--listen-metrics-urls) only has /metrics, /health, /livez, /readyz and /version\n";
+        let text = "this port (--listen-metrics-urls) only has /metrics, /health, /livez, /readyz and /version\n";
         Either::Right(ready(Ok((StatusCode::NOT_FOUND, text).into_response())))
     }
 }

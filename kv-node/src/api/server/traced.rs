@@ -1,4 +1,5 @@
-//! The span of a request. A node starts no traces: most of its requests are heartbeats, probes and renewals of leases.
+//! The span of a request. A node starts no traces: most of its requests are heartbeats, probes and
+//! renewals of leases.
 
 use http::{Request, Response};
 use kv_proto::{Kind, Method};
@@ -32,12 +33,14 @@ impl Traced {
         span.is_recorded().then_some(Traced { span, protocol })
     }
 
-    /// Ends the span. That of a stream only covers its opening, because a watch can last for months.
+    /// Ends the span. That of a stream only covers its opening, because a watch can last for
+    /// months.
     pub(super) fn answered<B>(mut self, response: &Response<B>) {
         let Protocol::Grpc { is_unary } = self.protocol else {
             return self.span.answered(response.status());
         };
-        // A call that fails before its first message has its status in the head, and a unary call has only one message.
+        // A call that fails before its first message has its status in the head, and a unary call
+        // has only one message.
         let status = response.headers().get("grpc-status");
         let code = status.and_then(|code| code.to_str().ok()?.parse().ok());
         if let Some(code) = code.or(is_unary.then_some(0)) {

@@ -1,11 +1,11 @@
 //! The body of an outgoing response.
 //!
-//! Large messages are sent in pieces, so that unread data is buffered only here and not again in the connection. It
-//! counts towards the memory limit for clients, unless the response comes with a [`Reservation`]. If the client stalls
-//! while others need that memory, the response is aborted.
+//! Large messages are sent in pieces, so that unread data is buffered only here and not again in
+//! the connection. It counts towards the memory limit for clients, unless the response comes with a
+//! [`Reservation`]. If the client stalls while others need that memory, the response is aborted.
 //!
-//! Over HTTP/1.1, each message of a stream is sent whole, as one chunk: some clients of etcd's JSON gateway, such as
-//! OpenStack's etcd3gw, expect each chunk of a watch to be a complete message.
+//! Over HTTP/1.1, each message of a stream is sent whole, as one chunk: some clients of etcd's JSON
+//! gateway, such as OpenStack's etcd3gw, expect each chunk of a watch to be a complete message.
 
 use std::{
     net::IpAddr,
@@ -28,14 +28,14 @@ use super::{SMALL_BYTES, memory::Reservation, no_room};
 use crate::api::errors::transport;
 use crate::telemetry::metrics::Traffic;
 
-/// In the extensions of a response whose body divides large messages into frames itself. Such a message counts towards the
-/// limit like any other, because the body holds what it is made from.
+/// In the extensions of a response whose body divides large messages into frames itself. Such a
+/// message counts towards the limit like any other, because the body holds what it is made from.
 #[derive(Clone, Default)]
 pub(crate) struct NextMessage(Arc<AtomicUsize>);
 
 impl NextMessage {
-    /// Called by the body before it returns the frame in which a message of this size begins. A large one must come first
-    /// in its frame.
+    /// Called by the body before it returns the frame in which a message of this size begins. A
+    /// large one must come first in its frame.
     pub(crate) fn announce(&self, bytes: usize) {
         self.0.fetch_max(bytes, Relaxed);
     }
@@ -76,7 +76,9 @@ impl Unread {
         traffic: Option<&'static Traffic>,
         version: Version,
     ) -> Response<Unread> {
-        let has_length = http_body::Body::size_hint(response.body()).exact().is_some();
+        let has_length = http_body::Body::size_hint(response.body())
+            .exact()
+            .is_some();
         let piece_bytes = match version {
             Version::HTTP_2 => SMALL_BYTES,
             // Without chunks, clients do not see the pieces.
@@ -114,7 +116,10 @@ impl Unread {
     }
 
     /// The next frame of the service. The time that the service takes is no stall of the client.
-    fn poll_body(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+    fn poll_body(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let body = Pin::new(&mut self.body);
         let Some(reservation) = &self.reservation else {
             return http_body::Body::poll_frame(body, context);
@@ -134,11 +139,15 @@ impl Unread {
             return true;
         }
         self.place = self.memory.place(self.client, bytes);
-        self.place.as_ref().inspect(|place| ends_with(place)).is_some()
+        self.place
+            .as_ref()
+            .inspect(|place| ends_with(place))
+            .is_some()
     }
 
-    /// Ends the response, because there is no memory for the next message. The request may have been executed, so this must not be the
-    /// error of a rejected one. With this code, etcd's client libraries also resume a watch.
+    /// Ends the response, because there is no memory for the next message. The request may have
+    /// been executed, so this must not be the error of a rejected one. With this code, etcd's
+    /// client libraries also resume a watch.
     fn refuse(&mut self) -> Result<Frame<Bytes>, BoxError> {
         self.is_refused = true;
         if !self.is_grpc {
@@ -224,7 +233,15 @@ mod tests {
         let mut response = Response::new(Body::from_stream(frames));
         response.extensions_mut().insert(next_message);
         let client = IpAddr::from([127, 0, 0, 1]);
-        Unread::answer(response, true, client, memory.clone(), None, Version::HTTP_2).into_body()
+        Unread::answer(
+            response,
+            true,
+            client,
+            memory.clone(),
+            None,
+            Version::HTTP_2,
+        )
+        .into_body()
     }
 
     #[tokio::test]

@@ -1,5 +1,6 @@
-//! Carries a call over a WebSocket: the client's messages are the body of the request, and each piece of the body of the response
-//! is a text message. Messages count towards the memory limit for clients, like those of other requests.
+//! Carries a call over a WebSocket: the client's messages are the body of the request, and each
+//! piece of the body of the response is a text message. Messages count towards the memory limit for
+//! clients, like those of other requests.
 
 use std::{
     convert::Infallible,
@@ -59,7 +60,8 @@ pub(crate) struct SocketCall {
 pub(super) fn take_over(response: &mut Response, client: IpAddr, memory: &Room) {
     if let Some(call) = response.extensions_mut().remove::<SocketCall>() {
         let memory = memory.clone();
-        let upgrade = Upgrade::new(move |stream| serve(stream, call.clone(), client, memory.clone()).boxed());
+        let upgrade =
+            Upgrade::new(move |stream| serve(stream, call.clone(), client, memory.clone()).boxed());
         response.extensions_mut().insert(upgrade);
     }
 }
@@ -93,14 +95,17 @@ async fn serve(stream: AnyStream, call: SocketCall, client: IpAddr, memory: Room
     let reason = "".into();
     let close = async move {
         // Errors mean that the client has closed the socket first.
-        let _ = sink.send(Message::Close(Some(CloseFrame { code, reason }))).await;
+        let _ = sink
+            .send(Message::Close(Some(CloseFrame { code, reason })))
+            .await;
         let _ = sink.flush().await;
     };
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, close).await;
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, stream.shutdown()).await;
 }
 
-/// Passes the client's messages on until it closes the socket, which cancels the call. Returns why the socket ends.
+/// Passes the client's messages on until it closes the socket, which cancels the call. Returns why
+/// the socket ends.
 async fn receive(
     mut source: impl Stream<Item = Result<Message, Error>> + Unpin,
     messages: mpsc::Sender<Bytes>,
@@ -146,7 +151,9 @@ async fn send(
             Some(None) => return CloseCode::Again,
             place => place.flatten().inspect(ends_with),
         };
-        let place = own.as_ref().or(reservation.as_ref().map(Reservation::place));
+        let place = own
+            .as_ref()
+            .or(reservation.as_ref().map(Reservation::place));
         // In fragments, because the library copies a frame into a buffer that never shrinks.
         let mut kind = Data::Text;
         while !rest.is_empty() {
@@ -162,7 +169,8 @@ async fn send(
     CloseCode::Normal
 }
 
-/// The memory for a client's messages. The library keeps its buffer, so the largest message so far counts.
+/// The memory for a client's messages. The library keeps its buffer, so the largest message so far
+/// counts.
 #[derive(Default)]
 struct Received {
     /// Bytes that have arrived since the last complete message.
@@ -256,7 +264,10 @@ mod tests {
         let (mut client, server) = tokio::io::duplex(READ_BYTES);
         tokio::spawn(serve(Box::new(server), call, CLIENT, memory.clone()));
         // The head of a masked frame with 1 MiB, and half of that.
-        client.write_all(b"\x82\xff\0\0\0\0\0\x10\0\0mask").await.unwrap();
+        client
+            .write_all(b"\x82\xff\0\0\0\0\0\x10\0\0mask")
+            .await
+            .unwrap();
         client.write_all(&vec![0; 1 << 19]).await.unwrap();
         assert!(memory.taken() >= (1 << 19) - READ_BYTES);
 

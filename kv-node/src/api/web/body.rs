@@ -27,8 +27,8 @@ pub(in crate::api) enum BodyError {
     TimedOut,
 }
 
-/// Reads a complete body. Received bytes extend the deadline, so a slow link succeeds, but a client below the
-/// minimum rate times out.
+/// Reads a complete body. Received bytes extend the deadline, so a slow link succeeds, but a client
+/// below the minimum rate times out.
 pub(in crate::api) async fn whole(
     mut body: Body,
     bytes_max: usize,
@@ -56,8 +56,8 @@ pub(in crate::api) async fn whole(
     }
 }
 
-/// Reads the rest of a body that is too large. A client that is still sending when the connection closes would see
-/// an I/O error and not the response.
+/// Reads the rest of a body that is too large. A client that is still sending when the connection
+/// closes would see an I/O error and not the response.
 async fn discard(body: Body) {
     let rest = Limited::new(body, DISCARD_BYTES_MAX).collect();
     // The response is sent in any case.
@@ -92,7 +92,10 @@ mod tests {
             arriving(BYTES_PER_SECOND_MIN).await,
             Ok(60 * BYTES_PER_SECOND_MIN)
         );
-        assert_eq!(arriving(BYTES_PER_SECOND_MIN / 2).await, Err(BodyError::TimedOut));
+        assert_eq!(
+            arriving(BYTES_PER_SECOND_MIN / 2).await,
+            Err(BodyError::TimedOut)
+        );
         assert_eq!(arriving(1 << 16).await, Err(BodyError::TooLarge));
     }
 }

@@ -1,11 +1,12 @@
 //! Protects every port of a node from web pages.
 //!
-//! Any page can make a browser send requests to whatever the browser can reach, including `localhost`. With DNS
-//! rebinding, a page can even read the responses. Browser requests from other origins are therefore rejected unless
-//! `--cors` allows them, and a browser must address the node by a name that belongs to it.
+//! Any page can make a browser send requests to whatever the browser can reach, including
+//! `localhost`. With DNS rebinding, a page can even read the responses. Browser requests from other
+//! origins are therefore rejected unless `--cors` allows them, and a browser must address the node
+//! by a name that belongs to it.
 //!
-//! Other programs are not affected, unless `--host-whitelist` restricts the host names. As in etcd, that applies only
-//! to HTTP/1 without TLS, and not to probes.
+//! Other programs are not affected, unless `--host-whitelist` restricts the host names. As in etcd,
+//! that applies only to HTTP/1 without TLS, and not to probes.
 
 use std::{
     convert::Infallible,
@@ -57,8 +58,8 @@ const SHARED: [(HeaderName, &str); 3] = [
 pub struct Browsers {
     /// The origins whose pages are allowed; `*` means all.
     cors: Vec<String>,
-    /// The accepted host names; `*` means all. If empty, only browsers are restricted: to IP addresses, `localhost`
-    /// and the node's own names.
+    /// The accepted host names; `*` means all. If empty, only browsers are restricted: to IP
+    /// addresses, `localhost` and the node's own names.
     hosts: Vec<String>,
     /// The host names in the node's own URLs.
     own: Vec<String>,
@@ -113,7 +114,8 @@ impl Browsers {
         })
     }
 
-    /// The rules for the peer port: members can use any host name, and pages of other origins are never allowed.
+    /// The rules for the peer port: members can use any host name, and pages of other origins are
+    /// never allowed.
     #[must_use]
     pub(crate) fn for_peers(&self) -> Browsers {
         Browsers {
@@ -163,7 +165,9 @@ impl Browsers {
         if is_link || !origin::is_another(uri, headers) {
             return Admission::Pass;
         }
-        let origin = origin.and_then(|origin| origin.to_str().ok()).unwrap_or("ORIGIN");
+        let origin = origin
+            .and_then(|origin| origin.to_str().ok())
+            .unwrap_or("ORIGIN");
         Admission::Refuse(Problem::new(
             StatusCode::FORBIDDEN,
             "another_origin",
@@ -179,7 +183,8 @@ impl Browsers {
         if self.cors.iter().any(|allowed| allowed == "*") {
             return Some(HeaderValue::from_static("*"));
         }
-        let is_allowed = |allowed: &String| origin.as_bytes().eq_ignore_ascii_case(allowed.as_bytes());
+        let is_allowed =
+            |allowed: &String| origin.as_bytes().eq_ignore_ascii_case(allowed.as_bytes());
         self.cors.iter().any(is_allowed).then(|| origin.clone())
     }
 
@@ -187,7 +192,8 @@ impl Browsers {
     fn knows_host<B>(&self, request: &Request<B>) -> bool {
         let uri = request.uri();
         let headers = request.headers();
-        // With TLS, the browser has checked the name in the certificate. Browsers use HTTP/2 only with TLS.
+        // With TLS, the browser has checked the name in the certificate. Browsers use HTTP/2 only
+        // with TLS.
         if request.version() >= Version::HTTP_2 || is_probe(uri) {
             return true;
         }
@@ -204,7 +210,9 @@ impl Browsers {
             let is_address = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
             return is_address || host == "localhost" || self.own.contains(&host);
         }
-        self.hosts.iter().any(|known| known == "*" || *known == host)
+        self.hosts
+            .iter()
+            .any(|known| known == "*" || *known == host)
     }
 }
 
@@ -218,9 +226,9 @@ fn host(uri: &Uri, headers: &HeaderMap) -> Option<String> {
     Some(authority.host().to_ascii_lowercase())
 }
 
-/// Whether the client is a browser. Over plain HTTP, `Accept-Language` may be the only sign, and pages cannot
-/// suppress it. Node.js sends it, too, but with `Sec-Fetch-Mode` and no other `Sec-Fetch` header. Browsers send all
-/// of these headers or none, and pages cannot set them.
+/// Whether the client is a browser. Over plain HTTP, `Accept-Language` may be the only sign, and
+/// pages cannot suppress it. Node.js sends it, too, but with `Sec-Fetch-Mode` and no other
+/// `Sec-Fetch` header. Browsers send all of these headers or none, and pages cannot set them.
 fn is_browser(headers: &HeaderMap) -> bool {
     headers.contains_key(header::ORIGIN)
         || headers.contains_key("sec-fetch-site")
@@ -272,7 +280,9 @@ where
                 } else {
                     Either::Right(self.service.call(request))
                 };
-                let share = |answer: Result<Response, Infallible>| answer.map(|answer| share(answer, origin));
+                let share = |answer: Result<Response, Infallible>| {
+                    answer.map(|answer| share(answer, origin))
+                };
                 Either::Right(answer.map(share).boxed())
             }
         }
@@ -297,7 +307,12 @@ mod tests {
 
     fn browsers(cors: &str, hosts: &str) -> Browsers {
         let list = |text: &str| -> Vec<String> { text.split(',').map(str::to_owned).collect() };
-        Browsers::new(&list(cors), &list(hosts), &["http://n1.lan:2379".to_owned()]).unwrap()
+        Browsers::new(
+            &list(cors),
+            &list(hosts),
+            &["http://n1.lan:2379".to_owned()],
+        )
+        .unwrap()
     }
 
     fn judged(rules: &Browsers, method: &str, path: &str, headers: &[(&str, &str)]) -> String {
@@ -409,11 +424,17 @@ mod tests {
                 &[("host", "db.lan"), ("origin", origin)],
             )
         };
-        assert_eq!(ask(&rules, "https://app.example"), "share https://app.example");
+        assert_eq!(
+            ask(&rules, "https://app.example"),
+            "share https://app.example"
+        );
         assert_eq!(ask(&rules, "http://b:8080"), "share http://b:8080");
         assert_eq!(ask(&rules, "http://app.example"), "421");
         assert_eq!(
-            ask(&browsers("https://app.example", "n1"), "https://app.example"),
+            ask(
+                &browsers("https://app.example", "n1"),
+                "https://app.example"
+            ),
             "421"
         );
         assert_eq!(ask(&browsers("*", ""), "null"), "share *");

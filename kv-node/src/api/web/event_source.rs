@@ -1,5 +1,5 @@
-//! Keeps a browser's `EventSource` trying during an outage. It reconnects after the end of a stream, but gives up for good at any
-//! status other than 200.
+//! Keeps a browser's `EventSource` trying during an outage. It reconnects after the end of a
+//! stream, but gives up for good at any status other than 200.
 
 use axum::{body::Body, extract::Request, response::Response};
 use bytes::Bytes;
@@ -8,7 +8,8 @@ use http::{HeaderValue, Method, StatusCode, header};
 
 const MEDIA_TYPE: &str = "text/event-stream";
 
-/// Disables nginx's response buffering, which would delay the messages of a stream. Set on every stream.
+/// Disables nginx's response buffering, which would delay the messages of a stream. Set on every
+/// stream.
 pub(in crate::api) const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
 
 /// Whether a request accepts nothing but server-sent events, like that of an `EventSource`.
@@ -17,7 +18,8 @@ pub(in crate::api) fn is_asking(request: &Request) -> bool {
     request.method() == Method::GET && accepted.is_some_and(|accepted| accepted == MEDIA_TYPE)
 }
 
-/// Turns a transient error into a stream without events. The error's line of JSON becomes a comment.
+/// Turns a transient error into a stream without events. The error's line of JSON becomes a
+/// comment.
 pub(in crate::api) fn prompt_reconnect(response: Response) -> Response {
     let will_pass = [
         StatusCode::TOO_MANY_REQUESTS,

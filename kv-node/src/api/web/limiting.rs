@@ -1,5 +1,5 @@
-//! Rejects a write with a precondition or a dry-run option that its route does not support. Ignoring it would write more
-//! than the client has asked for.
+//! Rejects a write with a precondition or a dry-run option that its route does not support.
+//! Ignoring it would write more than the client has asked for.
 
 use axum::{
     body::Body,
@@ -43,7 +43,8 @@ pub(in crate::api) fn unsupported(what: &str) -> String {
     format!("{what} is not supported here, so nothing was written")
 }
 
-/// Whether a parameter or field asks for a dry run, as our own routes, Kubernetes or a command line spell that.
+/// Whether a parameter or field asks for a dry run, as our own routes, Kubernetes or a command line
+/// spell that.
 pub(in crate::api) fn is_dry_run(name: &str) -> bool {
     ["dry_run", "dry-run", "dryrun"]
         .iter()
@@ -55,7 +56,9 @@ fn ignored(request: &Request) -> Option<String> {
         return None;
     }
     let path = request.uri().path();
-    let preconditions = PRECONDITIONS.into_iter().filter(|_| !path.starts_with("/v1/kv/"));
+    let preconditions = PRECONDITIONS
+        .into_iter()
+        .filter(|_| !path.starts_with("/v1/kv/"));
     if let Some(name) = UNSUPPORTED
         .into_iter()
         .chain(preconditions)
@@ -71,8 +74,8 @@ fn ignored(request: &Request) -> Option<String> {
     names.any(is_dry_run).then(|| "a dry run".to_owned())
 }
 
-/// Rejects a body on a write that takes all its parameters from the query. Accepts `{}` and `null`, which
-/// libraries send as an empty body.
+/// Rejects a body on a write that takes all its parameters from the query. Accepts `{}` and `null`,
+/// which libraries send as an empty body.
 pub(in crate::api) async fn refuse_body(body: Body, deadline: Instant) -> Result<(), Problem> {
     match body::whole(body, EMPTY_BYTES_MAX, deadline).await {
         Ok(body) if matches!(body.trim_ascii(), b"" | b"{}" | b"null") => Ok(()),

@@ -1,7 +1,8 @@
 //! Error responses of the REST API: JSON with a name for programs and a message for people.
 //!
-//! `{"error": name, "message": text, "outcome": "not executed" | "unknown"}`. If the outcome is `not executed`, the
-//! request can be retried. If it is `unknown`, the request may have been executed: check that before retrying.
+//! `{"error": name, "message": text, "outcome": "not executed" | "unknown"}`. If the outcome is
+//! `not executed`, the request can be retried. If it is `unknown`, the request may have been
+//! executed: check that before retrying.
 
 use axum::{
     Json,
@@ -26,7 +27,11 @@ pub(in crate::api) struct Problem {
 
 impl Problem {
     /// An error that is not in the table of errors. The request was not executed.
-    pub(in crate::api) fn new(status: StatusCode, name: &'static str, message: impl Into<String>) -> Problem {
+    pub(in crate::api) fn new(
+        status: StatusCode,
+        name: &'static str,
+        message: impl Into<String>,
+    ) -> Problem {
         Problem {
             status,
             name,
@@ -45,8 +50,12 @@ impl Problem {
     /// A method that the path does not support. `allowed` lists those that it does.
     pub(in crate::api) fn method_not_allowed(method: &Method, allowed: &'static str) -> Problem {
         let message = format!("{method} is not allowed here; use {allowed}");
-        Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", message)
-            .header(header::ALLOW, HeaderValue::from_static(allowed))
+        Problem::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "method_not_allowed",
+            message,
+        )
+        .header(header::ALLOW, HeaderValue::from_static(allowed))
     }
 
     /// The name that programs can test for.
@@ -72,22 +81,30 @@ impl Problem {
     }
 }
 
-/// The header that must accompany the status 401. Unlike `Basic`, this scheme makes no browser ask for a password.
+/// The header that must accompany the status 401. Unlike `Basic`, this scheme makes no browser ask
+/// for a password.
 pub(in crate::api) fn challenge(status: StatusCode) -> Option<[(HeaderName, &'static str); 1]> {
-    (status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, "Bearer realm=\"quorate\"")])
+    (status == StatusCode::UNAUTHORIZED)
+        .then_some([(header::WWW_AUTHENTICATE, "Bearer realm=\"quorate\"")])
 }
 
 /// The response to a method that a route does not support. The router adds the header `Allow`.
 pub(in crate::api) async fn wrong_method(method: Method) -> Problem {
     let message = format!("{method} is not allowed here; see the Allow header");
-    Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", message)
+    Problem::new(
+        StatusCode::METHOD_NOT_ALLOWED,
+        "method_not_allowed",
+        message,
+    )
 }
 
 impl From<BodyError> for Problem {
     fn from(error: BodyError) -> Problem {
         match error {
             BodyError::TooLarge => ApiError::RequestTooLarge.into(),
-            BodyError::BrokeOff => Problem::bad_request("bad_body", "the request body is incomplete"),
+            BodyError::BrokeOff => {
+                Problem::bad_request("bad_body", "the request body is incomplete")
+            }
             BodyError::TimedOut => Problem::new(
                 StatusCode::REQUEST_TIMEOUT,
                 "body_timed_out",
@@ -166,8 +183,7 @@ mod tests {
             (status.as_u16(), &headers["retry-after"]),
             (503, &HeaderValue::from_static("1"))
         );
-        let expected =
-            json!({"error": "no_leader", "message": "etcdserver: no leader", "outcome": "not executed"});
+        let expected = json!({"error": "no_leader", "message": "etcdserver: no leader", "outcome": "not executed"});
         assert_eq!(body, expected);
 
         let (status, headers, body) = shown(ApiError::from(ProposeError::TimedOut)).await;
@@ -178,12 +194,16 @@ mod tests {
         );
 
         let (status, _, body) = shown(ApiError::from(ReadBarrierError::TimedOut)).await;
-        assert_eq!((status.as_u16(), &body["outcome"]), (504, &json!("not executed")));
+        assert_eq!(
+            (status.as_u16(), &body["outcome"]),
+            (504, &json!("not executed"))
+        );
     }
 
     #[tokio::test]
     async fn allowed_methods_are_listed() {
-        let (status, headers, _) = shown(Problem::method_not_allowed(&Method::POST, "GET, HEAD")).await;
+        let (status, headers, _) =
+            shown(Problem::method_not_allowed(&Method::POST, "GET, HEAD")).await;
         assert_eq!(
             (status.as_u16(), &headers["allow"]),
             (405, &HeaderValue::from_static("GET, HEAD"))

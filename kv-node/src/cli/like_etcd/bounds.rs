@@ -10,7 +10,8 @@ const BCRYPT_COST: &str = "10";
 /// etcd's shortest interval of progress notifications.
 const PROGRESS_INTERVAL_MIN: &str = "100ms";
 
-/// The value to use instead of `value`, if there is one. Programs that write etcd's configuration leave 0 where they want the default.
+/// The value to use instead of `value`, if there is one. Programs that write etcd's configuration
+/// leave 0 where they want the default.
 pub(super) fn replacement(arg: &Arg, value: &str) -> Option<String> {
     let default = || arg.get_default_values().first()?.to_str();
     let value = settings::clean(value);
@@ -26,11 +27,13 @@ pub(super) fn replacement(arg: &Arg, value: &str) -> Option<String> {
         ("bcrypt-cost", Some(0..4 | 32..)) => BCRYPT_COST,
         ("heartbeat-interval", Some(1..5)) => "5",
         ("election-timeout", Some(5..20)) => "20",
-        ("watch-progress-notify-interval", _) => match duration::parse(value.trim_start_matches('-'))? {
-            interval if interval.is_zero() || value.starts_with('-') => default()?,
-            interval if interval < Duration::from_millis(1) => PROGRESS_INTERVAL_MIN,
-            _ => return None,
-        },
+        ("watch-progress-notify-interval", _) => {
+            match duration::parse(value.trim_start_matches('-'))? {
+                interval if interval.is_zero() || value.starts_with('-') => default()?,
+                interval if interval < Duration::from_millis(1) => PROGRESS_INTERVAL_MIN,
+                _ => return None,
+            }
+        }
         _ => return None,
     };
     Some(replacement.to_owned())

@@ -1,6 +1,7 @@
 //! Turns a configuration file of etcd into flags. Each value must have the type of its flag.
 //!
-//! Merge keys are applied here: in etcd a merge also replaces the keys before it, and in the YAML library it does not.
+//! Merge keys are applied here: in etcd a merge also replaces the keys before it, and in the YAML
+//! library it does not.
 
 use std::{any::TypeId, collections::BTreeMap, io, path::PathBuf, time::Duration};
 
@@ -86,7 +87,9 @@ impl Kind {
             Kind::Switch
         } else if integers.into_iter().any(is) {
             Kind::Integer
-        } else if is(TypeId::of::<Duration>()) || arg.get_long() == Some("auto-compaction-retention") {
+        } else if is(TypeId::of::<Duration>())
+            || arg.get_long() == Some("auto-compaction-retention")
+        {
             Kind::Amount
         } else if arg.get_value_delimiter().is_some() || arg.get_long() == Some("auth-token") {
             Kind::List
@@ -106,8 +109,13 @@ impl Kind {
     }
 }
 
-/// The flags that the file with this text stands for. As in etcd, it may contain settings that do not exist.
-pub(super) fn flags(node: &Command, text: &str, warn: &mut dyn FnMut(String)) -> Result<Vec<Word>, Problem> {
+/// The flags that the file with this text stands for. As in etcd, it may contain settings that do
+/// not exist.
+pub(super) fn flags(
+    node: &Command,
+    text: &str,
+    warn: &mut dyn FnMut(String),
+) -> Result<Vec<Word>, Problem> {
     let documents = yaml::documents(text)?;
     let mut reader = Reader {
         node,
@@ -119,8 +127,11 @@ pub(super) fn flags(node: &Command, text: &str, warn: &mut dyn FnMut(String)) ->
     };
     match documents.first().map(|first| &first.value) {
         Some(Value::Map(entries)) => reader.read(entries, None)?,
-        // Packages install a file in which every setting is a comment. An empty one is what a failed write leaves.
-        None if text.contains('#') => (reader.warn)("it has no settings, so the defaults apply".to_owned()),
+        // Packages install a file in which every setting is a comment. An empty one is what a
+        // failed write leaves.
+        None if text.contains('#') => {
+            (reader.warn)("it has no settings, so the defaults apply".to_owned())
+        }
         _ => return Err(Problem::NoSettings),
     }
     if let Some(second) = documents.get(1) {
@@ -180,7 +191,11 @@ fn is_nested(node: &Node) -> bool {
 }
 
 /// All entries of a map in their order, with those that `<<` merges in its place.
-fn merged<'a>(map: &'a [(Node, Node)], is_merged: bool, all: &mut Vec<Entry<'a>>) -> Result<(), Problem> {
+fn merged<'a>(
+    map: &'a [(Node, Node)],
+    is_merged: bool,
+    all: &mut Vec<Entry<'a>>,
+) -> Result<(), Problem> {
     for (key, value) in map {
         let is_name = |key: &str| {
             key.len() <= 64
@@ -260,7 +275,8 @@ impl Reader<'_> {
                 self.once_ignored
                     .extend(entry.was_ignored.then(|| name.to_owned()));
             }
-            // An unknown key in this section may restrict who can connect, so ignoring it is unsafe.
+            // An unknown key in this section may restrict who can connect, so ignoring it is
+            // unsafe.
             None if prefix.is_some() && !entry.is_empty() && !OBSOLETE.contains(&&*entry.key) => {
                 return Err(Problem::Unsupported(entry.key.clone()));
             }
@@ -273,7 +289,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Fails if the node would start empty, because an earlier release has used a default directory with the same file.
+    /// Fails if the node would start empty, because an earlier release has used a default directory
+    /// with the same file.
     fn check_data_dir(&self) -> Result<(), Problem> {
         let chosen = ["data-dir", "name"].into_iter().find_map(|key| {
             self.words.iter().find_map(|word| match word {
@@ -281,7 +298,8 @@ impl Reader<'_> {
                 _ => None,
             })
         });
-        let Some((key, value)) = chosen.filter(|(key, _)| self.once_ignored.iter().any(|name| name == key))
+        let Some((key, value)) =
+            chosen.filter(|(key, _)| self.once_ignored.iter().any(|name| name == key))
         else {
             return Ok(());
         };
@@ -298,9 +316,12 @@ impl Reader<'_> {
         if self.unknown <= UNKNOWN_MAX {
             let sections = SECTIONS.map(|(section, _)| section);
             let known = self.node.get_arguments().flat_map(names).chain(sections);
-            let hint = settings::similar(name, known).map(|known| format!(" (did you mean {known}?)"));
+            let hint =
+                settings::similar(name, known).map(|known| format!(" (did you mean {known}?)"));
             let hint = hint.unwrap_or_default();
-            (self.warn)(format!("{name} is not a known setting, and has no effect{hint}"));
+            (self.warn)(format!(
+                "{name} is not a known setting, and has no effect{hint}"
+            ));
         }
     }
 
@@ -337,17 +358,26 @@ impl Reader<'_> {
         match &node.value {
             Value::Null => Some(String::new()),
             Value::Text(text) => Some(text.clone()),
-            Value::Boolean(_) | Value::Number(_) => yaml::written(node, self.text).map(str::to_owned),
+            Value::Boolean(_) | Value::Number(_) => {
+                yaml::written(node, self.text).map(str::to_owned)
+            }
             Value::List(_) | Value::Map(_) => None,
         }
     }
 
-    /// etcd rejects `name: 01`. Earlier releases read it as `1`, so with either reading a node might miss its data.
+    /// etcd rejects `name: 01`. Earlier releases read it as `1`, so with either reading a node
+    /// might miss its data.
     fn identity(&self, entry: &Entry<'_>) -> Result<Option<String>, Problem> {
         let written = self.as_text(entry.value);
         match (&entry.value.value, &written) {
-            (Value::Number(number), Some(written)) if number != written && !written.contains('_') => {
-                Err(Problem::NotText(entry.line, entry.key.clone(), number.clone()))
+            (Value::Number(number), Some(written))
+                if number != written && !written.contains('_') =>
+            {
+                Err(Problem::NotText(
+                    entry.line,
+                    entry.key.clone(),
+                    number.clone(),
+                ))
             }
             _ => Ok(written),
         }
@@ -394,14 +424,20 @@ mod tests {
             ("name: a\n---\nname: b", "--name=a"),
             ("{\"name\": \"a\", \"cors\": null}", "--name=a"),
             ("x: &a 007\njoin: [*a, no]", "--join=007,no"),
-            ("x: &a {name: a, zone: z}\n<<: *a\nname: b", "--zone=z --name=b"),
+            (
+                "x: &a {name: a, zone: z}\n<<: *a\nname: b",
+                "--zone=z --name=b",
+            ),
             ("x: &a {name: a}\nname: b\n<<: *a", "--name=a"),
             ("<<: [{name: a}, {name: b}]", "--name=a"),
             (
                 "x: &tls {client-cert-auth: yes}\npeer-transport-security: {<<: *tls, ca-file: c}",
                 "--peer-client-cert-auth=true",
             ),
-            ("client-transport-security:\ncipher-suites: []\nwal-dir: ''", ""),
+            (
+                "client-transport-security:\ncipher-suites: []\nwal-dir: ''",
+                "",
+            ),
             ("# name: a", ""),
         ] {
             assert_eq!(read(text).0.as_deref(), Ok(expected), "{text}");
@@ -476,7 +512,11 @@ mod tests {
             format!("x:\n{}a", "- ".repeat(100_000)),
             format!("x: {}", "[".repeat(100_000)),
             format!("k0: &a0 x\n{}", doubling.collect::<String>()),
-            format!("x: &a {}\ny: [{}]", "x".repeat(100_000), "*a,".repeat(10_000)),
+            format!(
+                "x: &a {}\ny: [{}]",
+                "x".repeat(100_000),
+                "*a,".repeat(10_000)
+            ),
         ] {
             let error = read(&text).0.unwrap_err();
             assert!(error.contains("limit"), "{error}");

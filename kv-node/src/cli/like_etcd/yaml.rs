@@ -7,7 +7,8 @@ use serde_saphyr::{
     DuplicateKeyPolicy, Error, MergeKeyPolicy, NonFiniteFloatPolicy, Spanned, budget::BudgetBreach,
 };
 
-/// The deepest nesting. Settings need 3, and without optimization each level takes tens of KiB of the stack.
+/// The deepest nesting. Settings need 3, and without optimization each level takes tens of KiB of
+/// the stack.
 const DEPTH_MAX: usize = 16;
 /// The most keys and values, and bytes in them, after aliases have been expanded.
 const NODES_MAX: usize = 100_000;
@@ -51,7 +52,8 @@ pub(super) fn documents(text: &str) -> Result<Vec<Node>, YamlError> {
             max_total_scalar_bytes: EXPANDED_BYTES_MAX,
             enforce_alias_anchor_ratio: false,
         },
-        // In etcd the last value counts, also if it comes from a merge. The library would prefer the map's own.
+        // In etcd the last value counts, also if it comes from a merge. The library would prefer
+        // the map's own.
         duplicate_keys: DuplicateKeyPolicy::PassThrough,
         merge_keys: MergeKeyPolicy::AsOrdinary,
         non_finite_float_policy: NonFiniteFloatPolicy::AsString,
@@ -74,10 +76,14 @@ fn explain(error: &Error) -> YamlError {
             ..
         }
         | Error::AliasReplayStackDepthExceeded { .. } => return YamlError::TooDeep,
-        Error::Budget { .. } | Error::AliasReplayLimitExceeded { .. } => return YamlError::TooLarge,
+        Error::Budget { .. } | Error::AliasReplayLimitExceeded { .. } => {
+            return YamlError::TooLarge;
+        }
         // The parser's messages contain at most one character of the text.
         Error::ExternalMessage { msg, .. } => msg,
-        Error::UnknownAnchor { .. } => "an alias without an anchor: put a value that begins with * in quotes",
+        Error::UnknownAnchor { .. } => {
+            "an alias without an anchor: put a value that begins with * in quotes"
+        }
         Error::RecursiveReferencesRequireWeakTypes { .. } => "an alias within its own anchor",
         _ => "not valid YAML, or a value that does not fit its tag",
     };

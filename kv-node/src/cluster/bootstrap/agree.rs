@@ -1,25 +1,27 @@
-//! How the first N nodes create one cluster, and never two. This module only makes decisions and does no I/O.
+//! How the first N nodes create one cluster, and never two. This module only makes decisions and
+//! does no I/O.
 //!
-//! Each node knows some addresses, but no membership. One node writes a [`Ballot`]: a new cluster ID and the N
-//! founders. A founder stores the ballot before it reports that it agrees. A node founds the cluster once it has
-//! seen *all* N founders agree to the same ballot. Each founder can then write the same first entry of the log.
+//! Each node knows some addresses, but no membership. One node writes a [`Ballot`]: a new cluster
+//! ID and the N founders. A founder stores the ballot before it reports that it agrees. A node
+//! founds the cluster once it has seen *all* N founders agree to the same ballot. Each founder can
+//! then write the same first entry of the log.
 //!
 //! Safety: of two ballots that share a founder, at most one is ever founded.
-//! 1. A node agrees to one ballot at a time, and never to one with a higher author than any ballot that it has
-//!    agreed to before. The lowest author so far is its *floor*, which is stored with the ballot and kept after the
-//!    ballot is dropped.
-//! 2. A node drops a ballot only when the ballot is dead: one of its founders has a lower floor, or belongs to
-//!    another cluster. Such a founder will never agree to the ballot. Nor can all founders have agreed to it
-//!    before: consider the first founder that dropped the ballot. The founder that proved the ballot dead had not
-//!    dropped it earlier, so it had never agreed to it.
+//! 1. A node agrees to one ballot at a time, and never to one with a higher author than any ballot
+//!    that it has agreed to before. The lowest author so far is its *floor*, which is stored with
+//!    the ballot and kept after the ballot is dropped.
+//! 2. A node drops a ballot only when the ballot is dead: one of its founders has a lower floor, or
+//!    belongs to another cluster. Such a founder will never agree to the ballot. Nor can all
+//!    founders have agreed to it before: consider the first founder that dropped the ballot. The
+//!    founder that proved the ballot dead had not dropped it earlier, so it had never agreed to it.
 //! 3. A member of a cluster does not agree to any further ballots.
 //!
-//! Progress, once all nodes can reach each other: the highest ballot that a node agrees to is either founded, or
-//! dropped because a founder has a lower floor, or gains the agreement of a free founder. Without ballots, the node
-//! with the lowest ID writes one, and no floor prevents that.
+//! Progress, once all nodes can reach each other: the highest ballot that a node agrees to is
+//! either founded, or dropped because a founder has a lower floor, or gains the agreement of a free
+//! founder. Without ballots, the node with the lowest ID writes one, and no floor prevents that.
 //!
-//! If a founder never comes back, its ballot is never founded: the other nodes wait, and report for whom. This is
-//! the price of never creating two clusters.
+//! If a founder never comes back, its ballot is never founded: the other nodes wait, and report for
+//! whom. This is the price of never creating two clusters.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +45,8 @@ pub struct BootstrapStatus {
 }
 
 impl BootstrapStatus {
-    /// Whether the node's floor lets it agree to a ballot of `author`. The floor never rises, so a refusal is final.
+    /// Whether the node's floor lets it agree to a ballot of `author`. The floor never rises, so a
+    /// refusal is final.
     fn may_follow(&self, author: u64) -> bool {
         self.floor.is_none_or(|floor| author <= floor)
     }
@@ -69,8 +72,8 @@ pub(crate) enum NextAction {
     Wait(String),
 }
 
-/// Decides the next step of a node that belongs to no cluster yet. `own` is its state, `seen` are the current
-/// states of the other nodes that it can reach, and `expect` is the number of founders.
+/// Decides the next step of a node that belongs to no cluster yet. `own` is its state, `seen` are
+/// the current states of the other nodes that it can reach, and `expect` is the number of founders.
 pub(crate) fn next_step(
     own: &BootstrapStatus,
     seen: &BTreeMap<u64, BootstrapStatus>,
@@ -96,7 +99,10 @@ pub(crate) fn next_step(
     if seen.values().any(is_founded) {
         return NextAction::Found;
     }
-    let never_agrees = |id: &u64| seen.get(id).is_some_and(|other| !other.may_follow(ballot.author));
+    let never_agrees = |id: &u64| {
+        seen.get(id)
+            .is_some_and(|other| !other.may_follow(ballot.author))
+    };
     if ballot.founders.keys().any(never_agrees) {
         return NextAction::DropBallot;
     }
@@ -106,7 +112,12 @@ pub(crate) fn next_step(
                 .get(id)
                 .is_some_and(|other| other.ballot.as_ref() == Some(ballot))
     };
-    let missing: Vec<u64> = ballot.founders.keys().filter(|id| !agrees(id)).copied().collect();
+    let missing: Vec<u64> = ballot
+        .founders
+        .keys()
+        .filter(|id| !agrees(id))
+        .copied()
+        .collect();
     if missing.is_empty() {
         return NextAction::Found;
     }
@@ -120,12 +131,19 @@ pub(crate) fn next_step(
             .iter()
             .map(|id| ballot.founders[id].name.as_str())
             .collect();
-        return NextAction::Wait(format!("waiting for {} to come back and agree", names.join(", ")));
+        return NextAction::Wait(format!(
+            "waiting for {} to come back and agree",
+            names.join(", ")
+        ));
     }
     NextAction::Ask(reachable)
 }
 
-fn without_ballot(own: &BootstrapStatus, seen: &BTreeMap<u64, BootstrapStatus>, expect: usize) -> NextAction {
+fn without_ballot(
+    own: &BootstrapStatus,
+    seen: &BTreeMap<u64, BootstrapStatus>,
+    expect: usize,
+) -> NextAction {
     if let Some(cluster_id) = seen.values().find_map(|other| other.cluster_id) {
         return NextAction::Join { cluster_id };
     }
@@ -133,10 +151,19 @@ fn without_ballot(own: &BootstrapStatus, seen: &BTreeMap<u64, BootstrapStatus>, 
         .values()
         .find_map(|other| other.ballot.as_ref().map(|ballot| &ballot.founders))
     {
-        let names: Vec<&str> = founders.values().map(|founder| founder.name.as_str()).collect();
-        return NextAction::Wait(format!("waiting for {} to create a cluster", names.join(", ")));
+        let names: Vec<&str> = founders
+            .values()
+            .map(|founder| founder.name.as_str())
+            .collect();
+        return NextAction::Wait(format!(
+            "waiting for {} to create a cluster",
+            names.join(", ")
+        ));
     }
-    let mut free: BTreeMap<u64, Member> = seen.values().map(|o| (o.node_id, o.member.clone())).collect();
+    let mut free: BTreeMap<u64, Member> = seen
+        .values()
+        .map(|o| (o.node_id, o.member.clone()))
+        .collect();
     free.insert(own.node_id, own.member.clone());
     if free.len() < expect {
         return NextAction::Wait(format!(
@@ -153,8 +180,8 @@ fn without_ballot(own: &BootstrapStatus, seen: &BTreeMap<u64, BootstrapStatus>, 
     }
 }
 
-/// Whether a node in the state `own` may agree to `asked` now. The caller stores the ballot and the floor before it
-/// answers.
+/// Whether a node in the state `own` may agree to `asked` now. The caller stores the ballot and the
+/// floor before it answers.
 pub(crate) fn may_agree(own: &BootstrapStatus, asked: &Ballot) -> bool {
     own.cluster_id.is_none()
         && asked.founders.contains_key(&own.node_id)
@@ -241,15 +268,15 @@ mod tests {
     }
 
     proptest! {
-        /// Nodes act in any order, and each can reach any subset of the others. All nodes in a cluster are in the
-        /// same one.
+        /// Nodes act in any order, and each can reach any subset of the others. All nodes in a
+        /// cluster are in the same one.
         #[test]
         fn never_founds_two_clusters(
             steps in prop::collection::vec((0u64..6, prop::collection::vec(0u64..6, 0..6)), 0..120),
             expect in 2usize..4,
         ) {
-            // If half of the nodes were enough, two halves that never see each other could each create a cluster.
-            // Users must set --bootstrap-expect to more than that.
+            // If half of the nodes were enough, two halves that never see each other could each
+            // create a cluster. Users must set --bootstrap-expect to more than that.
             let count = (2 * expect - 1) as u64;
             let mut nodes: BTreeMap<u64, BootstrapStatus> = (0..count).map(|id| (id, fresh(id))).collect();
             let mut next_cluster = 100;
@@ -262,7 +289,8 @@ mod tests {
             }
         }
 
-        /// Once one founder has seen that all agree, the others can rely on it, even if one of them is gone.
+        /// Once one founder has seen that all agree, the others can rely on it, even if one of them
+        /// is gone.
         #[test]
         fn the_founding_of_one_is_known_to_all(gone in 0u64..3) {
             let mut nodes: BTreeMap<u64, BootstrapStatus> = (0..3).map(|id| (id, fresh(id))).collect();
@@ -284,7 +312,8 @@ mod tests {
             prop_assert!(left.iter().all(|id| nodes[id].cluster_id.is_some()), "{nodes:?}");
         }
 
-        /// Once all nodes can reach each other, they end up in one cluster, no matter what happened before.
+        /// Once all nodes can reach each other, they end up in one cluster, no matter what happened
+        /// before.
         #[test]
         fn always_ends_in_one_cluster_when_all_are_reachable(
             steps in prop::collection::vec((0u64..5, prop::collection::vec(0u64..5, 0..5)), 0..60),

@@ -12,10 +12,10 @@ pub(crate) const DEFAULT_PEER_PORT: u16 = 2380;
 /// Maximum number of addresses asked in one round.
 const ADDRESSES_MAX: usize = 256;
 
-/// Resolves names (`host`, `host:port`, `http://host:port` or `https://host:port`) to the peer URLs of all their
-/// addresses, because a name can stand for many nodes. A URL with TLS ends with `#` and the name, because
-/// certificates are checked against the name and not the address. The second list contains the names that do not
-/// resolve: their nodes may not have started yet.
+/// Resolves names (`host`, `host:port`, `http://host:port` or `https://host:port`) to the peer URLs
+/// of all their addresses, because a name can stand for many nodes. A URL with TLS ends with `#`
+/// and the name, because certificates are checked against the name and not the address. The second
+/// list contains the names that do not resolve: their nodes may not have started yet.
 pub(crate) async fn resolve(names: &[String]) -> (Vec<String>, Vec<String>) {
     let mut urls = Vec::new();
     let mut unknown = Vec::new();

@@ -40,9 +40,10 @@ fn report_progress(progress: &Progress, what: String) {
     });
 }
 
-/// Creates the cluster of a static list, once a majority of the list responds and none of them remembers this node
-/// as an active or removed member. If this node `replaces` a member of an older cluster, the others may still run at
-/// their addresses: members are often restored one after the other.
+/// Creates the cluster of a static list, once a majority of the list responds and none of them
+/// remembers this node as an active or removed member. If this node `replaces` a member of an older
+/// cluster, the others may still run at their addresses: members are often restored one after the
+/// other.
 ///
 /// # Errors
 /// See [`BootstrapError`].
@@ -67,14 +68,16 @@ pub(crate) async fn found_static(
         callers.listen().await;
     }
 
-    // A call from a member that joined later proves that this very cluster exists. That remains true when the
-    // calls end because this member is removed.
-    let joined_later =
-        |caller: &Caller| caller.cluster_id == ids.cluster_id && !ids.members.contains_key(&caller.member_id);
+    // A call from a member that joined later proves that this very cluster exists. That remains
+    // true when the calls end because this member is removed.
+    let joined_later = |caller: &Caller| {
+        caller.cluster_id == ids.cluster_id && !ids.members.contains_key(&caller.member_id)
+    };
     let mut caller = None;
     loop {
         let mut answers = discover::ask_all(client, &urls, ids.node_id).await?;
-        let is_elsewhere = |cluster_id: Option<u64>| cluster_id.is_some_and(|id| id != ids.cluster_id);
+        let is_elsewhere =
+            |cluster_id: Option<u64>| cluster_id.is_some_and(|id| id != ids.cluster_id);
         let elsewhere = answers
             .values()
             .find(|(_, hello)| is_elsewhere(hello.seen.cluster_id));
@@ -86,11 +89,16 @@ pub(crate) async fn found_static(
         let differing = exclude_other_backups(&mut answers, &ids, backup.as_deref());
         refuse_other_backup(&answers, &ids, backup)?;
         refuse_reused_id(&answers, &ids)?;
-        // If a node of the list belongs to a cluster already, the others must not create a second one, unless that is
-        // what they have done before. Its ID may differ from that in the list: a single node that is to be extended
-        // often had the URL of localhost.
-        let listed = || answers.iter().filter(|(id, _)| ids.members.contains_key(id));
-        let is_founded = listed().any(|(_, (_, hello))| hello.seen.cluster_id == Some(ids.cluster_id));
+        // If a node of the list belongs to a cluster already, the others must not create a second
+        // one, unless that is what they have done before. Its ID may differ from that in the list:
+        // a single node that is to be extended often had the URL of localhost.
+        let listed = || {
+            answers
+                .iter()
+                .filter(|(id, _)| ids.members.contains_key(id))
+        };
+        let is_founded =
+            listed().any(|(_, (_, hello))| hello.seen.cluster_id == Some(ids.cluster_id));
         let found = 1 + listed().count();
 
         caller = caller.filter(joined_later).or(callers.current());
@@ -123,7 +131,9 @@ pub(crate) async fn found_static(
                  --initial-cluster-state existing; to create a new cluster without its data, move the data directory of \
                  that node aside"
             ),
-            None => format!("waiting for a majority of --initial-cluster: {found} of {majority} nodes found"),
+            None => format!(
+                "waiting for a majority of --initial-cluster: {found} of {majority} nodes found"
+            ),
         };
         let differing = differing.map(|url| {
             format!(". The node at {url} has another backup or none: restore the same backup on every member")
@@ -136,12 +146,19 @@ pub(crate) async fn found_static(
     }
 }
 
-/// Removes the answers of founders that lack this node's backup, if the others can still form a majority. Returns the URL of one.
+/// Removes the answers of founders that lack this node's backup, if the others can still form a
+/// majority. Returns the URL of one.
 ///
-/// A node without a backup excludes nobody: it would help to create an empty cluster beside the data.
-fn exclude_other_backups(answers: &mut Answers, ids: &StaticIds, ours: Option<&str>) -> Option<String> {
+/// A node without a backup excludes nobody: it would help to create an empty cluster beside the
+/// data.
+fn exclude_other_backups(
+    answers: &mut Answers,
+    ids: &StaticIds,
+    ours: Option<&str>,
+) -> Option<String> {
     let ours = ours?;
-    let differs = |hello: &Hello| hello.seen.cluster_id.is_none() && hello.restored.as_deref() != Some(ours);
+    let differs =
+        |hello: &Hello| hello.seen.cluster_id.is_none() && hello.restored.as_deref() != Some(ours);
     let differing = answers.values().filter(|(_, hello)| differs(hello));
     let url = differing.clone().next()?.0.clone();
     if differing.count() * 2 >= ids.members.len() {
@@ -158,17 +175,20 @@ fn refuse_other_backup(
     ours: Option<String>,
 ) -> Result<(), BootstrapError> {
     // The cluster's ID contains the hash of the backup. Members that have joined since have none.
-    let others = answers
-        .values()
-        .filter(|(_, hello)| hello.restored != ours && hello.seen.cluster_id != Some(ids.cluster_id));
+    let others = answers.values().filter(|(_, hello)| {
+        hello.restored != ours && hello.seen.cluster_id != Some(ids.cluster_id)
+    });
     let Some((url, hello)) = others.clone().next() else {
         return Ok(());
     };
-    // If the cluster runs already, this node may be a member that has lost its data, and the backup with them. Only a majority is
-    // certain to know that it has started.
+    // If the cluster runs already, this node may be a member that has lost its data, and the backup
+    // with them. Only a majority is certain to know that it has started.
     for (_, hello) in others.filter(|(_, hello)| hello.seen.cluster_id.is_some()) {
         let name = &ids.members[&ids.node_id].name;
-        let former = hello.members.iter().find(|(_, member)| member.name == *name);
+        let former = hello
+            .members
+            .iter()
+            .find(|(_, member)| member.name == *name);
         refuse_former(
             name,
             former.map_or(ids.node_id, |(id, _)| *id),
@@ -182,9 +202,9 @@ fn refuse_other_backup(
     })
 }
 
-/// A member that has announced itself may have voted and acknowledged entries. If it has lost its data, it must not
-/// return with the same ID, even if it was removed. A list that was changed since describes another cluster, but the
-/// ID of this node may still be the same.
+/// A member that has announced itself may have voted and acknowledged entries. If it has lost its
+/// data, it must not return with the same ID, even if it was removed. A list that was changed since
+/// describes another cluster, but the ID of this node may still be the same.
 fn refuse_reused_id(answers: &Answers, ids: &StaticIds) -> Result<(), BootstrapError> {
     let name = &ids.members[&ids.node_id].name;
     let node_id = ids.node_id;
@@ -218,7 +238,9 @@ pub(crate) async fn listed(domain: &str, suffix: &str, progress: &Progress) -> V
         };
         report_progress(
             progress,
-            format!("waiting for SRV records of {domain} that list the members (--discovery-srv): {why}"),
+            format!(
+                "waiting for SRV records of {domain} that list the members (--discovery-srv): {why}"
+            ),
         );
         tokio::time::sleep(RECORDS_PAUSE).await;
     }
@@ -355,14 +377,21 @@ fn members_of(answers: &Answers, cluster_id: u64) -> BTreeMap<u64, Member> {
     members
 }
 
-/// The clusters that the responding cluster has replaced. Members that run an earlier release report none.
+/// The clusters that the responding cluster has replaced. Members that run an earlier release
+/// report none.
 fn predecessors_in(answers: &Answers) -> Vec<Predecessor> {
     let mut lists = answers.values().map(|(_, hello)| &hello.predecessors);
-    lists.find(|list| !list.is_empty()).cloned().unwrap_or_default()
+    lists
+        .find(|list| !list.is_empty())
+        .cloned()
+        .unwrap_or_default()
 }
 
 /// Stores a new ballot, unless this node has agreed to another node's ballot in the meantime.
-fn write_ballot(local: &Arc<Mutex<Local>>, founders: BTreeMap<u64, Member>) -> Result<(), BootstrapError> {
+fn write_ballot(
+    local: &Arc<Mutex<Local>>,
+    founders: BTreeMap<u64, Member>,
+) -> Result<(), BootstrapError> {
     let mut local = local.lock();
     if local.identity().ballot.is_none() {
         let author = local.identity().node_id;
@@ -388,7 +417,10 @@ async fn ask(client: &ControlClient, ballot: &Option<Ballot>, answers: &Answers,
 }
 
 /// Founds the cluster, unless this node's ballot has changed since `own` was read.
-fn founded(local: &Arc<Mutex<Local>>, own: &BootstrapStatus) -> Result<Option<Start>, BootstrapError> {
+fn founded(
+    local: &Arc<Mutex<Local>>,
+    own: &BootstrapStatus,
+) -> Result<Option<Start>, BootstrapError> {
     let mut local = local.lock();
     let Some(ballot) = own
         .ballot

@@ -1,7 +1,8 @@
 //! Makes a node without data listen on its peer port before it creates a cluster.
 //!
-//! The flags of an initial member do not name the members that joined later. If it loses its disk, only their
-//! calls reveal that the cluster still exists. Without listening, it would serve an empty store beside them.
+//! The flags of an initial member do not name the members that joined later. If it loses its disk,
+//! only their calls reveal that the cluster still exists. Without listening, it would serve an
+//! empty store beside them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +16,8 @@ use crate::consensus::peer::network::{CLUSTER_HEADER, member_of};
 /// Longer election timeouts do not delay a first start any further.
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
-/// How often members call a member that does not respond. A listening node waits for longer than this.
+/// How often members call a member that does not respond. A listening node waits for longer than
+/// this.
 pub(crate) fn call_interval(election_timeout: Duration) -> Duration {
     election_timeout.min(ELECTION_TIMEOUT_MAX) / 2
 }
@@ -77,7 +79,8 @@ impl Callers {
         sleep_until(self.opened_at + self.window).await;
     }
 
-    /// The latest caller, unless its cluster has stopped calling. After a first call, a few may get lost.
+    /// The latest caller, unless its cluster has stopped calling. After a first call, a few may get
+    /// lost.
     pub(super) fn current(&self) -> Option<Caller> {
         planted!("empty-founder-serves" => return None);
         let (caller, called_at) = (*self.latest.lock())?;

@@ -1,12 +1,13 @@
 //! How a node with an empty data directory becomes a member of a cluster.
 //!
-//! There are three ways: the static list of `--initial-cluster`, as in etcd; creating a cluster with the nodes that
-//! were discovered ([`agree`]), also through DNS; and joining an existing one. All lead to a [`Start`],
-//! which is stored on disk before the node acts on it.
+//! There are three ways: the static list of `--initial-cluster`, as in etcd; creating a cluster
+//! with the nodes that were discovered ([`agree`]), also through DNS; and joining an existing one.
+//! All lead to a [`Start`], which is stored on disk before the node acts on it.
 //!
-//! With a static list, a cluster is created only if a majority of the listed members is up and does not remember an earlier cluster. A node ID
-//! is never reused after its data is lost: a member that returns without its data is rejected, or joins as a new member.
-//! No node creates an empty cluster while an existing one calls its address ([`listening`]).
+//! With a static list, a cluster is created only if a majority of the listed members is up and does
+//! not remember an earlier cluster. A node ID is never reused after its data is lost: a member that
+//! returns without its data is rejected, or joins as a new member. No node creates an empty cluster
+//! while an existing one calls its address ([`listening`]).
 
 pub(crate) mod agree;
 pub(crate) mod discover;
@@ -21,7 +22,8 @@ use tokio::time::timeout;
 
 use crate::format::types::Member;
 
-/// How long a member waits for SRV records when it looks for its peers. It also knows them from its own data.
+/// How long a member waits for SRV records when it looks for its peers. It also knows them from its
+/// own data.
 const DNS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The service under which a domain lists peer URLs.
 const SRV_SERVICE: &str = "etcd-server";
@@ -83,7 +85,9 @@ impl Bootstrap {
     /// The URLs or host names of nodes, as given in the flags.
     pub(crate) fn urls(&self) -> Vec<&str> {
         match self {
-            Bootstrap::Static { members, .. } => members.values().flatten().map(String::as_str).collect(),
+            Bootstrap::Static { members, .. } => {
+                members.values().flatten().map(String::as_str).collect()
+            }
             Bootstrap::Dynamic { join, .. } => join.iter().map(String::as_str).collect(),
             Bootstrap::Srv { .. } => Vec::new(),
         }
@@ -225,7 +229,8 @@ fn hashed_id(parts: &[&str]) -> u64 {
     u64::from_le_bytes(first).max(1)
 }
 
-/// The IDs of a static cluster. They are the same on each node, because they are derived only from the list.
+/// The IDs of a static cluster. They are the same on each node, because they are derived only from
+/// the list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StaticIds {
     /// The cluster.
@@ -251,7 +256,13 @@ pub(crate) fn static_ids(
         urls.sort();
         urls
     };
-    let known = || members.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+    let known = || {
+        members
+            .keys()
+            .map(String::as_str)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
     let listed = members
         .get(name)
         .ok_or_else(|| BootstrapError::NameNotInCluster {
@@ -265,7 +276,8 @@ pub(crate) fn static_ids(
             advertised: advertised.join(","),
         });
     }
-    let id_of = |name: &str, urls: &[String]| hashed_id(&["node", token, name, &sorted(urls).join(",")]);
+    let id_of =
+        |name: &str, urls: &[String]| hashed_id(&["node", token, name, &sorted(urls).join(",")]);
     let ids = members.iter().map(|(name, urls)| {
         let member = Member {
             name: name.clone(),
@@ -302,10 +314,15 @@ mod tests {
             ("n2", "http://b:2380"),
             ("n3", "http://c:2380"),
         ]);
-        let of = |name: &str, url: &str| static_ids(&members, "token", name, &[url.to_string()]).unwrap();
+        let of = |name: &str, url: &str| {
+            static_ids(&members, "token", name, &[url.to_string()]).unwrap()
+        };
         let one = of("n1", "http://a:2380");
         let two = of("n2", "http://b:2380");
-        assert_eq!((one.cluster_id, &one.members), (two.cluster_id, &two.members));
+        assert_eq!(
+            (one.cluster_id, &one.members),
+            (two.cluster_id, &two.members)
+        );
         assert_ne!(one.node_id, two.node_id);
         assert_eq!(one.members[&one.node_id].name, "n1");
         let other = static_ids(&members, "other", "n1", &["http://a:2380".to_string()]).unwrap();
@@ -316,7 +333,10 @@ mod tests {
     fn says_what_does_not_fit() {
         let members = list(&[("n1", "http://a:2380")]);
         let error = static_ids(&members, "t", "x", &[]).unwrap_err().to_string();
-        assert!(error.starts_with("couldn't find local name \"x\""), "{error}");
+        assert!(
+            error.starts_with("couldn't find local name \"x\""),
+            "{error}"
+        );
         let error = static_ids(&members, "t", "n1", &["http://b:2380".to_string()])
             .unwrap_err()
             .to_string();

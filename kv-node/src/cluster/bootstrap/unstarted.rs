@@ -1,9 +1,9 @@
 //! Members that clients have added (`member add`) and whose nodes have not started yet.
 //!
-//! Such a member has an ID before its node exists, and the node takes it over exactly once. It claims the ID with a
-//! random number from its data directory, the leader writes the claim into the membership, and only then does the node
-//! store its new ID and create a log. A node that lost its data has another random number, so it cannot claim the ID
-//! again.
+//! Such a member has an ID before its node exists, and the node takes it over exactly once. It
+//! claims the ID with a random number from its data directory, the leader writes the claim into the
+//! membership, and only then does the node store its new ID and create a log. A node that lost its
+//! data has another random number, so it cannot claim the ID again.
 
 use std::collections::BTreeMap;
 
@@ -14,9 +14,13 @@ use crate::{
     format::types::Member,
 };
 
-/// The member ID that was reserved for this node. It is either still unclaimed, or this node claimed it and stopped
-/// before it learned of the success.
-pub(super) fn find(members: &BTreeMap<u64, Member>, own: &Identity, member: &Member) -> Option<u64> {
+/// The member ID that was reserved for this node. It is either still unclaimed, or this node
+/// claimed it and stopped before it learned of the success.
+pub(super) fn find(
+    members: &BTreeMap<u64, Member>,
+    own: &Identity,
+    member: &Member,
+) -> Option<u64> {
     if own.log_created {
         return None;
     }

@@ -1,4 +1,5 @@
-//! The server side of control calls: dispatches each call to the handler that is registered under its name.
+//! The server side of control calls: dispatches each call to the handler that is registered under
+//! its name.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -40,7 +41,9 @@ impl Calls {
 
     /// The calls of a node that is up.
     pub(crate) fn when_up() -> Calls {
-        Calls::new(Status::unimplemented("this release does not support the call"))
+        Calls::new(Status::unimplemented(
+            "this release does not support the call",
+        ))
     }
 
     fn new(unknown: Status) -> Calls {
@@ -79,8 +82,8 @@ impl Calls {
         self
     }
 
-    /// Like [`Calls::with`], for a call whose response is only valid within one history. It refuses a caller that sends a
-    /// [`WithLog`] from another one.
+    /// Like [`Calls::with`], for a call whose response is only valid within one history. It refuses
+    /// a caller that sends a [`WithLog`] from another one.
     pub(crate) fn within_history<S, Q, A, F>(
         self,
         name: &'static str,
@@ -121,11 +124,17 @@ impl Calls {
                 get(answer_former_release).post(answer_former_release),
             )
             .with_state(self.clone())
-            .route_service("/quorate.peer.v1.Control/{method}", ControlServer::new(self))
+            .route_service(
+                "/quorate.peer.v1.Control/{method}",
+                ControlServer::new(self),
+            )
     }
 
     async fn answer(&self, name: &str, json: Bytes) -> Result<Bytes, Status> {
-        let handler = self.handlers.get(name).ok_or_else(|| self.unknown.clone())?;
+        let handler = self
+            .handlers
+            .get(name)
+            .ok_or_else(|| self.unknown.clone())?;
         handler(json).await
     }
 }

@@ -23,7 +23,8 @@ use crate::{
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a membership change, which takes one or two commits.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of peers whose last logged error is remembered. Beyond it, errors may be logged again.
+/// Maximum number of peers whose last logged error is remembered. Beyond it, errors may be logged
+/// again.
 const LOGGED_MAX: usize = 64;
 /// Maximum number of peers whose errors a starting node shows.
 const FAILURES_MAX: usize = 5;
@@ -90,12 +91,16 @@ impl ControlClient {
         self.call(peer_url, "hello", &(), CALL_TIMEOUT).await
     }
 
-    /// Like [`ControlClient::hello`], at the address of a member. If the node there has no data, it learns
-    /// that it must not create a cluster.
+    /// Like [`ControlClient::hello`], at the address of a member. If the node there has no data, it
+    /// learns that it must not create a cluster.
     ///
     /// # Errors
     /// See [`ControlError`].
-    pub(crate) async fn hello_from(&self, caller: Caller, peer_url: &str) -> Result<Hello, ControlError> {
+    pub(crate) async fn hello_from(
+        &self,
+        caller: Caller,
+        peer_url: &str,
+    ) -> Result<Hello, ControlError> {
         self.call(peer_url, "hello", &caller, CALL_TIMEOUT).await
     }
 
@@ -103,7 +108,11 @@ impl ControlClient {
     ///
     /// # Errors
     /// See [`ControlError`].
-    pub(crate) async fn agree(&self, peer_url: &str, ballot: &Ballot) -> Result<Hello, ControlError> {
+    pub(crate) async fn agree(
+        &self,
+        peer_url: &str,
+        ballot: &Ballot,
+    ) -> Result<Hello, ControlError> {
         self.call(peer_url, "agree", ballot, CALL_TIMEOUT).await
     }
 
@@ -116,7 +125,8 @@ impl ControlClient {
         peer_url: &str,
         request: &MemberRequest,
     ) -> Result<MemberAnswer, ControlError> {
-        self.call(peer_url, "members", request, MEMBERS_TIMEOUT).await
+        self.call(peer_url, "members", request, MEMBERS_TIMEOUT)
+            .await
     }
 
     /// Asks a node to change the membership for a client.
@@ -128,7 +138,8 @@ impl ControlClient {
         peer_url: &str,
         request: &ChangeRequest,
     ) -> Result<ChangeAnswer, ControlError> {
-        self.call(peer_url, "change", request, MEMBERS_TIMEOUT).await
+        self.call(peer_url, "change", request, MEMBERS_TIMEOUT)
+            .await
     }
 
     /// Makes a node check whether it is still a member.
@@ -180,7 +191,9 @@ impl ControlClient {
         let sent = Box::pin(send((self.dial)(endpoint, connector), name, json));
         let answer = match tokio::time::timeout(CALL_TIMEOUT + limit, sent).await {
             Ok(answer) => answer,
-            Err(_) => Err(Status::deadline_exceeded(format!("no answer within {limit:?}"))),
+            Err(_) => Err(Status::deadline_exceeded(format!(
+                "no answer within {limit:?}"
+            ))),
         };
         let json = answer.map_err(|status| self.failed(url.clone(), name, &status))?;
         self.logged.lock().remove(&url);
@@ -208,7 +221,8 @@ impl ControlClient {
         }
     }
 
-    /// Notes why a peer cannot be reached. Unreachable peers are common, so only mistakes in the configuration are logged, once for each cause.
+    /// Notes why a peer cannot be reached. Unreachable peers are common, so only mistakes in the
+    /// configuration are logged, once for each cause.
     fn log(&self, peer_url: &str, why: &str) {
         let mut logged = self.logged.lock();
         if logged.get(peer_url).map(String::as_str) != Some(why) {
@@ -232,7 +246,11 @@ impl ControlClient {
 }
 
 /// Sends a call on a given connection.
-pub(crate) async fn send(peer: Transport, name: &'static str, json: Bytes) -> Result<Bytes, Status> {
+pub(crate) async fn send(
+    peer: Transport,
+    name: &'static str,
+    json: Bytes,
+) -> Result<Bytes, Status> {
     let request = ControlRequest {
         name: name.to_owned(),
         json: json.clone(),
@@ -243,7 +261,12 @@ pub(crate) async fn send(peer: Transport, name: &'static str, json: Bytes) -> Re
         Ok(answer) => Ok(answer.into_inner().json),
         Err(status) if status.message() == CLIENT_PORT => Err(status),
         // Release 0.1.0 answers unknown calls with `FailedPrecondition` while it is starting.
-        Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {
+        Err(status)
+            if matches!(
+                status.code(),
+                Code::Unimplemented | Code::FailedPrecondition
+            ) =>
+        {
             send_to_former_release(peer, name, json)
                 .await
                 .unwrap_or(Err(status))

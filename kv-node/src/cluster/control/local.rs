@@ -1,4 +1,5 @@
-//! This node's identity: kept in memory, saved in its data directory, and reported to peers in `hello` calls.
+//! This node's identity: kept in memory, saved in its data directory, and reported to peers in
+//! `hello` calls.
 
 use super::messages::{Hello, Speaks};
 use crate::{
@@ -71,8 +72,9 @@ impl Local {
         self.dir.heal(&self.identity);
     }
 
-    /// Unlocks the data directory. Dropping would do that too late: a cancelled task can leave a thread behind that is
-    /// still saving the identity, and a call of a peer outlives its connection for a moment.
+    /// Unlocks the data directory. Dropping would do that too late: a cancelled task can leave a
+    /// thread behind that is still saving the identity, and a call of a peer outlives its
+    /// connection for a moment.
     pub(crate) fn release(&mut self) {
         self.dir.release();
     }

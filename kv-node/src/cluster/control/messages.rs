@@ -17,8 +17,8 @@ use crate::{
     },
 };
 
-/// The protocol versions that a node supports. Release 0.1.0 supported a single version and did not send the
-/// oldest one.
+/// The protocol versions that a node supports. Release 0.1.0 supported a single version and did not
+/// send the oldest one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Speaks {
     /// The node's `PROTOCOL`.
@@ -72,7 +72,8 @@ pub struct Hello {
     pub(crate) predecessors: Vec<Predecessor>,
 }
 
-/// A request together with the summary of its sender's log. Releases before 0.1.4 neither send nor read the summary.
+/// A request together with the summary of its sender's log. Releases before 0.1.4 neither send nor
+/// read the summary.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct WithLog<Q> {
     #[serde(flatten)]
@@ -102,7 +103,8 @@ pub struct MemberRequest {
     pub member: Member,
     /// Whether to add the node if it is not a member yet.
     pub join: bool,
-    /// Whether the leader's heartbeats for this member reach the node. Releases before 0.1.5 do not say.
+    /// Whether the leader's heartbeats for this member reach the node. Releases before 0.1.5 do not
+    /// say.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub receives_heartbeats: bool,
 }
@@ -114,7 +116,8 @@ pub enum MemberAnswer {
     Done,
     /// Ask this member instead, which leads; `None` if there is no leader at the moment.
     Leader(Option<Member>),
-    /// The node that responded belongs to another cluster, which has reused the address of a member.
+    /// The node that responded belongs to another cluster, which has reused the address of a
+    /// member.
     OtherCluster(u64),
     /// The request was refused, for this reason.
     Refused(String),

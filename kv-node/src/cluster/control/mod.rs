@@ -1,5 +1,5 @@
-//! Calls between nodes that are rare and do not belong to Raft: discovery, agreeing on a new cluster, joining,
-//! membership changes, and the state of a node.
+//! Calls between nodes that are rare and do not belong to Raft: discovery, agreeing on a new
+//! cluster, joining, membership changes, and the state of a node.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -9,8 +9,8 @@
 //! | `messages` | requests and responses |
 //! | `local` | this node's identity |
 //!
-//! The messages are JSON inside gRPC, so that nodes pass on fields that only later releases know. Their headers name no
-//! cluster and no node, because a new node knows neither.
+//! The messages are JSON inside gRPC, so that nodes pass on fields that only later releases know.
+//! Their headers name no cluster and no node, because a new node knows neither.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -92,7 +92,8 @@ async fn hello(control: Control, request: serde_json::Value) -> Result<Hello, St
     }
 
     let mut hello = block_in_place(|| control.local.lock().hello());
-    // The list on disk is saved a moment after `member add` has returned, and the new node would miss the ID that is reserved for it.
+    // The list on disk is saved a moment after `member add` has returned, and the new node would
+    // miss the ID that is reserved for it.
     let listed = control.members.get().map(|members| members.listed());
     if let Some(listed) = listed.filter(|listed| !listed.is_empty()) {
         hello.members = listed;
@@ -137,7 +138,10 @@ async fn change(control: Control, request: ChangeRequest) -> Result<ChangeAnswer
 }
 
 async fn autopilot(control: Control, _: IgnoredAny) -> Result<Option<Report>, Status> {
-    Ok(control.members.get().and_then(|members| members.autopilot()))
+    Ok(control
+        .members
+        .get()
+        .and_then(|members| members.autopilot()))
 }
 
 async fn recheck_membership(control: Control, _: IgnoredAny) -> Result<(), Status> {

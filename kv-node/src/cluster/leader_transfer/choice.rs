@@ -1,10 +1,12 @@
-//! Compares the voters as leaders, from the result of a connectivity check. Has no I/O and no clock.
+//! Compares the voters as leaders, from the result of a connectivity check. Has no I/O and no
+//! clock.
 //!
-//! Two voters are *linked* if their probes of each other succeed in time. A leader *serves* the linked voters that have healthy disks,
-//! including itself. A *healthy majority* is a majority of voters that have healthy disks and are all linked to each other.
+//! Two voters are *linked* if their probes of each other succeed in time. A leader *serves* the
+//! linked voters that have healthy disks, including itself. A *healthy majority* is a majority of
+//! voters that have healthy disks and are all linked to each other.
 //!
-//! Leaders are ranked by how many members of healthy majorities they serve, and then by how many voters in total. A voter can therefore
-//! rank above the leader without serving more voters.
+//! Leaders are ranked by how many members of healthy majorities they serve, and then by how many
+//! voters in total. A voter can therefore rank above the leader without serving more voters.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use super::voter_health::VoterHealth;
 
-/// Maximum number of voters for which all majorities are enumerated. In larger clusters, only the number of served voters counts.
+/// Maximum number of voters for which all majorities are enumerated. In larger clusters, only the
+/// number of served voters counts.
 const VOTERS_ENUMERATED_MAX: usize = 11;
 
 /// One voter's response to a connectivity check.
@@ -33,8 +36,14 @@ impl Report {
         self.probes.get(&id).is_some_and(|took| *took <= limit)
     }
 
-    /// Whether the voter does not reach the leader, but does reach enough others within `limit` to elect one of them.
-    pub(super) fn reaches_majority_without(&self, leader: u64, voters: usize, limit: Duration) -> bool {
+    /// Whether the voter does not reach the leader, but does reach enough others within `limit` to
+    /// elect one of them.
+    pub(super) fn reaches_majority_without(
+        &self,
+        leader: u64,
+        voters: usize,
+        limit: Duration,
+    ) -> bool {
         let near = self.probes.values().filter(|took| **took <= limit).count();
         !self.probes.contains_key(&leader) && 1 + near > voters / 2
     }
@@ -45,16 +54,18 @@ impl Report {
 pub(super) struct Connectivity {
     pub leader: u64,
     pub voters: Vec<u64>,
-    /// A candidate's link counts if its probes took no longer than this. The leader's probes may take twice as long, so that two voters with
-    /// similar links do not transfer the leadership to each other.
+    /// A candidate's link counts if its probes took no longer than this. The leader's probes may
+    /// take twice as long, so that two voters with similar links do not transfer the leadership to
+    /// each other.
     pub limit: Duration,
     /// The reports that have arrived, by voter.
     pub reports: BTreeMap<u64, Report>,
 }
 
 impl Connectivity {
-    /// The best candidates among those that rank above the leader and would resolve a fault: they would serve a voter in `faulty` that the
-    /// leader does not, or the leader itself is in `faulty`.
+    /// The best candidates among those that rank above the leader and would resolve a fault: they
+    /// would serve a voter in `faulty` that the leader does not, or the leader itself is in
+    /// `faulty`.
     pub(super) fn better_leaders(&self, faulty: &BTreeSet<u64>) -> Vec<u64> {
         let now = self.served_by(self.leader);
         // A majority with quick links comes before one with slow links.
@@ -66,7 +77,8 @@ impl Connectivity {
             (of_healthy, served.len())
         };
         let helps = |served: &BTreeSet<u64>| {
-            let is_helped = |id: &u64| *id == self.leader || (served.contains(id) && !now.contains(id));
+            let is_helped =
+                |id: &u64| *id == self.leader || (served.contains(id) && !now.contains(id));
             score(served) > score(&now) && faulty.iter().any(is_helped)
         };
         let better = self.candidates().filter(|(_, served)| helps(served));
@@ -76,7 +88,8 @@ impl Connectivity {
         best.map(|(_, id)| id).collect()
     }
 
-    /// Whether a voter would serve more members of the majorities with quick links than the leader does.
+    /// Whether a voter would serve more members of the majorities with quick links than the leader
+    /// does.
     pub(super) fn is_needed(&self, id: u64) -> bool {
         let healthy = self.in_healthy_majorities(self.limit);
         let served = |leader| self.served_by(leader).intersection(&healthy).count();
@@ -86,11 +99,14 @@ impl Connectivity {
     /// The voters that would serve every member that the leader does.
     pub(super) fn equal_leaders(&self) -> Vec<u64> {
         let now = self.served_by(self.leader);
-        let equal = self.candidates().filter(|(_, served)| served.is_superset(&now));
+        let equal = self
+            .candidates()
+            .filter(|(_, served)| served.is_superset(&now));
         equal.map(|(id, _)| id).collect()
     }
 
-    /// Whether the reports suffice: those of a majority, or any that show a voter that can commit while the leader cannot.
+    /// Whether the reports suffice: those of a majority, or any that show a voter that can commit
+    /// while the leader cannot.
     pub(super) fn is_conclusive(&self) -> bool {
         self.reports.len() > self.voters.len() / 2
             || (self.served_by(self.leader).is_empty() && self.candidates().next().is_some())
@@ -102,29 +118,38 @@ impl Connectivity {
         self.reports.len() == self.voters.len() && self.reports.values().all(is_complete)
     }
 
-    /// Whether the leader's probe of a voter has failed, although that voter has answered the check and has reached the leader. The link then
-    /// carries data in both directions, and the two processes were probably paused in turn.
+    /// Whether the leader's probe of a voter has failed, although that voter has answered the check
+    /// and has reached the leader. The link then carries data in both directions, and the two
+    /// processes were probably paused in turn.
     pub(super) fn is_contradictory(&self) -> bool {
         let Some(own) = self.reports.get(&self.leader) else {
             return false;
         };
-        let mut unreached = self.reports.iter().filter(|(id, _)| !own.probes.contains_key(id));
+        let mut unreached = self
+            .reports
+            .iter()
+            .filter(|(id, _)| !own.probes.contains_key(id));
         unreached.any(|(_, report)| report.reaches(self.leader, self.limit))
     }
 
-    /// The longest round trip to a voter that the leader has reached, and whose report is missing. `None` if no such report is missing.
+    /// The longest round trip to a voter that the leader has reached, and whose report is missing.
+    /// `None` if no such report is missing.
     pub(super) fn report_delay(&self) -> Option<Duration> {
         let Some(own) = self.reports.get(&self.leader) else {
             return Some(Duration::ZERO);
         };
-        let missing = own.probes.iter().filter(|(id, _)| !self.reports.contains_key(id));
+        let missing = own
+            .probes
+            .iter()
+            .filter(|(id, _)| !self.reports.contains_key(id));
         // A probe takes two round trips, because it opens a connection.
         missing.map(|(_, took)| *took / 2).max()
     }
 
     /// Whether a voter and its links within `limit` connect a majority.
     pub(super) fn is_near_majority(&self, id: u64, limit: Duration) -> bool {
-        let is_near = |other: &&u64| self.reports.contains_key(other) && self.are_linked(id, **other, limit);
+        let is_near =
+            |other: &&u64| self.reports.contains_key(other) && self.are_linked(id, **other, limit);
         self.voters.iter().filter(is_near).count() > self.voters.len() / 2
     }
 
@@ -135,14 +160,16 @@ impl Connectivity {
         candidates.filter(|(_, served)| !served.is_empty())
     }
 
-    /// The voters that a leader would serve; none if it could not commit anything, or declines to lead.
+    /// The voters that a leader would serve; none if it could not commit anything, or declines to
+    /// lead.
     fn served_by(&self, leader: u64) -> BTreeSet<u64> {
         let limit = if leader == self.leader {
             2 * self.limit
         } else {
             self.limit
         };
-        let is_served = |id: &u64| self.has_healthy_disks(*id) && self.are_linked(leader, *id, limit);
+        let is_served =
+            |id: &u64| self.has_healthy_disks(*id) && self.are_linked(leader, *id, limit);
         let served: BTreeSet<u64> = self.voters.iter().copied().filter(is_served).collect();
         let can_commit = served.contains(&leader) && served.len() > self.voters.len() / 2;
         let declines = self
@@ -156,8 +183,8 @@ impl Connectivity {
         }
     }
 
-    /// The members of all majorities that have healthy disks and reach each other within `limit`. These voters take precedence if no leader
-    /// can serve all.
+    /// The members of all majorities that have healthy disks and reach each other within `limit`.
+    /// These voters take precedence if no leader can serve all.
     fn in_healthy_majorities(&self, limit: Duration) -> BTreeSet<u64> {
         let count = self.voters.len();
         if count > VOTERS_ENUMERATED_MAX {
@@ -168,13 +195,22 @@ impl Connectivity {
             chosen.map(|at| self.voters[at]).collect::<Vec<_>>()
         };
         let is_healthy = |group: &Vec<u64>| {
-            let reaches_all = |one| group.iter().all(|other| self.are_linked(one, *other, limit));
+            let reaches_all = |one| {
+                group
+                    .iter()
+                    .all(|other| self.are_linked(one, *other, limit))
+            };
             group
                 .iter()
                 .all(|one| self.has_healthy_disks(*one) && reaches_all(*one))
         };
-        let majorities = (0..1_u32 << count).filter(|bits| bits.count_ones() as usize == count / 2 + 1);
-        majorities.map(members).filter(is_healthy).flatten().collect()
+        let majorities =
+            (0..1_u32 << count).filter(|bits| bits.count_ones() as usize == count / 2 + 1);
+        majorities
+            .map(members)
+            .filter(is_healthy)
+            .flatten()
+            .collect()
     }
 
     fn has_healthy_disks(&self, id: u64) -> bool {
@@ -183,8 +219,8 @@ impl Connectivity {
             .is_none_or(|report| !report.health.is_stalled)
     }
 
-    /// Whether two voters reach each other within `limit`. A missing report does not count against the link, because a voter that the
-    /// leader does not reach cannot report.
+    /// Whether two voters reach each other within `limit`. A missing report does not count against
+    /// the link, because a voter that the leader does not reach cannot report.
     fn are_linked(&self, one: u64, other: u64, limit: Duration) -> bool {
         let reaches = |from, to| {
             let report = self.reports.get(&from);
@@ -247,7 +283,8 @@ mod tests {
 
     #[test]
     fn a_majority_with_quick_links_is_served_before_one_with_a_slow_link() {
-        let connectivity = connectivity(3, 0, |from, to| [0, 9999, 480, 1, 0][(from + to) as usize]);
+        let connectivity =
+            connectivity(3, 0, |from, to| [0, 9999, 480, 1, 0][(from + to) as usize]);
         assert_eq!(connectivity.better_leaders(&[1].into()), [1, 2]);
     }
 
@@ -264,7 +301,12 @@ mod tests {
     fn a_stalled_leader_is_replaced_unless_the_others_are_stalled_too() {
         let mut connectivity = without(3, &[]);
         for (stalled, expected) in [(0, &[1, 2][..]), (1, &[])] {
-            connectivity.reports.get_mut(&stalled).unwrap().health.is_stalled = true;
+            connectivity
+                .reports
+                .get_mut(&stalled)
+                .unwrap()
+                .health
+                .is_stalled = true;
             assert_eq!(connectivity.better_leaders(&[0].into()), expected);
         }
     }
@@ -273,15 +315,23 @@ mod tests {
     fn a_voter_without_space_does_not_lead_but_counts_towards_the_quorum() {
         let mut connectivity = without(3, &[(0, 2), (1, 2)]);
         for (declining, expected) in [(0, &[1][..]), (1, &[])] {
-            connectivity.reports.get_mut(&declining).unwrap().health.declines = true;
+            connectivity
+                .reports
+                .get_mut(&declining)
+                .unwrap()
+                .health
+                .declines = true;
             assert_eq!(connectivity.better_leaders(&[0].into()), expected);
         }
     }
 
     #[test]
     fn a_follower_distrusts_a_leader_only_if_a_majority_is_nearer() {
-        for (to_leader_ms, to_other_ms, expected) in [(9999, 1, true), (400, 1, false), (9999, 400, false)] {
-            let connectivity = connectivity(3, 0, |_, to| [to_leader_ms, 9999, to_other_ms][to as usize]);
+        for (to_leader_ms, to_other_ms, expected) in
+            [(9999, 1, true), (400, 1, false), (9999, 400, false)]
+        {
+            let connectivity =
+                connectivity(3, 0, |_, to| [to_leader_ms, 9999, to_other_ms][to as usize]);
             assert_eq!(
                 connectivity.reports[&1].reaches_majority_without(0, 3, LIMIT),
                 expected
@@ -295,12 +345,16 @@ mod tests {
         connectivity.reports.remove(&3);
         assert_eq!(connectivity.report_delay(), None);
         connectivity.reports.retain(|id, _| *id == 0);
-        assert_eq!(connectivity.report_delay(), Some(Duration::from_millis(200)));
+        assert_eq!(
+            connectivity.report_delay(),
+            Some(Duration::from_millis(200))
+        );
     }
 
     #[test]
     fn a_distant_voter_is_near_no_majority() {
-        let connectivity = connectivity(3, 0, |from, to| if from == 2 || to == 2 { 400 } else { 1 });
+        let connectivity =
+            connectivity(3, 0, |from, to| if from == 2 || to == 2 { 400 } else { 1 });
         let near = [0, 1, 2].map(|id| connectivity.is_near_majority(id, LIMIT));
         assert_eq!(near, [true, true, false]);
     }

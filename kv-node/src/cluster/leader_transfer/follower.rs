@@ -1,5 +1,6 @@
-//! The follower's side of leader transfer. When its calls to the leader are overdue, a follower probes its own links to decide whether to
-//! help elect another leader, and whether to reject clients.
+//! The follower's side of leader transfer. When its calls to the leader are overdue, a follower
+//! probes its own links to decide whether to help elect another leader, and whether to reject
+//! clients.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
@@ -13,10 +14,11 @@ use crate::consensus::{
 };
 
 impl LeaderTransfer {
-    /// Treats the leader as lost if this node does not reach it, but reaches a majority. A leader whose links are very slow would need
-    /// seconds for a connectivity check and a transfer.
+    /// Treats the leader as lost if this node does not reach it, but reaches a majority. A leader
+    /// whose links are very slow would need seconds for a connectivity check and a transfer.
     ///
-    /// A wrong result of one follower does no harm, because the leader is replaced only if a majority agrees.
+    /// A wrong result of one follower does no harm, because the leader is replaced only if a
+    /// majority agrees.
     pub(super) async fn check_leader(&self, heard: &LeaderContact) {
         planted!("useless-leader-stays" => return);
         let deadlines = self.0.network.deadlines();
@@ -28,13 +30,15 @@ impl LeaderTransfer {
             let leader = self.0.raft.server_metrics().borrow_watched().vote.leader_id;
             let voters: BTreeSet<u64> = self.0.raft.voter_ids().collect();
             *self.0.unreached.lock() = &voters - &[self.own_id(), leader.voted_for].into();
-            // Pauses on a busy machine look like silence. They also cause false alarms, after which the leader gets the full time.
+            // Pauses on a busy machine look like silence. They also cause false alarms, after which
+            // the leader gets the full time.
             request.suspect = (Instant::now() >= busy_until).then_some(leader.voted_for);
             let report = self.clone().report(request.clone()).await;
             if report.probes.len() + 1 == voters.len() {
                 busy_until = Instant::now() + deadlines.tick() * limits::FALSE_ALARM;
             }
-            // Trust the leader again as soon as it answers. Otherwise, short faults of two followers could add up to an election.
+            // Trust the leader again as soon as it answers. Otherwise, short faults of two
+            // followers could add up to an election.
             if is_distrusted && report.reaches(leader.voted_for, request.limit) {
                 heard.trust(leader);
             }
@@ -52,8 +56,8 @@ impl LeaderTransfer {
         }
     }
 
-    /// Whether a call to the leader that has already begun is overdue, or will be. A congested link delivers responses in bursts, so
-    /// no call may be overdue at the moment when a probe fails.
+    /// Whether a call to the leader that has already begun is overdue, or will be. A congested link
+    /// delivers responses in bursts, so no call may be overdue at the moment when a probe fails.
     async fn pending_call_becomes_overdue(&self) -> bool {
         let overdue = self.0.network.deadlines().tick() * limits::OVERDUE;
         let mut health = self.0.health.subscribe();
@@ -61,7 +65,8 @@ impl LeaderTransfer {
         waited.is_ok_and(|health| health.is_ok())
     }
 
-    /// Keeps `ServingState::loses_requests` up to date. If a link drops large packets, the leader answers reads and pings while writes time out.
+    /// Keeps `ServingState::loses_requests` up to date. If a link drops large packets, the leader
+    /// answers reads and pings while writes time out.
     pub(super) async fn check_own_link(&self, leadership: &Leadership) {
         let loses_requests = &leadership.serving().loses_requests;
         let mut health = self.0.health.subscribe();

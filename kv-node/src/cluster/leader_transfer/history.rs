@@ -1,4 +1,5 @@
-//! The recent faults and leader transfers of this node. Each transfer delays further ones, so that the leadership does not flap.
+//! The recent faults and leader transfers of this node. Each transfer delays further ones, so that
+//! the leadership does not flap.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ pub(super) struct History {
     tick: Duration,
     /// When the last transfer because of a fault was made, and the cooldown after it.
     forced: Option<(Instant, Duration)>,
-    /// When the last transfer to a voter with a higher priority was made, and how many there were in a row.
+    /// When the last transfer to a voter with a higher priority was made, and how many there were
+    /// in a row.
     by_priority: Option<(Instant, u32)>,
     /// When a call to the leader was last overdue.
     missed_leader: Option<Instant>,
@@ -26,7 +28,8 @@ impl History {
         }
     }
 
-    /// Records a transfer because of a fault. The cooldown doubles if the previous one has ended recently.
+    /// Records a transfer because of a fault. The cooldown doubles if the previous one has ended
+    /// recently.
     pub(super) fn note_forced(&mut self, now: Instant) {
         let longest = self.tick * limits::COOLDOWN_MAX;
         let recent = self
@@ -37,7 +40,8 @@ impl History {
     }
 
     pub(super) fn in_cooldown(&self, now: Instant) -> bool {
-        self.forced.is_some_and(|(at, cooldown)| now < at + cooldown)
+        self.forced
+            .is_some_and(|(at, cooldown)| now < at + cooldown)
     }
 
     /// Whether a transfer because of a fault was made within this time.

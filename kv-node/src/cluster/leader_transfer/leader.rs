@@ -1,5 +1,5 @@
-//! The leader's side of leader transfer: runs the connectivity checks that [`super::watchdog`] asks for, picks a successor with
-//! [`super::choice`], and makes the transfer.
+//! The leader's side of leader transfer: runs the connectivity checks that [`super::watchdog`] asks
+//! for, picks a successor with [`super::choice`], and makes the transfer.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,7 +40,9 @@ impl LeaderTerm {
         let mut voters: Vec<u64> = metrics.membership_config.membership().voter_ids().collect();
         voters.sort_unstable();
         voters.dedup();
-        let leads = metrics.state == ServerState::Leader && voters.len() > 1 && voters.contains(&metrics.id);
+        let leads = metrics.state == ServerState::Leader
+            && voters.len() > 1
+            && voters.contains(&metrics.id);
         leads.then_some(LeaderTerm {
             term: metrics.vote.leader_id.term,
             voters,
@@ -80,7 +82,8 @@ impl LeaderTransfer {
         }
     }
 
-    /// Tracks the health of the other voters until one of them should lead, and transfers the leadership to it.
+    /// Tracks the health of the other voters until one of them should lead, and transfers the
+    /// leadership to it.
     async fn lead(&self, voters: &[u64]) {
         let health = Mutex::default();
         let others = voters.iter().filter(|id| **id != self.own_id());
@@ -100,10 +103,13 @@ impl LeaderTransfer {
                 "transferring leadership to a member with a higher priority"
             );
             self.0.history.lock().note_by_priority(Instant::now());
-            transfer::transfer_leader(&self.0.raft, to, self.0.network.deadlines().transfer()).await;
+            transfer::transfer_leader(&self.0.raft, to, self.0.network.deadlines().transfer())
+                .await;
         } else {
             self.0.history.lock().note_forced(Instant::now());
-            self.0.health.send_modify(|health| health.in_cooldown = true);
+            self.0
+                .health
+                .send_modify(|health| health.in_cooldown = true);
             transfer::force(&self.0.raft, &self.0.network, to).await;
         }
     }
@@ -122,7 +128,8 @@ impl LeaderTransfer {
         let transfers = self.0.history.lock().recent_by_priority(began);
         let mut watchdog = Watchdog::new(self.own_id(), tick, transfers);
         let mut checking = Box::pin(Fuse::terminated());
-        // A result is kept for a while, because the fault that it explains may be confirmed only after the check has ended.
+        // A result is kept for a while, because the fault that it explains may be confirmed only
+        // after the check has ended.
         let mut latest: Option<(Connectivity, Check, Instant)> = None;
         loop {
             tokio::select! {
@@ -164,9 +171,9 @@ impl LeaderTransfer {
         }
     }
 
-    /// The probe request for a check in the term that started at `began`. After an election that a fault has caused, some members have
-    /// waited for seconds already, and the winner may have faulty links too. So a check at the beginning of such a term takes half the
-    /// time.
+    /// The probe request for a check in the term that started at `began`. After an election that a
+    /// fault has caused, some members have waited for seconds already, and the winner may have
+    /// faulty links too. So a check at the beginning of such a term takes half the time.
     fn probe_request(&self, check: Check, began: Instant) -> ProbeRequest {
         let deadlines = self.0.network.deadlines();
         let mut request = ProbeRequest::of(check, deadlines.tick());
@@ -181,7 +188,12 @@ impl LeaderTransfer {
         request
     }
 
-    fn sample(&self, voters: &[u64], health: &BTreeMap<u64, VoterHealth>, led_for: Duration) -> Sample {
+    fn sample(
+        &self,
+        voters: &[u64],
+        health: &BTreeMap<u64, VoterHealth>,
+        led_for: Duration,
+    ) -> Sample {
         // The next heartbeat is sent one interval after the last one that was answered.
         let overdue = self.0.heartbeat + self.0.network.deadlines().tick() * limits::OVERDUE;
         let is_sending = self.0.network.snapshot_transfers().is_sending();
@@ -212,9 +224,15 @@ impl LeaderTransfer {
 
 /// The voter that should take over after a connectivity check, if there is one.
 ///
-/// A check for a priority picks the highest priority, and then the longest log. After a fault, ties between the best candidates go to a
-/// voter that is not in cooldown, then to one whose priority is not 0, then to the longest log.
-fn choose(result: &mut Connectivity, check: Check, watchdog: &Watchdog, now: &Sample) -> Option<u64> {
+/// A check for a priority picks the highest priority, and then the longest log. After a fault, ties
+/// between the best candidates go to a voter that is not in cooldown, then to one whose priority is
+/// not 0, then to the longest log.
+fn choose(
+    result: &mut Connectivity,
+    check: Check,
+    watchdog: &Watchdog,
+    now: &Sample,
+) -> Option<u64> {
     planted!("useless-leader-stays" => return None);
     result.reports.get_mut(&result.leader)?.health = now.own;
     let health = |id: &u64| result.reports[id].health;
@@ -228,17 +246,27 @@ fn choose(result: &mut Connectivity, check: Check, watchdog: &Watchdog, now: &Sa
     let faulty = watchdog.confirmed_faults();
     let may_lead = |id: &u64| match check {
         _ if !health(id).in_cooldown => true,
-        // The leader's own traffic may be what fills a link, which would be the same for the previous leader.
+        // The leader's own traffic may be what fills a link, which would be the same for the
+        // previous leader.
         Check::Large => false,
-        // A slow check may have chosen this leader for the sake of a member with a slow link. Going back would repeat that.
+        // A slow check may have chosen this leader for the sake of a member with a slow link. Going
+        // back would repeat that.
         Check::Small | Check::Slow | Check::Priority => result.is_needed(*id),
     };
-    // Followers replace a distant leader if they are near each other, so a slow check must not choose one.
-    let is_near = |id: u64| result.is_near_majority(id, result.limit * limits::PROBE / limits::SLOW_PROBE);
+    // Followers replace a distant leader if they are near each other, so a slow check must not
+    // choose one.
+    let is_near =
+        |id: u64| result.is_near_majority(id, result.limit * limits::PROBE / limits::SLOW_PROBE);
     let stays_near = |id: &u64| check != Check::Slow || is_near(*id) || !is_near(result.leader);
     let better = result.better_leaders(&faulty).into_iter();
     let better = better.filter(may_lead).filter(stays_near);
-    better.max_by_key(|id| (!health(id).in_cooldown, health(id).priority > 0, matched(id)))
+    better.max_by_key(|id| {
+        (
+            !health(id).in_cooldown,
+            health(id).priority > 0,
+            matched(id),
+        )
+    })
 }
 
 /// Logs why this leader transfers the leadership after a fault.

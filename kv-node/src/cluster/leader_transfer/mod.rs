@@ -1,7 +1,8 @@
 //! Decides when the leader transfers the leadership, and to whom.
 //!
-//! Raft keeps a leader for as long as its heartbeats arrive, even if it can do nothing else. So the leader monitors its own work, and
-//! transfers the leadership to a voter that can serve more members, or that has a higher priority.
+//! Raft keeps a leader for as long as its heartbeats arrive, even if it can do nothing else. So the
+//! leader monitors its own work, and transfers the leadership to a voter that can serve more
+//! members, or that has a higher priority.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -14,28 +15,37 @@
 //!
 //! # How a transfer is decided
 //!
-//! `await_successor` in `leader` runs steps 1 to 4. Its [`limits`] are in ticks. A tick is a tenth of the election timeout, and at least 100 ms.
+//! `await_successor` in `leader` runs steps 1 to 4. Its [`limits`] are in ticks. A tick is a tenth
+//! of the election timeout, and at least 100 ms.
 //!
-//! 1. **Detect.** At each tick, `Watchdog::tick` gets a sample of all voters. A follower is *faulty* if its replication, its heartbeats or
-//!    its calls to the leader are overdue, unless it reports a stalled disk, which no transfer would help. The leader is faulty if its
-//!    own disk is stalled, or is nearly full while another voter is willing to lead.
-//! 2. **Probe.** A fault starts a *connectivity check*, in which all voters probe each other and report to the leader. So does a voter with
-//!    a higher priority that has been healthy for long enough.
-//! 3. **Choose.** A voter would *serve* the voters with healthy disks that it reaches, if they are a majority. After a fault, `choose`
-//!    picks a voter that ranks above the leader by the voters that it would serve (see `choice`). Unless the leader is faulty itself,
-//!    these must include a faulty follower that the leader does not serve. For a priority, it is enough to serve the same voters.
-//!    A follower's fault counts here only if it has lasted for [`limits::CONFIRMED`] (`Watchdog::confirmed_faults`).
-//! 4. **Repeat.** After a recent *false alarm* (overdue work although the links proved healthy), two checks must find a better leader
-//!    (`Watchdog::allows_transfer`). This rule does not apply to the leader's own fault or to a priority.
-//! 5. **Transfer.** After a fault, the leader calls [`transfer::force`] and enters a *cooldown*, which keeps the leadership from coming
-//!    straight back. For a priority, it calls [`transfer::transfer_leader`], which waits until the successor has all entries.
+//! 1. **Detect.** At each tick, `Watchdog::tick` gets a sample of all voters. A follower is
+//!    *faulty* if its replication, its heartbeats or its calls to the leader are overdue, unless it
+//!    reports a stalled disk, which no transfer would help. The leader is faulty if its own disk is
+//!    stalled, or is nearly full while another voter is willing to lead.
+//! 2. **Probe.** A fault starts a *connectivity check*, in which all voters probe each other and
+//!    report to the leader. So does a voter with a higher priority that has been healthy for long
+//!    enough.
+//! 3. **Choose.** A voter would *serve* the voters with healthy disks that it reaches, if they are
+//!    a majority. After a fault, `choose` picks a voter that ranks above the leader by the voters
+//!    that it would serve (see `choice`). Unless the leader is faulty itself, these must include a
+//!    faulty follower that the leader does not serve. For a priority, it is enough to serve the
+//!    same voters. A follower's fault counts here only if it has lasted for [`limits::CONFIRMED`]
+//!    (`Watchdog::confirmed_faults`).
+//! 4. **Repeat.** After a recent *false alarm* (overdue work although the links proved healthy),
+//!    two checks must find a better leader (`Watchdog::allows_transfer`). This rule does not apply
+//!    to the leader's own fault or to a priority.
+//! 5. **Transfer.** After a fault, the leader calls [`transfer::force`] and enters a *cooldown*,
+//!    which keeps the leadership from coming straight back. For a priority, it calls
+//!    [`transfer::transfer_leader`], which waits until the successor has all entries.
 //!
-//! For example, A leads B and C, and the link between A and C fails. C's heartbeats become overdue. The check shows that A serves two
-//! voters and B would serve three, so B takes over. If C had crashed instead, B would also serve two, and A would stay. Likewise, a fault
-//! that all members share causes no transfer, and nor does a busy machine whose probes succeed.
+//! For example, A leads B and C, and the link between A and C fails. C's heartbeats become overdue.
+//! The check shows that A serves two voters and B would serve three, so B takes over. If C had
+//! crashed instead, B would also serve two, and A would stay. Likewise, a fault that all members
+//! share causes no transfer, and nor does a busy machine whose probes succeed.
 //!
-//! A leader skips these steps when it shuts down ([`LeaderTransfer::leave`]), when it is being removed (`membership::changes`), and when
-//! an operator requests a transfer. Followers that reach a majority, but not their leader, replace it by an election (`follower`).
+//! A leader skips these steps when it shuts down ([`LeaderTransfer::leave`]), when it is being
+//! removed (`membership::changes`), and when an operator requests a transfer. Followers that reach
+//! a majority, but not their leader, replace it by an election (`follower`).
 
 mod choice;
 mod follower;
@@ -95,7 +105,8 @@ struct Inner {
     health: watch::Sender<VoterHealth>,
     /// The priorities of the voters that could take over at once, while this node leads.
     ready: Mutex<BTreeMap<u64, u8>>,
-    /// While a call to the leader is overdue: the other followers that its probes have not reached within their limit.
+    /// While a call to the leader is overdue: the other followers that its probes have not reached
+    /// within their limit.
     unreached: Mutex<BTreeSet<u64>>,
     /// See `Watchdog::expects_transfer`.
     expects_transfer: AtomicBool,
@@ -113,11 +124,13 @@ pub(super) struct OwnFaults {
     pub is_too_stalled_to_lead: bool,
     /// A call to the leader is overdue.
     pub misses_leader: bool,
-    /// For how many ticks the disk has been so full that this node would reject writes as the leader.
+    /// For how many ticks the disk has been so full that this node would reject writes as the
+    /// leader.
     pub low_space_ticks: u32,
 }
 
-/// A request with the member that it is meant for, because another node may have taken over that member's address.
+/// A request with the member that it is meant for, because another node may have taken over that
+/// member's address.
 #[derive(Serialize, Deserialize)]
 struct Addressed<T> {
     cluster_id: u64,
@@ -154,9 +167,13 @@ impl LeaderTransfer {
         let calls = self.answer(calls, voter_health::CALL, LeaderTransfer::report_health);
         let calls = self.answer(calls, probes::CHECK, LeaderTransfer::report);
         let calls = self.receiver(self.own_id()).add_to(calls);
-        self.answer(calls, SET_PRIORITY, async |own: LeaderTransfer, priority| {
-            own.set_own_priority(priority);
-        })
+        self.answer(
+            calls,
+            SET_PRIORITY,
+            async |own: LeaderTransfer, priority| {
+                own.set_own_priority(priority);
+            },
+        )
     }
 
     /// Changes the priority of a member until its process ends.
@@ -176,14 +193,22 @@ impl LeaderTransfer {
     fn set_own_priority(&self, priority: u8) {
         tracing::info!(priority, "changing this member's leadership priority");
         metrics::leader_priority(priority);
-        self.0.health.send_modify(|health| health.priority = priority);
+        self.0
+            .health
+            .send_modify(|health| health.priority = priority);
     }
 
     /// How long this node lets other voters campaign first.
     pub(crate) fn campaign_delay(&self) -> Duration {
-        // On a link with a low bandwidth, the others learn of a transfer late. This node has the longest log, and would win again meanwhile.
+        // On a link with a low bandwidth, the others learn of a transfer late. This node has the
+        // longest log, and would win again meanwhile.
         let delivery = self.0.network.deadlines().call();
-        if self.0.history.lock().was_forced_within(Instant::now(), delivery) {
+        if self
+            .0
+            .history
+            .lock()
+            .was_forced_within(Instant::now(), delivery)
+        {
             return delivery;
         }
         let election = Duration::from_millis(self.0.raft.config().election_timeout_min);
@@ -193,7 +218,8 @@ impl LeaderTransfer {
         self.health().campaign_delay(election).max(for_links)
     }
 
-    /// Whether this node leads, and has just noticed a fault that may cause a transfer. Lease renewals may be stuck at a faulty voter.
+    /// Whether this node leads, and has just noticed a fault that may cause a transfer. Lease
+    /// renewals may be stuck at a faulty voter.
     pub(crate) fn expects_transfer(&self) -> bool {
         self.0.expects_transfer.load(Ordering::Relaxed)
     }
@@ -238,8 +264,9 @@ impl LeaderTransfer {
         *self.0.health.borrow()
     }
 
-    /// This node's health by the limits for a leader: a brief fault rules out a candidate, but does not depose a leader. Stopping does not
-    /// count, because [`LeaderTransfer::leave`] makes that transfer.
+    /// This node's health by the limits for a leader: a brief fault rules out a candidate, but does
+    /// not depose a leader. Stopping does not count, because [`LeaderTransfer::leave`] makes that
+    /// transfer.
     fn health_as_leader(&self) -> VoterHealth {
         let faults = *self.0.faults.lock();
         VoterHealth {
@@ -277,11 +304,15 @@ impl LeaderTransfer {
         A: Serialize,
         F: Future<Output = A> + Send + 'static,
     {
-        calls.with(name, self, move |own: LeaderTransfer, call: Addressed<Q>| {
-            let is_own = (call.cluster_id, call.member_id) == (own.0.cluster_id, own.own_id());
-            let answer = is_own.then(|| handle(own, call.request));
-            async move { Ok(answer.ok_or_else(for_another_member)?.await) }
-        })
+        calls.with(
+            name,
+            self,
+            move |own: LeaderTransfer, call: Addressed<Q>| {
+                let is_own = (call.cluster_id, call.member_id) == (own.0.cluster_id, own.own_id());
+                let answer = is_own.then(|| handle(own, call.request));
+                async move { Ok(answer.ok_or_else(for_another_member)?.await) }
+            },
+        )
     }
 
     async fn call<A: DeserializeOwned>(
@@ -303,6 +334,7 @@ impl LeaderTransfer {
         };
         // Boxed, because it is large and becomes part of the futures of all callers.
         let response = Box::pin(ControlClient::new(transport).call(request)).await?;
-        serde_json::from_slice(&response.get_ref().json).map_err(|error| Status::internal(error.to_string()))
+        serde_json::from_slice(&response.get_ref().json)
+            .map_err(|error| Status::internal(error.to_string()))
     }
 }

@@ -1,7 +1,8 @@
 //! The connectivity check, which finds out which voters reach each other.
 //!
-//! Each voter opens a new connection to every other voter and exchanges more than one packet on it. A probe therefore meets whatever stops
-//! real work: a firewall, a link that drops large packets, a low bandwidth or a high latency.
+//! Each voter opens a new connection to every other voter and exchanges more than one packet on it.
+//! A probe therefore meets whatever stops real work: a firewall, a link that drops large packets, a
+//! low bandwidth or a high latency.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +27,8 @@ use crate::{
     },
 };
 
-/// The name of the control call that asks a voter to probe the others. It is part of the peer protocol.
+/// The name of the control call that asks a voter to probe the others. It is part of the peer
+/// protocol.
 pub(super) const CHECK: &str = "survey";
 
 /// The parameters with which each voter probes the others.
@@ -36,8 +38,9 @@ pub(super) struct ProbeRequest {
     bytes: usize,
     /// See [`Connectivity::limit`]. Probes continue for up to twice as long.
     pub limit: Duration,
-    /// The probes end after `limit` if this voter answers no packet at all, and a majority has answered quickly. A short pause of either
-    /// process looks the same, so a leader never asks for that.
+    /// The probes end after `limit` if this voter answers no packet at all, and a majority has
+    /// answered quickly. A short pause of either process looks the same, so a leader never asks for
+    /// that.
     #[serde(skip)]
     pub suspect: Option<u64>,
 }
@@ -60,11 +63,16 @@ impl ProbeRequest {
 
 impl LeaderTransfer {
     /// Has all `voters`, among them this node, probe each other.
-    pub(super) async fn check_connectivity(&self, voters: Vec<u64>, request: ProbeRequest) -> Connectivity {
+    pub(super) async fn check_connectivity(
+        &self,
+        voters: Vec<u64>,
+        request: ProbeRequest,
+    ) -> Connectivity {
         let deadlines = self.0.network.deadlines();
         let began = Instant::now();
         let slack = deadlines.unit() / 8;
-        let mut asked: FuturesUnordered<_> = voters.iter().map(|id| self.ask(*id, &request)).collect();
+        let mut asked: FuturesUnordered<_> =
+            voters.iter().map(|id| self.ask(*id, &request)).collect();
         let mut result = Connectivity {
             leader: self.own_id(),
             voters: voters.clone(),
@@ -75,7 +83,8 @@ impl LeaderTransfer {
             let until = match (result.is_conclusive(), result.report_delay()) {
                 (true, None) => Instant::now().max(began + request.limit) + slack,
                 (true, Some(delay)) => began + 2 * request.limit + slack + delay,
-                // If most reports are late, the links of this node are slow, and that is when the reports are needed.
+                // If most reports are late, the links of this node are slow, and that is when the
+                // reports are needed.
                 (false, _) => began + 2 * request.limit + slack + deadlines.call(),
             };
             match timeout_at(until, asked.next()).await {
@@ -106,8 +115,10 @@ impl LeaderTransfer {
             .voter_ids()
             .filter(|id| *id != self.own_id())
             .collect();
-        let mut pending: FuturesUnordered<_> =
-            others.iter().map(|id| self.reach(*id, bytes, limit)).collect();
+        let mut pending: FuturesUnordered<_> = others
+            .iter()
+            .map(|id| self.reach(*id, bytes, limit))
+            .collect();
         let mut probes = BTreeMap::new();
         let _ = timeout(limit / 4, collect(&mut pending, &mut probes)).await;
         let has_quick_majority = 1 + probes.len() > others.len().div_ceil(2);
@@ -125,15 +136,21 @@ impl LeaderTransfer {
         }
     }
 
-    /// Whether `voter` fails to answer even a single packet on a new connection within `time`. False for `None`.
+    /// Whether `voter` fails to answer even a single packet on a new connection within `time`.
+    /// False for `None`.
     async fn is_silent(&self, voter: Option<u64>, time: Duration) -> bool {
         let Some(id) = voter else { return false };
         self.reach(id, 0, time / 2).await.is_none()
     }
 
-    /// How long it takes until a probe of a voter succeeds on a new connection, within twice the limit.
+    /// How long it takes until a probe of a voter succeeds on a new connection, within twice the
+    /// limit.
     async fn reach(&self, id: u64, bytes: usize, limit: Duration) -> Option<(u64, Duration)> {
-        let connect = || self.0.network.transport(id, &self.member(id)?, Messages::Any);
+        let connect = || {
+            self.0
+                .network
+                .transport(id, &self.member(id)?, Messages::Any)
+        };
         let took = self.probe_through(connect, id, bytes, limit).await?;
         if bytes > 0 && took <= limit {
             self.0.unreached.lock().remove(&id);
@@ -141,14 +158,17 @@ impl LeaderTransfer {
         Some((id, took))
     }
 
-    /// Whether requests of more than a packet reach the leader, on the connection that forwards them.
+    /// Whether requests of more than a packet reach the leader, on the connection that forwards
+    /// them.
     pub(super) async fn can_forward(&self, leader: u64) -> bool {
         let limit = self.0.network.deadlines().call() / 2;
-        let probe = self.probe_through(|| self.connection(leader), leader, SMALL_PROBE_BYTES, limit);
+        let probe =
+            self.probe_through(|| self.connection(leader), leader, SMALL_PROBE_BYTES, limit);
         probe.await.is_some()
     }
 
-    /// The time until a probe succeeds, or `None` after twice `limit`. A refused probe is retried, because the voter may be starting.
+    /// The time until a probe succeeds, or `None` after twice `limit`. A refused probe is retried,
+    /// because the voter may be starting.
     async fn probe_through(
         &self,
         connect: impl Fn() -> Result<Transport, Status>,

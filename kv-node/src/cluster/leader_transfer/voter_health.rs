@@ -1,7 +1,8 @@
 //! The health and priority that each voter reports to its leader.
 //!
-//! The leader polls the voters, because a voter that cannot call the leader must be able to report that. Each call is a long poll that
-//! waits for a change, so a healthy cluster sends almost no messages.
+//! The leader polls the voters, because a voter that cannot call the leader must be able to report
+//! that. Each call is a long poll that waits for a change, so a healthy cluster sends almost no
+//! messages.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,7 +13,8 @@ use tonic::Code;
 
 use super::{DEFAULT_PRIORITY, LeaderTransfer};
 
-/// The name of the control call that polls a voter's health. It is part of the peer protocol, as are the serialized field names.
+/// The name of the control call that polls a voter's health. It is part of the peer protocol, as
+/// are the serialized field names.
 pub(super) const CALL: &str = "standing";
 /// For how many election timeouts a call waits for a change.
 const WAIT_ELECTIONS: u32 = 30;
@@ -27,7 +29,8 @@ pub(super) struct VoterHealth {
     /// The voter has recently transferred the leadership because of a fault.
     #[serde(rename = "is_resting")]
     pub in_cooldown: bool,
-    /// The voter does not want to lead, because it is stopping or its disk is nearly full. It still counts towards a quorum.
+    /// The voter does not want to lead, because it is stopping or its disk is nearly full. It still
+    /// counts towards a quorum.
     #[serde(rename = "is_stopping")]
     pub declines: bool,
 }

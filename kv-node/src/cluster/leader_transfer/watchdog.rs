@@ -1,7 +1,8 @@
-//! Decides when a leader checks the connectivity of the voters. Has no I/O and no clock: time is counted in ticks.
+//! Decides when a leader checks the connectivity of the voters. Has no I/O and no clock: time is
+//! counted in ticks.
 //!
-//! A new fault starts a series of checks, each more tolerant than the one before ([`Check`]). While the fault lasts, the series is repeated
-//! with exponential backoff.
+//! A new fault starts a series of checks, each more tolerant than the one before ([`Check`]). While
+//! the fault lasts, the series is repeated with exponential backoff.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +25,8 @@ pub(super) enum Check {
     Large,
     /// Small probes, which find a better leader even if all links have a low bandwidth.
     Small,
-    /// Small probes with a long timeout, which find a better leader even if all links have a high latency.
+    /// Small probes with a long timeout, which find a better leader even if all links have a high
+    /// latency.
     Slow,
     /// Precedes a transfer to a voter with a higher priority.
     Priority,
@@ -108,13 +110,14 @@ pub(super) struct Watchdog {
     expiry_pause: u32,
     /// Ticks until the last false alarm is forgotten.
     false_alarm: u32,
-    /// Remaining ticks in which a check that finds a better leader counts as the second one. The two may find different voters.
+    /// Remaining ticks in which a check that finds a better leader counts as the second one. The
+    /// two may find different voters.
     second_check: u32,
 }
 
 impl Watchdog {
-    /// `transfers` is how often this leader has recently transferred the leadership because of a priority. Each time, the leadership has
-    /// come back, so the preferred voter may be flapping.
+    /// `transfers` is how often this leader has recently transferred the leadership because of a
+    /// priority. Each time, the leadership has come back, so the preferred voter may be flapping.
     pub(super) fn new(leader: u64, tick: Duration, transfers: u32) -> Watchdog {
         Watchdog {
             leader,
@@ -143,8 +146,8 @@ impl Watchdog {
         self.now += self.tick;
         self.priority = sample.own.priority;
         let is_willing = |voter: &Voter| voter.health.is_some_and(|health| !health.declines);
-        self.has_own_fault =
-            sample.own.is_stalled || (sample.own.declines && sample.voters.values().any(is_willing));
+        self.has_own_fault = sample.own.is_stalled
+            || (sample.own.declines && sample.voters.values().any(is_willing));
         for (id, voter) in &sample.voters {
             self.voters
                 .entry(*id)
@@ -181,7 +184,8 @@ impl Watchdog {
         self.running
     }
 
-    /// The check to start at this tick. `is_new` is whether there is a fault that no check has covered.
+    /// The check to start at this tick. `is_new` is whether there is a fault that no check has
+    /// covered.
     fn due(&self, is_new: bool, has_fault: bool) -> Option<Check> {
         // Large probes tell nothing more about a voter that does not even answer heartbeats.
         let answers = |voter: &VoterState| voter.faulty_ticks > 0 && !voter.is_late;
@@ -201,7 +205,8 @@ impl Watchdog {
         (check != Check::Large || self.large_pause == 0).then_some(check)
     }
 
-    /// Schedules the next check. `is_faultless` is whether all probes have succeeded, in which case the fault may be a false alarm.
+    /// Schedules the next check. `is_faultless` is whether all probes have succeeded, in which case
+    /// the fault may be a false alarm.
     pub(super) fn check_ended(&mut self, is_faultless: bool) {
         // At the beginning of a term, voters still report that they missed the previous leader.
         let is_settled = self.now > self.tick * limits::ELECTION;
@@ -229,16 +234,19 @@ impl Watchdog {
         self.false_alarm = limits::FALSE_ALARM;
     }
 
-    /// Must be called once for a check that has found a better leader. Returns whether to transfer the leadership.
+    /// Must be called once for a check that has found a better leader. Returns whether to transfer
+    /// the leadership.
     ///
-    /// On a busy machine, the pauses of two processes can follow each other so that their link seems broken for a whole check. Such a machine
-    /// causes false alarms far more often, so after one, a second check has to agree. The Lifeguard extension of SWIM has the same idea.
+    /// On a busy machine, the pauses of two processes can follow each other so that their link
+    /// seems broken for a whole check. Such a machine causes false alarms far more often, so after
+    /// one, a second check has to agree. The Lifeguard extension of SWIM has the same idea.
     pub(super) fn allows_transfer(&mut self) -> bool {
         let is_second = std::mem::replace(&mut self.second_check, limits::FALSE_ALARM) > 0;
         is_second || self.false_alarm == 0 || self.has_own_fault
     }
 
-    /// The voters whose faults justify a transfer at the end of this check. The leader is among them if its own fault lasts.
+    /// The voters whose faults justify a transfer at the end of this check. The leader is among
+    /// them if its own fault lasts.
     pub(super) fn confirmed_faults(&self) -> BTreeSet<u64> {
         let others = self.confirmed.iter().filter(|id| **id != self.leader);
         others
@@ -269,14 +277,18 @@ impl Watchdog {
         } else {
             self.stable_ticks
         };
-        let is_preferred = |voter: &VoterState| voter.priority > self.priority && voter.ready_ticks >= ticks;
+        let is_preferred =
+            |voter: &VoterState| voter.priority > self.priority && voter.ready_ticks >= ticks;
         let preferred = self.voters.iter().filter(|(_, voter)| is_preferred(voter));
         preferred.map(|(id, _)| *id).collect()
     }
 
     /// The priorities of the voters that could take over now.
     pub(super) fn ready(&self) -> BTreeMap<u64, u8> {
-        let ready = self.voters.iter().filter(|(_, voter)| voter.ready_ticks > 0);
+        let ready = self
+            .voters
+            .iter()
+            .filter(|(_, voter)| voter.ready_ticks > 0);
         ready.map(|(id, voter)| (*id, voter.priority)).collect()
     }
 }
@@ -304,8 +316,8 @@ mod tests {
         }
     }
 
-    /// Runs 200 ticks, with checks that take `CHECK_TICKS` and find nothing. `change` alters what the leader sees at a tick. Returns
-    /// the first checks, each with the tick at which it begins.
+    /// Runs 200 ticks, with checks that take `CHECK_TICKS` and find nothing. `change` alters what
+    /// the leader sees at a tick. Returns the first checks, each with the tick at which it begins.
     fn checks(change: impl Fn(u64, &mut Sample)) -> String {
         const CHECK_TICKS: u64 = 6;
         let mut watchdog = Watchdog::new(0, TICK, 0);
@@ -419,8 +431,16 @@ mod tests {
             [watchdog.allows_transfer(), watchdog.allows_transfer()]
         };
         assert_eq!(confirmations(50, 100), [false, true]);
-        assert_eq!(confirmations(50, 300), [true, true], "the alarm is long ago");
-        assert_eq!(confirmations(2, 100), [true, true], "the term had just begun");
+        assert_eq!(
+            confirmations(50, 300),
+            [true, true],
+            "the alarm is long ago"
+        );
+        assert_eq!(
+            confirmations(2, 100),
+            [true, true],
+            "the term had just begun"
+        );
     }
 
     #[test]
@@ -457,6 +477,9 @@ mod tests {
                 watchdog.tick(&sample) == Some(Check::Priority)
             })
         };
-        assert_eq!([0, 1, 2, 6, 40].map(waited), [50, 100, 200, 3200, 3200].map(Some));
+        assert_eq!(
+            [0, 1, 2, 6, 40].map(waited),
+            [50, 100, 200, 3200, 3200].map(Some)
+        );
     }
 }

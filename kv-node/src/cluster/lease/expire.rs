@@ -1,8 +1,8 @@
 //! Expires leases: the leader proposes to revoke those whose TTL has elapsed.
 //!
-//! A new leader does not know the renewals that the previous one kept in memory, and while there is no leader with a quorum,
-//! no client can renew its lease. So a new leader, or one that regained its quorum, first restarts all leases with their full
-//! TTL, as in etcd.
+//! A new leader does not know the renewals that the previous one kept in memory, and while there is
+//! no leader with a quorum, no client can renew its lease. So a new leader, or one that regained
+//! its quorum, first restarts all leases with their full TTL, as in etcd.
 
 use std::time::Duration;
 
@@ -11,23 +11,25 @@ use tokio::time::Instant;
 
 use super::{keeper::Keeper, ledger::Due};
 use crate::{
-    cluster::leader_transfer::LeaderTransfer, consensus::write::propose::Proposer, format::protocol::Feature,
+    cluster::leader_transfer::LeaderTransfer, consensus::write::propose::Proposer,
+    format::protocol::Feature,
 };
 
-/// Maximum number of leases that one command expires: all their keys are deleted in one step of the state machine.
+/// Maximum number of leases that one command expires: all their keys are deleted in one step of the
+/// state machine.
 const IDS_MAX: usize = 256;
 /// Maximum number of leases that one command renews.
 const RENEWALS_MAX: usize = 4096;
-/// Longest pause between two checks. It is shorter than any lease, so that new leases and a lost quorum are noticed
-/// in time.
+/// Longest pause between two checks. It is shorter than any lease, so that new leases and a lost
+/// quorum are noticed in time.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after an attempt that failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Minimum pause between two checks, in microseconds for each lease that the first has scanned. A check scans all leases that are kept
-/// alive, and blocks the state machine meanwhile.
+/// Minimum pause between two checks, in microseconds for each lease that the first has scanned. A
+/// check scans all leases that are kept alive, and blocks the state machine meanwhile.
 const PAUSE_PER_LEASE_US: u64 = 20;
-/// Members before release 0.1.2 tell the time left by their own clocks, which fall behind when they restart. For them, the
-/// replicated clock advances at least this often while there are leases.
+/// Members before release 0.1.2 tell the time left by their own clocks, which fall behind when they
+/// restart. For them, the replicated clock advances at least this often while there are leases.
 const TICK_MS: u64 = 10_000;
 /// Timeout for confirming leadership and proposing a command.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,8 +56,8 @@ impl Expiry {
         }
     }
 
-    /// Abandons a step if the quorum is lost meanwhile. Otherwise it could end when the quorum is back, and the time without
-    /// one would go unnoticed.
+    /// Abandons a step if the quorum is lost meanwhile. Otherwise it could end when the quorum is
+    /// back, and the time without one would go unnoticed.
     async fn step_with_quorum(&self, term: u64) -> Option<Duration> {
         let lost = async {
             while self.keeper.leadership.has_quorum() {
@@ -72,24 +74,30 @@ impl Expiry {
         }
     }
 
-    /// Does what is next for the leader of `term`. Returns the pause until the next step, or `None` after a failure.
+    /// Does what is next for the leader of `term`. Returns the pause until the next step, or `None`
+    /// after a failure.
     async fn step(&self, term: u64) -> Option<Duration> {
         let keeper = &self.keeper;
-        // In a standby, leases end when they end in the source. After its promotion they begin anew.
+        // In a standby, leases end when they end in the source. After its promotion they begin
+        // anew.
         if keeper.store.with_state(|state| state.source().is_some()) {
             keeper.with_ledger(term, |ledger, _, _| ledger.is_restarted = false);
             return Some(CHECK_INTERVAL);
         }
         let scan = keeper.with_ledger(term, |ledger, state, now_ms| {
             let is_tick_due = state.leases().len() > 0 && now_ms >= state.clock_ms() + TICK_MS;
-            let due = ledger.is_restarted.then(|| ledger.due(state, now_ms, IDS_MAX));
+            let due = ledger
+                .is_restarted
+                .then(|| ledger.due(state, now_ms, IDS_MAX));
             Some((due?, now_ms, is_tick_due))
         });
         match scan.flatten() {
             None => self.restart_all(term).await?,
-            // Renewals of these leases may be stuck at a faulty voter, and the next leader would restart the
-            // leases.
-            Some((Due::Now(_), ..)) if self.leader_transfer.expects_transfer() => return Some(RETRY_PAUSE),
+            // Renewals of these leases may be stuck at a faulty voter, and the next leader would
+            // restart the leases.
+            Some((Due::Now(_), ..)) if self.leader_transfer.expects_transfer() => {
+                return Some(RETRY_PAUSE);
+            }
             Some((Due::Now(ids), ..)) => self.expire(term, ids).await?,
             Some((_, _, true)) if !keeper.releases.all_have(Feature::RenewalsInMemory) => {
                 self.expire(term, Vec::new()).await?
@@ -127,8 +135,9 @@ impl Expiry {
 
     /// Proposes the expiry of leases. Without IDs, the command only advances the replicated clock.
     async fn expire(&self, term: u64, ids: Vec<i64>) -> Option<()> {
-        // A leader that was disconnected or suspended learns here that it has no quorum. An expiry that it appended
-        // nevertheless could be committed later, although the clients had no chance to renew.
+        // A leader that was disconnected or suspended learns here that it has no quorum. An expiry
+        // that it appended nevertheless could be committed later, although the clients had no
+        // chance to renew.
         self.keeper
             .read_index
             .barrier(Instant::now() + TIMEOUT)
@@ -139,15 +148,16 @@ impl Expiry {
             now_ms: 0,
         };
         self.propose(term, Command::LeaseExpire(expire)).await?;
-        self.keeper.with_ledger(term, |ledger, _, _| ledger.settle(&ids))
+        self.keeper
+            .with_ledger(term, |ledger, _, _| ledger.settle(&ids))
     }
 
     async fn propose(&self, term: u64, command: Command) -> Option<()> {
         let command = self.proposer.sent(command, Caller::Node, String::new());
         let deadline = Instant::now() + TIMEOUT;
         let proposed = self.proposer.propose_in_term(command, term, deadline).await;
-        let logged =
-            proposed.inspect_err(|error| tracing::debug!(%error, "cannot restart or expire leases yet"));
+        let logged = proposed
+            .inspect_err(|error| tracing::debug!(%error, "cannot restart or expire leases yet"));
         logged.ok()
     }
 }

@@ -32,12 +32,14 @@ pub(super) enum Question {
 /// The leader's answer.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Answer {
-    /// One value for each lease. With `None`, a renewal must go through the log, and the remaining time is that in the replicated state.
+    /// One value for each lease. With `None`, a renewal must go through the log, and the remaining
+    /// time is that in the replicated state.
     pub(super) values: Vec<Option<u64>>,
     /// The leader's applied index.
     pub(super) applied_index: u64,
-    /// Whether all leases were renewed, on a primary. Nothing that the asking node has yet to apply can change that answer, so it needs
-    /// no working disk to pass it on. Releases before 0.1.3 do not say so.
+    /// Whether all leases were renewed, on a primary. Nothing that the asking node has yet to apply
+    /// can change that answer, so it needs no working disk to pass it on. Releases before 0.1.3 do
+    /// not say so.
     #[serde(default)]
     pub(super) is_final: bool,
 }
@@ -83,7 +85,8 @@ impl Keeper {
         }
     }
 
-    /// Answers once a quorum has confirmed that this node leads. After an error, no renewal can be relied on.
+    /// Answers once a quorum has confirmed that this node leads. After an error, no renewal can be
+    /// relied on.
     pub(super) async fn answer(
         &self,
         question: Question,
@@ -91,7 +94,10 @@ impl Keeper {
         term_ack: Option<TermAck>,
         deadline: Instant,
     ) -> Result<Answer, ReadBarrierError> {
-        let term = self.leadership.own_term().ok_or(ReadBarrierError::NoLeader)?;
+        let term = self
+            .leadership
+            .own_term()
+            .ok_or(ReadBarrierError::NoLeader)?;
         if question == Question::Renew && !self.releases.all_have(Feature::RenewalsInMemory) {
             return Ok(Answer::left_to_log(ids));
         }
@@ -107,7 +113,8 @@ impl Keeper {
         self.look_up(term, question, ids)
     }
 
-    /// Keeps leases from expiring while their renewal waits for the quorum, which over long links can take longer than they have left.
+    /// Keeps leases from expiring while their renewal waits for the quorum, which over long links
+    /// can take longer than they have left.
     fn hold(&self, term: u64, ids: &[i64]) {
         self.with_ledger(term, |ledger, state, now_ms| {
             for &id in ids {
@@ -116,7 +123,12 @@ impl Keeper {
         });
     }
 
-    fn look_up(&self, term: u64, question: Question, ids: &[i64]) -> Result<Answer, ReadBarrierError> {
+    fn look_up(
+        &self,
+        term: u64,
+        question: Question,
+        ids: &[i64],
+    ) -> Result<Answer, ReadBarrierError> {
         let values: Option<Vec<_>> = self.with_ledger(term, |ledger, state, now_ms| {
             let value = |&id| match question {
                 Question::Renew => ledger.renew(state, id, now_ms),
@@ -128,7 +140,8 @@ impl Keeper {
         if question == Question::Renew {
             telemetry::leases::renewed(values.iter().flatten().filter(|ttl_s| **ttl_s > 0).count());
         }
-        let are_renewed = question == Question::Renew && values.iter().all(|ttl_s| *ttl_s > Some(0));
+        let are_renewed =
+            question == Question::Renew && values.iter().all(|ttl_s| *ttl_s > Some(0));
         Ok(Answer {
             is_final: are_renewed && self.store.with_state(|state| state.source().is_none()),
             values,
@@ -136,8 +149,8 @@ impl Keeper {
         })
     }
 
-    /// Calls `work` with the ledger of a term in which this node has led, the state, and the time. Returns `None` unless the
-    /// last applied entry is from that term.
+    /// Calls `work` with the ledger of a term in which this node has led, the state, and the time.
+    /// Returns `None` unless the last applied entry is from that term.
     pub(super) fn with_ledger<T>(
         &self,
         term: u64,

@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kv_core::{LeaseTerm, State};
 
-/// The renewals and the pending expiries of one term. They mean nothing in the next: other leaders may have set the cluster
-/// clock back meanwhile.
+/// The renewals and the pending expiries of one term. They mean nothing in the next: other leaders
+/// may have set the cluster clock back meanwhile.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     term: u64,
     /// Whether all leases were restarted since this node last gained its quorum.
     pub(super) is_restarted: bool,
-    /// When each lease was last renewed. Not its deadline, which a shorter lease with the same ID would inherit.
+    /// When each lease was last renewed. Not its deadline, which a shorter lease with the same ID
+    /// would inherit.
     renewed_ms: BTreeMap<i64, u64>,
     /// Leases whose expiry is about to be proposed, or may be in the log.
     expiring: BTreeSet<i64>,
@@ -22,7 +23,8 @@ pub(super) struct Ledger {
 pub(super) enum Due {
     /// Expire these leases.
     Now(Vec<i64>),
-    /// No existing lease ends before `next_ms`. `scanned` is the number of leases that were examined.
+    /// No existing lease ends before `next_ms`. `scanned` is the number of leases that were
+    /// examined.
     Later { next_ms: u64, scanned: usize },
 }
 
@@ -38,8 +40,8 @@ impl Ledger {
         (term == self.term).then_some(self)
     }
 
-    /// Renews a lease and returns its TTL in seconds, or 0 if there is no such lease. `None` if the lease is expiring, so
-    /// that only the log can decide.
+    /// Renews a lease and returns its TTL in seconds, or 0 if there is no such lease. `None` if the
+    /// lease is expiring, so that only the log can decide.
     pub(super) fn renew(&mut self, state: &State, id: i64, now_ms: u64) -> Option<u64> {
         let Some(lease) = state.lease(id) else {
             return Some(0);
@@ -65,8 +67,8 @@ impl Ledger {
         })
     }
 
-    /// Marks the leases whose time is up, and returns up to `max` of the marked ones. They are returned again until
-    /// [`Ledger::settle`] is called for them.
+    /// Marks the leases whose time is up, and returns up to `max` of the marked ones. They are
+    /// returned again until [`Ledger::settle`] is called for them.
     pub(super) fn due(&mut self, state: &State, now_ms: u64, max: usize) -> Due {
         if self.expiring.is_empty() {
             let later = self.mark(state, now_ms);
@@ -77,7 +79,8 @@ impl Ledger {
         Due::Now(self.expiring.iter().copied().take(max).collect())
     }
 
-    /// Notes that an expiry of these leases has been applied, and so has any earlier attempt that reached the log.
+    /// Notes that an expiry of these leases has been applied, and so has any earlier attempt that
+    /// reached the log.
     pub(super) fn settle(&mut self, ids: &[i64]) {
         for id in ids {
             self.expiring.remove(id);
@@ -123,8 +126,8 @@ mod tests {
     use std::{collections::VecDeque, convert::Infallible};
 
     use kv_core::{
-        Command, Effects, KeyValue, LeaseExpire, LeaseGrant, LeaseRenew, LeaseRevoke, Response, Revision,
-        Values,
+        Command, Effects, KeyValue, LeaseExpire, LeaseGrant, LeaseRenew, LeaseRevoke, Response,
+        Revision, Values,
     };
     use proptest::prelude::*;
 
@@ -245,7 +248,12 @@ mod tests {
                     }
                 }
                 Step::Propose { learns_outcome } => {
-                    let expire = |ids| (Command::LeaseExpire(LeaseExpire { ids, now_ms }), learns_outcome);
+                    let expire = |ids| {
+                        (
+                            Command::LeaseExpire(LeaseExpire { ids, now_ms }),
+                            learns_outcome,
+                        )
+                    };
                     self.log.extend(self.chosen.take().map(expire));
                 }
                 Step::Apply => self.apply_next(),
@@ -273,7 +281,10 @@ mod tests {
                 }
                 (Some(Response::LeaseExpire { expired }), Command::LeaseExpire(expire)) => {
                     for id in expired {
-                        assert!(self.promised_ms[&id] <= self.now_ms, "lease {id} ends early");
+                        assert!(
+                            self.promised_ms[&id] <= self.now_ms,
+                            "lease {id} ends early"
+                        );
                     }
                     if is_awaited {
                         self.ledger.settle(&expire.ids);

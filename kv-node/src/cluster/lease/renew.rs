@@ -1,7 +1,7 @@
 //! Batches lease renewals: all that are waiting on a node go to the leader together.
 //!
-//! While one batch is in progress, new renewals are collected for the next. Those that the leader cannot keep in memory are
-//! written to the log, in one command.
+//! While one batch is in progress, new renewals are collected for the next. Those that the leader
+//! cannot keep in memory are written to the log, in one command.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,8 @@ use crate::{
     runtime::batch::gather,
 };
 
-/// Maximum number of renewals waiting on one node. Further ones get `etcdserver: too many requests`.
+/// Maximum number of renewals waiting on one node. Further ones get
+/// `etcdserver: too many requests`.
 pub(crate) const PENDING_MAX: usize = 16384;
 
 /// TTL in seconds; 0 if there is no such lease.
@@ -87,7 +88,11 @@ async fn run(route: Route, proposer: Proposer, mut queue: mpsc::Receiver<RenewRe
 }
 
 /// Returns the TTLs by ID.
-async fn renew(route: &Route, proposer: &Proposer, ids: &[i64]) -> Result<BTreeMap<i64, i64>, ProposeError> {
+async fn renew(
+    route: &Route,
+    proposer: &Proposer,
+    ids: &[i64],
+) -> Result<BTreeMap<i64, i64>, ProposeError> {
     let deadline = route.deadline();
     let told = route.ask(Question::Renew, ids, deadline).await;
     let told = told.map_err(|error| match error {
@@ -108,7 +113,9 @@ async fn renew(route: &Route, proposer: &Proposer, ids: &[i64]) -> Result<BTreeM
         match renew_in_log(proposer, rest, deadline).await {
             Ok(logged) => ttls_s.extend(logged),
             // The others were renewed, so the batch must not be reported as not executed.
-            Err(error) if !error.is_unknown() && !ttls_s.is_empty() => return Err(ProposeError::LeaderLost),
+            Err(error) if !error.is_unknown() && !ttls_s.is_empty() => {
+                return Err(ProposeError::LeaderLost);
+            }
             Err(error) => return Err(error),
         }
     }
@@ -125,7 +132,9 @@ async fn renew_in_log(
         ids: ids.clone(),
         now_ms: 0,
     });
-    let Outcome { result, .. } = proposer.propose(&command.by(Caller::Node), deadline).await?;
+    let Outcome { result, .. } = proposer
+        .propose(&command.by(Caller::Node), deadline)
+        .await?;
     match result {
         Ok(Response::LeaseRenew { ttls_s }) if ttls_s.len() == ids.len() => {
             Ok(ids.into_iter().zip(ttls_s).collect())

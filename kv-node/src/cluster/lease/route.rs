@@ -1,7 +1,7 @@
 //! Routes lease renewals and TTL queries to the leader's [`Keeper`], on this node or on another.
 //!
-//! Between nodes, these requests are control calls on a persistent connection. Unlike writes, they are safe to repeat, so a call that fails
-//! is sent again to the current leader.
+//! Between nodes, these requests are control calls on a persistent connection. Unlike writes, they
+//! are safe to repeat, so a call that fails is sent again to the current leader.
 
 use std::{
     sync::{
@@ -38,17 +38,19 @@ pub(super) const IDS_MAX: usize = 4096;
 /// Pause before looking for the leader again, unless it changes earlier.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// The request of the call. The response is an [`Answer`], or `null` from a node that has done nothing, such as one that
-/// does not lead.
+/// The request of the call. The response is an [`Answer`], or `null` from a node that has done
+/// nothing, such as one that does not lead.
 #[derive(Serialize, Deserialize)]
 struct Request {
     cluster_id: u64,
     question: Question,
     ids: Vec<i64>,
-    /// Saves the leader a round of heartbeats. Releases before 0.1.3 neither send nor read this field.
+    /// Saves the leader a round of heartbeats. Releases before 0.1.3 neither send nor read this
+    /// field.
     #[serde(rename = "witness", default, skip_serializing_if = "Option::is_none")]
     term_ack: Option<TermAck>,
-    /// See [`crate::consensus::peer::log_headers::check_follower`]. Releases before 0.1.4 neither send nor read it.
+    /// See [`crate::consensus::peer::log_headers::check_follower`]. Releases before 0.1.4 neither
+    /// send nor read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     term_id: Option<u64>,
 }
@@ -66,7 +68,12 @@ pub(crate) struct Route {
 
 impl Route {
     /// Creates the route of a running node. A question takes at most `timeout`.
-    pub(crate) fn new(cluster_id: u64, keeper: Keeper, network: Network, timeout: Duration) -> Route {
+    pub(crate) fn new(
+        cluster_id: u64,
+        keeper: Keeper,
+        network: Network,
+        timeout: Duration,
+    ) -> Route {
         Route {
             cluster_id,
             keeper,
@@ -91,12 +98,15 @@ impl Route {
         Instant::now() + self.timeout
     }
 
-    /// The milliseconds that each lease has left; `None` for those that do not exist. Is also a read barrier, unless there
-    /// are no IDs.
+    /// The milliseconds that each lease has left; `None` for those that do not exist. Is also a
+    /// read barrier, unless there are no IDs.
     ///
     /// # Errors
     /// See [`ReadBarrierError`].
-    pub(crate) async fn time_left_ms(&self, ids: &[i64]) -> Result<Vec<Option<u64>>, ReadBarrierError> {
+    pub(crate) async fn time_left_ms(
+        &self,
+        ids: &[i64],
+    ) -> Result<Vec<Option<u64>>, ReadBarrierError> {
         let mut all = Vec::with_capacity(ids.len());
         let deadline = self.deadline();
         for ids in ids.chunks(IDS_MAX) {
@@ -114,10 +124,12 @@ impl Route {
         Ok(all)
     }
 
-    /// Returns the values of the leader's [`Answer`], once this node has applied as much as the leader had: a client that
-    /// learns here that its lease is gone must not find its keys here. A final answer does not wait.
+    /// Returns the values of the leader's [`Answer`], once this node has applied as much as the
+    /// leader had: a client that learns here that its lease is gone must not find its keys here. A
+    /// final answer does not wait.
     ///
-    /// Only after [`ReadBarrierError::TimedOut`] may leases have been renewed, unless the leader has no quorum. Then all are restarted anyway.
+    /// Only after [`ReadBarrierError::TimedOut`] may leases have been renewed, unless the leader
+    /// has no quorum. Then all are restarted anyway.
     pub(super) async fn ask(
         &self,
         question: Question,
@@ -128,7 +140,9 @@ impl Route {
         let attempt = |leader| async move {
             let answer = match leader {
                 Leader::Here => self.keeper.answer(question, ids, None, deadline).await,
-                Leader::There(id, member) => self.ask_peer(id, &member, question, ids, deadline).await,
+                Leader::There(id, member) => {
+                    self.ask_peer(id, &member, question, ids, deadline).await
+                }
                 Leader::Unknown => return None,
             };
             match answer {
@@ -165,7 +179,8 @@ impl Route {
         Ok(answer.values)
     }
 
-    /// Fails with [`ReadBarrierError::TimedOut`] if the leader may have received the question, but has not answered.
+    /// Fails with [`ReadBarrierError::TimedOut`] if the leader may have received the question, but
+    /// has not answered.
     async fn ask_peer(
         &self,
         leader: u64,
@@ -211,7 +226,12 @@ impl Route {
         }
     }
 
-    async fn call(&self, leader: u64, member: &Member, request: &Request) -> Result<Option<Answer>, Status> {
+    async fn call(
+        &self,
+        leader: u64,
+        member: &Member,
+        request: &Request,
+    ) -> Result<Option<Answer>, Status> {
         let call = ControlRequest {
             name: CALL.to_owned(),
             json: serde_json::to_vec(request)
@@ -252,8 +272,11 @@ async fn answer_peer(route: Route, request: Request) -> Result<Option<Answer>, S
     if request.cluster_id != route.cluster_id || follows_another {
         return Ok(None);
     }
-    let answer = route
-        .keeper
-        .answer(request.question, &request.ids, request.term_ack, route.deadline());
+    let answer = route.keeper.answer(
+        request.question,
+        &request.ids,
+        request.term_ack,
+        route.deadline(),
+    );
     Ok(answer.await.ok())
 }

@@ -1,5 +1,5 @@
-//! Registers this node's current name and addresses with the cluster, and detects when the node was removed. Other
-//! members no longer contact a removed member, so it has to ask.
+//! Registers this node's current name and addresses with the cluster, and detects when the node was
+//! removed. Other members no longer contact a removed member, so it has to ask.
 
 use std::{sync::Arc, time::Duration};
 
@@ -69,8 +69,9 @@ pub(crate) struct Announced {
 }
 
 impl Announced {
-    /// Announces the node when it starts, and again whenever there is no leader for a while. Returns only if the
-    /// cluster rejects the node, with the reason. Meanwhile, it follows members that move.
+    /// Announces the node when it starts, and again whenever there is no leader for a while.
+    /// Returns only if the cluster rejects the node, with the reason. Meanwhile, it follows members
+    /// that move.
     pub(crate) async fn keep(self) -> Refused {
         let moves = self.membership.clone().follow_moves(self.network.clone());
         let duplicates = self.membership.duplicates.clone();
@@ -102,7 +103,8 @@ impl Announced {
             if self.request.join && self.membership.member(self.request.node_id).is_some() {
                 self.note_admission();
             }
-            self.request.receives_heartbeats = self.heard.signs().is_connected && self.heard.ago() < SILENCE;
+            self.request.receives_heartbeats =
+                self.heard.signs().is_connected && self.heard.ago() < SILENCE;
             match self.once(round).await {
                 Ok(MemberAnswer::Done) => {
                     if !std::mem::replace(&mut is_known, true) {
@@ -128,21 +130,23 @@ impl Announced {
                 Err(error) => tracing::debug!(%error, "cannot announce this instance yet"),
             }
             round += 1;
-            // Clients are not served before the first announcement, so it does not wait if a leader is found.
+            // Clients are not served before the first announcement, so it does not wait if a leader
+            // is found.
             let leadership = &mut self.membership.leadership;
             leadership.changed(Instant::now() + ANNOUNCE_PAUSE).await;
         }
     }
 
-    /// Whether the response may have come from members with another history. This node then keeps running, so that `status` can
-    /// explain the fork, and does not mark its data as those of a removed member.
+    /// Whether the response may have come from members with another history. This node then keeps
+    /// running, so that `status` can explain the fork, and does not mark its data as those of a
+    /// removed member.
     async fn has_rival(&self) -> bool {
         self.survey.round().await;
         self.survey.peers.has_rival()
     }
 
-    /// Keeps the directory of a member that was removed while it was down, unless the cluster is known to have its writes. The others
-    /// may have been rolled back meanwhile.
+    /// Keeps the directory of a member that was removed while it was down, unless the cluster is
+    /// known to have its writes. The others may have been rolled back meanwhile.
     fn protect_uncompared_data(&self) -> Result<(), DirError> {
         let peers = &self.survey.peers;
         if !peers.is_starting() || peers.has_other_copy() {
@@ -162,7 +166,10 @@ impl Announced {
             Leader::There(_, leader) => leader.address().cloned(),
             Leader::Unknown => {
                 self.find_members().await;
-                let url = self.next_peer_url(round).await.ok_or(NotAnnounced::NoKnownPeer)?;
+                let url = self
+                    .next_peer_url(round)
+                    .await
+                    .ok_or(NotAnnounced::NoKnownPeer)?;
                 if self.survey.finds_outsider(&url).await? {
                     return Err(NotAnnounced::Outsider);
                 }
@@ -193,30 +200,36 @@ impl Announced {
         }
     }
 
-    /// Whether the membership contains this node with its zone, which leaders of older releases leave out.
-    /// Addresses are not compared, because a client may change them before the node does.
+    /// Whether the membership contains this node with its zone, which leaders of older releases
+    /// leave out. Addresses are not compared, because a client may change them before the node
+    /// does.
     fn is_listed(&self) -> bool {
         let listed = self.membership.member(self.request.node_id);
         listed.is_some_and(|listed| listed.zone == self.request.member.zone)
     }
 
-    /// Finds the current addresses of the other members. All of them may have new addresses, as recreated
-    /// containers do, and without a leader nothing can update the membership. So this node asks the nodes at its
-    /// addresses for discovery.
+    /// Finds the current addresses of the other members. All of them may have new addresses, as
+    /// recreated containers do, and without a leader nothing can update the membership. So this
+    /// node asks the nodes at its addresses for discovery.
     async fn find_members(&self) {
         let discovery_urls = self.bootstrap.discovery_urls().await;
         let client = &self.membership.client;
         let answers = discover::ask_each(client, &discovery_urls).await;
         let members = block_in_place(|| self.local.lock().identity().members.clone());
-        let of_cluster = answers.into_iter().map(|(_, hello)| hello.seen).filter(|seen| {
-            seen.cluster_id == Some(self.request.cluster_id) && seen.node_id != self.request.node_id
-        });
-        let updates =
-            of_cluster.map(|seen| self.note_address(seen.node_id, members.get(&seen.node_id), seen.member));
+        let of_cluster = answers
+            .into_iter()
+            .map(|(_, hello)| hello.seen)
+            .filter(|seen| {
+                seen.cluster_id == Some(self.request.cluster_id)
+                    && seen.node_id != self.request.node_id
+            });
+        let updates = of_cluster
+            .map(|seen| self.note_address(seen.node_id, members.get(&seen.node_id), seen.member));
         join_all(updates).await;
     }
 
-    /// Directs the calls for a member to the address that it has announced, unless it still responds at the listed one.
+    /// Directs the calls for a member to the address that it has announced, unless it still
+    /// responds at the listed one.
     async fn note_address(&self, id: u64, listed: Option<&Member>, said: Member) {
         let member = listed.map_or(said.clone(), |listed| listed.announced(said));
         // A member that is moving does not know at which of its addresses it can be reached.
@@ -238,11 +251,13 @@ impl Announced {
         }
     }
 
-    /// Returns the addresses of the other members in turn, and then those for discovery: all members that this
-    /// node knew may have been replaced while it was disconnected.
+    /// Returns the addresses of the other members in turn, and then those for discovery: all
+    /// members that this node knew may have been replaced while it was disconnected.
     async fn next_peer_url(&self, round: usize) -> Option<String> {
         let members = block_in_place(|| self.local.lock().identity().members.clone());
-        let others = members.into_iter().filter(|(id, _)| *id != self.request.node_id);
+        let others = members
+            .into_iter()
+            .filter(|(id, _)| *id != self.request.node_id);
         let mut urls: Vec<String> = others
             .flat_map(|(_, member)| [member.former_peer_urls, member.peer_urls].concat())
             .collect();

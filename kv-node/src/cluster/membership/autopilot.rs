@@ -2,18 +2,22 @@
 //!
 //! Rules, which the property tests enforce:
 //!
-//! - There is at most one change at a time, and no voter is removed while the quorum is in doubt: every other voter
-//!   must work, or must have failed long enough ago to be removed as well. A member has failed if it is silent, or
-//!   stalled: it responds, but stores nothing. The voters that work must form a quorum before and after the change.
-//! - A voter that works keeps its vote. A stalled one only loses it to a learner that replaces it, and a stalled learner
-//!   stays: it may be installing a snapshot, or waiting for disk space.
-//! - A dead voter is replaced by a learner that has caught up, in a single step. If there is none, the voter is
-//!   removed, unless fewer than `min_voters` would remain. The number of voters that may fail never decreases.
-//! - A member that lost its data and returned with a new ID replaces its former self after a few seconds.
-//! - Learners that joined through `--join` become voters while there is room, keeping the number of voters odd,
-//!   starting with the zones that have the fewest voters.
+//! - There is at most one change at a time, and no voter is removed while the quorum is in doubt:
+//!   every other voter must work, or must have failed long enough ago to be removed as well. A
+//!   member has failed if it is silent, or stalled: it responds, but stores nothing. The voters
+//!   that work must form a quorum before and after the change.
+//! - A voter that works keeps its vote. A stalled one only loses it to a learner that replaces it,
+//!   and a stalled learner stays: it may be installing a snapshot, or waiting for disk space.
+//! - A dead voter is replaced by a learner that has caught up, in a single step. If there is none,
+//!   the voter is removed, unless fewer than `min_voters` would remain. The number of voters that
+//!   may fail never decreases.
+//! - A member that lost its data and returned with a new ID replaces its former self after a few
+//!   seconds.
+//! - Learners that joined through `--join` become voters while there is room, keeping the number of
+//!   voters odd, starting with the zones that have the fewest voters.
 //! - Members that a client added and that were never started are left alone.
-//! - A member that may have the last copy of some writes stays, until an operator has started a node with its name on a new directory.
+//! - A member that may have the last copy of some writes stays, until an operator has started a
+//!   node with its name on a new directory.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,7 +36,8 @@ pub struct Policy {
     pub min_voters: usize,
     /// Learners that joined through `--join` become voters up to this number.
     pub max_voters: usize,
-    /// How long a member must be silent before it is removed; `None` to never remove silent members.
+    /// How long a member must be silent before it is removed; `None` to never remove silent
+    /// members.
     pub reap_after: Option<Duration>,
 }
 
@@ -101,9 +106,17 @@ impl Roster {
             let ids = wanted.into_iter().chain(self.to_promote()).collect();
             return Some(Action::Promote { ids });
         }
-        let mut due: Vec<u64> = self.peers.keys().copied().filter(|id| self.is_due(*id)).collect();
+        let mut due: Vec<u64> = self
+            .peers
+            .keys()
+            .copied()
+            .filter(|id| self.is_due(*id))
+            .collect();
         due.sort_by_key(|id| std::cmp::Reverse(self.peers[id].failed_for()));
-        if let Some(action) = due.into_iter().find_map(|id| self.action_for_failed(id).ok()) {
+        if let Some(action) = due
+            .into_iter()
+            .find_map(|id| self.action_for_failed(id).ok())
+        {
             return Some(action);
         }
         let ids = self.to_promote();
@@ -113,10 +126,14 @@ impl Roster {
     /// Whether a member has been silent or stalled for long enough to be removed.
     pub(crate) fn is_due(&self, id: u64) -> bool {
         let peer = &self.peers[&id];
-        peer.member.is_started() && self.due_after(id).is_some_and(|after| peer.failed_for() >= after)
+        peer.member.is_started()
+            && self
+                .due_after(id)
+                .is_some_and(|after| peer.failed_for() >= after)
     }
 
-    /// How long a member must be silent before it is removed; `None` if silent members are never removed.
+    /// How long a member must be silent before it is removed; `None` if silent members are never
+    /// removed.
     pub(crate) fn due_after(&self, id: u64) -> Option<Duration> {
         if self.has_returned(id) {
             return Some(limits::REPLACED_MEMBER_SILENCE);
@@ -146,7 +163,8 @@ impl Roster {
             return Ok(Action::Remove { id });
         }
         let waited_for = |(other, peer): (&u64, &Peer)| {
-            let is_absent = || peer.failed_for() >= self.due_after(*other).unwrap_or(limits::MEMBER_ABSENCE);
+            let is_absent =
+                || peer.failed_for() >= self.due_after(*other).unwrap_or(limits::MEMBER_ABSENCE);
             *other != id && peer.votes && !peer.works() && !is_absent()
         };
         if self.peers.iter().any(waited_for) || self.failure_tolerance() < 0 {
@@ -161,7 +179,8 @@ impl Roster {
     /// The change by which a member can leave.
     ///
     /// # Errors
-    /// If it is not a member, if its data may be the last copy, if too few voters would remain, or if too few of them work.
+    /// If it is not a member, if its data may be the last copy, if too few voters would remain, or
+    /// if too few of them work.
     pub(crate) fn leave(&self, id: u64) -> Result<Action, Refusal> {
         let peer = self.peers.get(&id).ok_or(Refusal::NotFound)?;
         if peer.may_be_last_copy {
@@ -173,8 +192,8 @@ impl Roster {
         self.without(id)
     }
 
-    /// The change for a member that a client removes. A learner that would soon be promoted anyway replaces it at
-    /// once.
+    /// The change for a member that a client removes. A learner that would soon be promoted anyway
+    /// replaces it at once.
     pub(crate) fn removal(&self, id: u64) -> Action {
         let votes = self.peers.get(&id).is_some_and(|peer| peer.votes);
         match self.replacement(id).filter(|_| votes) {
@@ -191,7 +210,9 @@ impl Roster {
             None if others < self.policy.min_voters.max(1) => return Err(Refusal::TooFewVoters),
             None => (Action::Remove { id }, None),
         };
-        let working = self.voters().filter(|(other, peer)| *other != id && peer.works());
+        let working = self
+            .voters()
+            .filter(|(other, peer)| *other != id && peer.works());
         let joining = usize::from(by.is_some());
         if working.count() + joining < quorum(others + joining) {
             return Err(Refusal::Unhealthy);
@@ -217,13 +238,15 @@ impl Roster {
 
     /// Learners with this role that have caught up and respond. A dead one must not become a voter.
     fn ready(&self, role: MemberRole) -> Vec<u64> {
-        let is_ready =
-            |peer: &Peer| !peer.votes && peer.member.role == role && peer.is_in_sync && peer.answers;
+        let is_ready = |peer: &Peer| {
+            !peer.votes && peer.member.role == role && peer.is_in_sync && peer.answers
+        };
         let peers = self.peers.iter().filter(|(_, peer)| is_ready(peer));
         peers.map(|(id, _)| *id).collect()
     }
 
-    /// Whether two members are the same machine, because a node that lost its data has joined with a new ID.
+    /// Whether two members are the same machine, because a node that lost its data has joined with
+    /// a new ID.
     fn is_same_machine(&self, a: u64, b: u64) -> bool {
         let one = &self.peers[&a].member;
         let other = &self.peers[&b].member;
@@ -233,11 +256,14 @@ impl Roster {
             && (one.name == other.name || one.shares_url(&other.peer_urls))
     }
 
-    /// Whether a member is silent and has returned with a new ID that is ready to replace it. A machine that loses its data twice leaves
-    /// a learner behind, whose successor may be a voter already.
+    /// Whether a member is silent and has returned with a new ID that is ready to replace it. A
+    /// machine that loses its data twice leaves a learner behind, whose successor may be a voter
+    /// already.
     fn has_returned(&self, id: u64) -> bool {
         let peer = &self.peers[&id];
-        let promoted = self.voters().filter(|(_, voter)| !peer.votes && voter.works());
+        let promoted = self
+            .voters()
+            .filter(|(_, voter)| !peer.votes && voter.works());
         let mut successors = self.ready(MemberRole::Joined);
         successors.extend(promoted.map(|(other, _)| other));
         if peer.may_be_last_copy {
@@ -252,10 +278,19 @@ impl Roster {
 
     /// The learner that replaces a voter.
     fn replacement(&self, gone: u64) -> Option<u64> {
-        let remaining: BTreeSet<u64> = self.voters().map(|(id, _)| id).filter(|id| *id != gone).collect();
-        let is_free = |id: &u64| !remaining.iter().any(|voter| self.is_same_machine(*id, *voter));
+        let remaining: BTreeSet<u64> = self
+            .voters()
+            .map(|(id, _)| id)
+            .filter(|id| *id != gone)
+            .collect();
+        let is_free = |id: &u64| {
+            !remaining
+                .iter()
+                .any(|voter| self.is_same_machine(*id, *voter))
+        };
         let ready = self.ready(MemberRole::Joined).into_iter().filter(is_free);
-        let (doubles, others): (Vec<u64>, Vec<u64>) = ready.partition(|id| self.is_same_machine(*id, gone));
+        let (doubles, others): (Vec<u64>, Vec<u64>) =
+            ready.partition(|id| self.is_same_machine(*id, gone));
         let candidates = if doubles.is_empty() { others } else { doubles };
         self.most_spread(&remaining, &candidates)
     }
@@ -270,12 +305,17 @@ impl Roster {
         candidates.iter().min_by_key(in_its_zone).copied()
     }
 
-    /// Learners that joined through `--join` and become voters now: as many as fit, keeping the number of voters odd.
-    /// A member that replaces its former self waits until that one is removed, because it would count twice.
+    /// Learners that joined through `--join` and become voters now: as many as fit, keeping the
+    /// number of voters odd. A member that replaces its former self waits until that one is
+    /// removed, because it would count twice.
     fn to_promote(&self) -> BTreeSet<u64> {
         let mut voters: BTreeSet<u64> = self.voters().map(|(id, _)| id).collect();
         voters.extend(self.ready(MemberRole::Voter));
-        let is_free = |id: &u64| !self.voters().any(|(voter, _)| self.is_same_machine(*id, voter));
+        let is_free = |id: &u64| {
+            !self
+                .voters()
+                .any(|(voter, _)| self.is_same_machine(*id, voter))
+        };
         let mut candidates: Vec<u64> = self
             .ready(MemberRole::Joined)
             .into_iter()
@@ -298,7 +338,8 @@ impl Roster {
     }
 }
 
-/// How many learners can become voters, so that there are at most `max_voters` and their number is odd.
+/// How many learners can become voters, so that there are at most `max_voters` and their number is
+/// odd.
 fn room(voters: usize, learners: usize, max_voters: usize) -> usize {
     let room = max_voters.saturating_sub(voters).min(learners);
     if (voters + room) % 2 == 1 {

@@ -5,10 +5,11 @@ use crate::{cluster::membership::rules::Change, format::types::Member};
 
 const LONG: Duration = Duration::from_secs(600);
 
-/// Each word is a member, `kind[zone]`: `v` a voter, `V` a voter that a client added, `l` a learner that joined
-/// through `--join` and has caught up, `b` one that is behind, `w` a learner that will become a voter, `s` one
-/// that stays a learner, `p` a member that was never started. Suffixes: `!` silent for the whole of
-/// `--reap-after`, `?` silent for a few seconds, `#` and `~` stalled for as long, `=N` has the address of member N.
+/// Each word is a member, `kind[zone]`: `v` a voter, `V` a voter that a client added, `l` a learner
+/// that joined through `--join` and has caught up, `b` one that is behind, `w` a learner that will
+/// become a voter, `s` one that stays a learner, `p` a member that was never started. Suffixes: `!`
+/// silent for the whole of `--reap-after`, `?` silent for a few seconds, `#` and `~` stalled for as
+/// long, `=N` has the address of member N.
 fn roster(words: &str) -> Roster {
     let peer = |(id, word): (usize, &str)| {
         let kind = word.chars().next().unwrap();
@@ -98,7 +99,8 @@ fn decisions() {
         ("v v v v! v?", None),
         ("v v? v! l", None),
         ("v v v! v! v! l", None),
-        // A stalled voter is replaced like a dead one, but never just removed, and puts the quorum in doubt as well.
+        // A stalled voter is replaced like a dead one, but never just removed, and puts the quorum
+        // in doubt as well.
         ("v v v~ l", None),
         ("v v v# l", replace(2, 3)),
         ("v v v v#", None),
@@ -164,7 +166,11 @@ fn why_a_member_stays() {
         ("v v v p", 3, Kept::AddedByClient),
         ("v v v s!", 3, Kept::AddedByClient),
     ] {
-        assert_eq!(roster(members).action_for_failed(id), Err(expected), "{members}");
+        assert_eq!(
+            roster(members).action_for_failed(id),
+            Err(expected),
+            "{members}"
+        );
     }
     let mut off = roster("v v v! l");
     off.policy.reap_after = None;
@@ -207,7 +213,12 @@ fn a_voter_removed_by_a_client_is_replaced_if_possible() {
 
 #[test]
 fn a_stalled_voter_does_not_count() {
-    for (members, tolerance) in [("v v v", 1), ("v v v~", 0), ("v v~ v?", -1), ("v v v l~", 1)] {
+    for (members, tolerance) in [
+        ("v v v", 1),
+        ("v v v~", 0),
+        ("v v~ v?", -1),
+        ("v v v l~", 1),
+    ] {
         assert_eq!(roster(members).failure_tolerance(), tolerance, "{members}");
     }
     let remove = |id| roster("v v v~").check(&Change::Remove { id }, 9);
@@ -276,7 +287,8 @@ proptest! {
                 prop_assert!(!unasked || new.len() % 2 == 1 && new.len() <= before.policy.max_voters);
                 continue;
             }
-            // The number of voters never falls below the minimum, and the number that may fail never decreases.
+            // The number of voters never falls below the minimum, and the number that may fail
+            // never decreases.
             prop_assert!(new.len() >= old.len() || new.len() >= before.policy.min_voters, "{action:?}");
             prop_assert!(roster.failure_tolerance() >= before.failure_tolerance(), "{action:?}");
             let is_in_doubt = before.failure_tolerance() < 0

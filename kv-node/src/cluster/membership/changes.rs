@@ -1,4 +1,5 @@
-//! Membership changes requested by clients. Any node accepts them; the leader checks them and carries them out.
+//! Membership changes requested by clients. Any node accepts them; the leader checks them and
+//! carries them out.
 
 use std::time::Duration;
 
@@ -24,7 +25,8 @@ pub(super) const REROUTE_PAUSE: Duration = Duration::from_millis(50);
 
 /// The shortest time that a promotion waits for entries that are on their way to the learner.
 const IN_FLIGHT_MIN: Duration = Duration::from_millis(200);
-/// How long a promotion waits for the response of a learner that has all entries, which may have started since the last heartbeat.
+/// How long a promotion waits for the response of a learner that has all entries, which may have
+/// started since the last heartbeat.
 const LEARNER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a promotion checks the learner.
 const LEARNER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -77,7 +79,12 @@ impl Membership {
         result.unwrap_or(Err(ChangeError::NoLeader))
     }
 
-    async fn ask_leader(&self, leader: &Member, request: &ChangeRequest, deadline: Instant) -> ChangeAnswer {
+    async fn ask_leader(
+        &self,
+        leader: &Member,
+        request: &ChangeRequest,
+        deadline: Instant,
+    ) -> ChangeAnswer {
         let Some(at) = leader.address() else {
             return ChangeAnswer::NotLeader;
         };
@@ -166,8 +173,9 @@ impl Membership {
         }
     }
 
-    /// The members, among which a learner is only in sync if it has the entry at `read_index`. A few
-    /// entries can take a slow learner long, and the promotion would wait for them, as would all writes behind it.
+    /// The members, among which a learner is only in sync if it has the entry at `read_index`. A
+    /// few entries can take a slow learner long, and the promotion would wait for them, as would
+    /// all writes behind it.
     async fn roster_to_promote(&self, id: u64, read_index: u64) -> Roster {
         let metrics = self.raft.metrics();
         let asked = Instant::now();
@@ -175,7 +183,9 @@ impl Membership {
         loop {
             let mut roster = self.roster();
             let learner = roster.peers.get_mut(&id);
-            let Some(learner) = learner.filter(|peer| !peer.is_voting() && peer.member.is_started()) else {
+            let Some(learner) =
+                learner.filter(|peer| !peer.is_voting() && peer.member.is_started())
+            else {
                 return roster;
             };
             learner.is_in_sync = super::matched(&metrics.borrow_watched(), id) >= Some(read_index);
@@ -191,8 +201,8 @@ impl Membership {
         }
     }
 
-    /// Notifies a member that was removed. Otherwise it would only notice after some silence, while its clients
-    /// wait.
+    /// Notifies a member that was removed. Otherwise it would only notice after some silence, while
+    /// its clients wait.
     fn notify_removed(&self, member: Member) {
         let client = self.client.clone();
         kv_process::spawn(async move {
@@ -205,7 +215,12 @@ impl Membership {
     }
 
     /// Converts a change that was checked to openraft's type. Also returns the ID of the member.
-    fn steps(&self, change: Change, new_id: u64, roster: &Roster) -> (u64, ChangeMembers<u64, Member>) {
+    fn steps(
+        &self,
+        change: Change,
+        new_id: u64,
+        roster: &Roster,
+    ) -> (u64, ChangeMembers<u64, Member>) {
         match change {
             Change::Add {
                 mut peer_urls,
@@ -224,7 +239,9 @@ impl Membership {
                 };
                 (new_id, ChangeMembers::AddNodes([(new_id, member)].into()))
             }
-            Change::Remove { id } | Change::Leave { id } => (id, roster.removal(id).steps(&self.raft)),
+            Change::Remove { id } | Change::Leave { id } => {
+                (id, roster.removal(id).steps(&self.raft))
+            }
             Change::Update { id, peer_urls } => {
                 let member = self.member(id).unwrap_or_default().updated(peer_urls);
                 (id, ChangeMembers::SetNodes([(id, member)].into()))

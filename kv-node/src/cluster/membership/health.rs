@@ -1,7 +1,9 @@
-//! How long each member has been responding, or silent, and whether it makes progress, as the leader sees it.
+//! How long each member has been responding, or silent, and whether it makes progress, as the
+//! leader sees it.
 //!
-//! Time only counts while this node leads, within one term, and a quorum responds. So stopping the whole cluster makes
-//! no member look dead, and a new leader, or one that was paused, starts from zero.
+//! Time only counts while this node leads, within one term, and a quorum responds. So stopping the
+//! whole cluster makes no member look dead, and a new leader, or one that was paused, starts from
+//! zero.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -37,8 +39,9 @@ impl Health {
         }
     }
 
-    /// Records which members respond, and what they have, at `now`, the time of a monotonic clock. `term` is the term in which this
-    /// node leads, or `None` if it does not lead or no quorum responds.
+    /// Records which members respond, and what they have, at `now`, the time of a monotonic clock.
+    /// `term` is the term in which this node leads, or `None` if it does not lead or no quorum
+    /// responds.
     pub(super) fn record(
         &mut self,
         now: Duration,
@@ -80,8 +83,8 @@ impl Health {
         self.members.get(&id).map(|seen| &seen.progress)
     }
 
-    /// Whether a member responded at the last check, and for how long this has been so at `now`. `None` if this
-    /// node does not lead, or does not know the member.
+    /// Whether a member responded at the last check, and for how long this has been so at `now`.
+    /// `None` if this node does not lead, or does not know the member.
     pub(super) fn of(&self, id: u64, now: Duration) -> Option<(bool, Duration)> {
         let seen = self.members.get(&id)?;
         Some((seen.answers, now.saturating_sub(seen.since)))
@@ -102,7 +105,11 @@ mod tests {
     fn counts_while_one_leader_leads() {
         let mut health = Health::new(SECOND / 10);
         for second in 1..=10 {
-            health.record(SECOND * second, Some(7), [member(1, true), member(2, second < 4)]);
+            health.record(
+                SECOND * second,
+                Some(7),
+                [member(1, true), member(2, second < 4)],
+            );
         }
         assert_eq!(health.of(1, SECOND * 10), Some((true, SECOND * 9)));
         assert_eq!(health.of(2, SECOND * 10), Some((false, SECOND * 6)));

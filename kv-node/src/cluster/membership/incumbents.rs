@@ -1,4 +1,5 @@
-//! Keeps a node from taking the ID or the name of a member that still responds. See [`crate::cluster::duplicates`].
+//! Keeps a node from taking the ID or the name of a member that still responds. See
+//! [`crate::cluster::duplicates`].
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,8 @@ use crate::{
 };
 
 impl Membership {
-    /// The answer to an announcement that would change a member, unless it comes from that member or the member is gone.
+    /// The answer to an announcement that would change a member, unless it comes from that member
+    /// or the member is gone.
     pub(super) async fn objection_to(&self, request: &MemberRequest) -> Option<MemberAnswer> {
         planted!("copy-displaces-member" => return None);
         let id = request.node_id;
@@ -31,13 +33,15 @@ impl Membership {
                 hello: self.duplicates.own_hello(),
             }
         } else if peer.answers && !request.receives_heartbeats {
-            // Some process has just answered a heartbeat, so one lost call does not show that it is gone. The node asks again.
+            // Some process has just answered a heartbeat, so one lost call does not show that it is
+            // gone. The node asks again.
             let Ok(hello) = self.client.hello(&url).await else {
                 return Some(MemberAnswer::Leader(None));
             };
             self.duplicates.as_member(&url, hello, id)?
         } else {
-            // Heartbeats use an open connection, which can lead to the sender even though the listed host name no longer does.
+            // Heartbeats use an open connection, which can lead to the sender even though the
+            // listed host name no longer does.
             self.duplicates.listed_process(id, listed).await?
         };
 
@@ -45,7 +49,8 @@ impl Membership {
         (!is_sender).then(|| MemberAnswer::Refused(incumbent.into_refusal().to_string()))
     }
 
-    /// A running member with the name of a joining node. It need not answer heartbeats: it may be starting, or its history may have forked.
+    /// A running member with the name of a joining node. It need not answer heartbeats: it may be
+    /// starting, or its history may have forked.
     pub(super) async fn running_namesake(&self, request: &MemberRequest) -> Option<(u64, Member)> {
         let name = &request.member.name;
         for (id, peer) in self.roster().peers {
@@ -66,7 +71,8 @@ impl Membership {
     }
 }
 
-/// Whether both descriptions have the same name and URLs. A member has no client URLs until it has announced itself.
+/// Whether both descriptions have the same name and URLs. A member has no client URLs until it has
+/// announced itself.
 fn is_same_node(known: &Member, announced: &Member) -> bool {
     known.name == announced.name
         && BTreeSet::from_iter(known.advertised()) == BTreeSet::from_iter(announced.advertised())

@@ -13,8 +13,8 @@ use crate::{
     runtime::blocking::spawn_blocking,
 };
 
-/// Passes the members' addresses and the set of voters to the network layer, and saves the members on disk, so
-/// that this node knows whom to ask if its store must be rebuilt.
+/// Passes the members' addresses and the set of voters to the network layer, and saves the members
+/// on disk, so that this node knows whom to ask if its store must be rebuilt.
 pub(crate) async fn remember_members(raft: Raft, network: Network, local: Arc<Mutex<Local>>) {
     let mut metrics = Roles::of(&raft);
     loop {
@@ -30,7 +30,11 @@ pub(crate) async fn remember_members(raft: Raft, network: Network, local: Arc<Mu
         if !members.is_empty() {
             network.know(members.clone(), voters);
             let local = local.clone();
-            let saved = spawn_blocking(move || local.lock().update(|identity| identity.set_members(members)));
+            let saved = spawn_blocking(move || {
+                local
+                    .lock()
+                    .update(|identity| identity.set_members(members))
+            });
             if let Ok(Err(error)) = saved.await {
                 tracing::warn!(error = with_causes(&error), "cannot save the member list");
             }

@@ -1,8 +1,10 @@
-//! The members of the cluster: joining, leaving, changing addresses, and changes requested by clients.
+//! The members of the cluster: joining, leaving, changing addresses, and changes requested by
+//! clients.
 //!
-//! Only the leader changes the membership, one change at a time, because parallel changes could leave a joint
-//! configuration behind. It first completes any change that a previous leader left unfinished. Changes of voters
-//! are made with `retain` off, so that removed voters do not remain as learners.
+//! Only the leader changes the membership, one change at a time, because parallel changes could
+//! leave a joint configuration behind. It first completes any change that a previous leader left
+//! unfinished. Changes of voters are made with `retain` off, so that removed voters do not remain
+//! as learners.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -74,8 +76,8 @@ use rules::{Change, Peer, Roster};
 
 pub(crate) use announce::{Announced, Refused};
 
-/// How long a joining node waits for a live member with its name or address to stop responding. After a node has
-/// lost its data, that member is its former self.
+/// How long a joining node waits for a live member with its name or address to stop responding.
+/// After a node has lost its data, that member is its former self.
 const NAME_CONFLICT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a change waits for the previous one to be committed.
@@ -125,8 +127,8 @@ enum ChangeFailure {
 /// The right to change the membership. While it is held, there are no other changes.
 struct ChangePermit {
     _turn: OwnedMutexGuard<()>,
-    /// Covers every write that was acknowledged before the permit was requested. openraft's metrics do not: they can report
-    /// an entry as applied only after its client has the response.
+    /// Covers every write that was acknowledged before the permit was requested. openraft's metrics
+    /// do not: they can report an entry as applied only after its client has the response.
     read_index: u64,
 }
 
@@ -163,8 +165,8 @@ impl Membership {
         }
     }
 
-    /// Returns the right to change the membership, after earlier changes have been committed and completed.
-    /// Returns `None` if this node does not lead with a quorum, or if it takes too long.
+    /// Returns the right to change the membership, after earlier changes have been committed and
+    /// completed. Returns `None` if this node does not lead with a quorum, or if it takes too long.
     async fn begin(&self) -> Option<ChangePermit> {
         let turn = self.one_at_a_time.clone().lock_owned().await;
         // A leader that does not know that it was replaced may have an old membership.
@@ -244,15 +246,17 @@ impl Membership {
         }
     }
 
-    /// Why a node must not join: a member with its address or name is alive. A machine that lost its data also
-    /// returns with the same name and address, but its former self has stopped responding by then, or will soon.
+    /// Why a node must not join: a member with its address or name is alive. A machine that lost
+    /// its data also returns with the same name and address, but its former self has stopped
+    /// responding by then, or will soon.
     async fn name_conflict(&self, request: &MemberRequest) -> Option<String> {
         let taken = || {
             let peers = self.roster().peers;
             peers.into_iter().find_map(|(id, peer)| {
                 let shares = peer.member.shares_url(&request.member.peer_urls);
                 let is_other = id != request.node_id && peer.member.is_started() && peer.answers;
-                (is_other && (shares || peer.member.name == request.member.name)).then_some((id, peer.member))
+                (is_other && (shares || peer.member.name == request.member.name))
+                    .then_some((id, peer.member))
             })
         };
         let deadline = Instant::now() + NAME_CONFLICT_TIMEOUT.max(2 * self.answered_within());
@@ -273,8 +277,8 @@ impl Membership {
         }
     }
 
-    /// Adds a node that joins through `--join`. If a client has added a member with its address, the node replaces
-    /// that member and keeps its role.
+    /// Adds a node that joins through `--join`. If a client has added a member with its address,
+    /// the node replaces that member and keeps its role.
     fn newcomer(&self, node_id: u64, mut member: Member) -> ChangeMembers<u64, Member> {
         tracing::info!(
             node_id = format!("{node_id:x}"),
@@ -326,8 +330,8 @@ impl Membership {
         }
     }
 
-    /// Waits until openraft's metrics include a change. openraft completes the call first, and callers that are
-    /// notified must see the change.
+    /// Waits until openraft's metrics include a change. openraft completes the call first, and
+    /// callers that are notified must see the change.
     async fn until_reported(&self, change: &LogId) {
         let mut metrics = Roles::of(&self.raft);
         let is_behind = |metrics: &RaftServerMetrics<TypeConfig>| {
@@ -341,9 +345,9 @@ impl Membership {
         }
     }
 
-    /// Waits until the membership that this leader uses is committed. openraft uses a new membership immediately,
-    /// although it may still be lost, and nodes must not learn that they joined or left before that. Returns
-    /// `None` if it takes too long.
+    /// Waits until the membership that this leader uses is committed. openraft uses a new
+    /// membership immediately, although it may still be lost, and nodes must not learn that they
+    /// joined or left before that. Returns `None` if it takes too long.
     async fn committed(&self) -> Option<()> {
         let mut metrics = Roles::of(&self.raft);
         let is_committed = |metrics: &RaftServerMetrics<TypeConfig>| {
@@ -355,17 +359,25 @@ impl Membership {
             }
             Some(())
         };
-        tokio::time::timeout(COMMITTED_WITHIN, committed).await.ok()?
+        tokio::time::timeout(COMMITTED_WITHIN, committed)
+            .await
+            .ok()?
     }
 
     fn is_joint(&self) -> bool {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        metrics.membership_config.membership().get_joint_config().len() > 1
+        metrics
+            .membership_config
+            .membership()
+            .get_joint_config()
+            .len()
+            > 1
     }
 
-    /// Whether each started member responds, by ID. Leaves out those that have not been silent for long. Without a quorum, it
-    /// is unknown which members are silent: this node may be the one that is cut off. This node must be the leader.
+    /// Whether each started member responds, by ID. Leaves out those that have not been silent for
+    /// long. Without a quorum, it is unknown which members are silent: this node may be the one
+    /// that is cut off. This node must be the leader.
     pub(crate) fn responds(&self) -> BTreeMap<u64, bool> {
         let roster = self.roster();
         let has_quorum = roster.quorum_responds();
@@ -375,12 +387,14 @@ impl Membership {
             .filter(|(_, peer)| peer.member.is_started());
         // A new leader has not heard from the others yet.
         let silent_after = self.answered_within();
-        let known = started.filter(|(_, peer)| peer.answers || (has_quorum && peer.same_for >= silent_after));
+        let known = started
+            .filter(|(_, peer)| peer.answers || (has_quorum && peer.same_for >= silent_after));
         known.map(|(id, peer)| (id, peer.answers)).collect()
     }
 
-    /// A member that has not responded for longer may be dead. The last response of a live one is up to a heartbeat
-    /// interval and a round trip old, and both may be as long as the election timeout allows.
+    /// A member that has not responded for longer may be dead. The last response of a live one is
+    /// up to a heartbeat interval and a round trip old, and both may be as long as the election
+    /// timeout allows.
     fn answered_within(&self) -> Duration {
         self.leadership.tick() * limits::FOLLOWER_SILENCE
     }
@@ -388,7 +402,9 @@ impl Membership {
     /// The members as this leader sees them.
     fn roster(&self) -> Roster {
         let differing: BTreeSet<u64> = self.store.with_state(|state| {
-            let corrupt = state.alarms().filter(|alarm| alarm.kind == AlarmKind::Corrupt);
+            let corrupt = state
+                .alarms()
+                .filter(|alarm| alarm.kind == AlarmKind::Corrupt);
             corrupt.map(|alarm| alarm.member_id).collect()
         });
         let metrics = self.raft.metrics();
@@ -445,7 +461,9 @@ impl Members for Membership {
         Box::pin(async move {
             match self.leadership.current() {
                 Leader::Here => Membership::admit(self, request).await,
-                Leader::There(_, member) => MemberAnswer::Leader(Some(Arc::unwrap_or_clone(member))),
+                Leader::There(_, member) => {
+                    MemberAnswer::Leader(Some(Arc::unwrap_or_clone(member)))
+                }
                 Leader::Unknown => MemberAnswer::Leader(None),
             }
         })

@@ -1,8 +1,9 @@
 //! Follows members to the peer URLs that clients have given them (`member update`).
 //!
-//! An update comes before the move: the node still runs at its former address, perhaps for days. The membership keeps
-//! that address ([`Member::former_peer_urls`]) until the leader has found the node at the new one. Every node looks for
-//! it, because there may be no leader until they have found each other.
+//! An update comes before the move: the node still runs at its former address, perhaps for days.
+//! The membership keeps that address ([`Member::former_peer_urls`]) until the leader has found the
+//! node at the new one. Every node looks for it, because there may be no leader until they have
+//! found each other.
 
 use std::time::Duration;
 
@@ -20,7 +21,8 @@ use crate::{
 const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Membership {
-    /// Tells `network` where the members that are moving respond. The leader also completes their moves.
+    /// Tells `network` where the members that are moving respond. The leader also completes their
+    /// moves.
     pub(super) async fn follow_moves(self, network: Network) {
         let mut metrics = Roles::of(&self.raft);
         loop {
@@ -52,12 +54,14 @@ impl Membership {
     async fn follow(&self, id: u64, member: &Member, network: &Network) {
         for url in member.peer_urls.iter().chain(&member.former_peer_urls) {
             let hello = self.client.hello(url).await;
-            if hello
-                .is_ok_and(|hello| (hello.seen.cluster_id, hello.seen.node_id) == (Some(self.cluster_id), id))
-            {
+            if hello.is_ok_and(|hello| {
+                (hello.seen.cluster_id, hello.seen.node_id) == (Some(self.cluster_id), id)
+            }) {
                 network.found(id, vec![url.clone()]);
                 // Once the move is complete, only the first URL is used.
-                if member.peer_urls.first() == Some(url) && self.leadership.current() == Leader::Here {
+                if member.peer_urls.first() == Some(url)
+                    && self.leadership.current() == Leader::Here
+                {
                     self.complete_move(id, member).await;
                 }
                 return;
@@ -65,9 +69,12 @@ impl Membership {
         }
     }
 
-    /// Drops the former addresses of a member. If that fails, it is still moving, and is found again.
+    /// Drops the former addresses of a member. If that fails, it is still moving, and is found
+    /// again.
     async fn complete_move(&self, id: u64, member: &Member) {
-        let Some(_permit) = self.begin().await else { return };
+        let Some(_permit) = self.begin().await else {
+            return;
+        };
         if self.member(id).as_ref() != Some(member) {
             return;
         }
@@ -78,7 +85,11 @@ impl Membership {
         let change = ChangeMembers::SetNodes([(id, arrived)].into());
         if self.change(change).await.is_ok() {
             let at = member.peer_urls.join(",");
-            tracing::info!(name = member.name, at, "a member responds at its new address");
+            tracing::info!(
+                name = member.name,
+                at,
+                "a member responds at its new address"
+            );
         }
     }
 }

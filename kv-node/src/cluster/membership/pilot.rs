@@ -1,4 +1,5 @@
-//! Carries out the decisions of [`super::autopilot`] on the leader, and keeps the latest ones for the report.
+//! Carries out the decisions of [`super::autopilot`] on the leader, and keeps the latest ones for
+//! the report.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -50,7 +51,8 @@ impl Action {
         }
     }
 
-    /// Converts the action to a single openraft change, which uses a joint configuration if several voters change.
+    /// Converts the action to a single openraft change, which uses a joint configuration if several
+    /// voters change.
     pub(super) fn steps(&self, raft: &Raft) -> ChangeMembers<u64, Member> {
         match self {
             Action::Promote { ids } => ChangeMembers::AddVoterIds(ids.clone()),
@@ -78,7 +80,8 @@ impl Membership {
         }
     }
 
-    /// Must be called at each tick. `sends_snapshot` is whether a transfer has made progress since the last one.
+    /// Must be called at each tick. `sends_snapshot` is whether a transfer has made progress since
+    /// the last one.
     pub(crate) fn tick(&self, sends_snapshot: bool) {
         self.record_progress(sends_snapshot);
         if self.leadership.current() != Leader::Here {
@@ -103,11 +106,14 @@ impl Membership {
             let replication = Replication {
                 matched,
                 last: metrics.last_log_index,
-                receives_snapshot: sends_snapshot && matched < metrics.purged.map(|purged| purged.index),
+                receives_snapshot: sends_snapshot
+                    && matched < metrics.purged.map(|purged| purged.index),
             };
             (*id, super::answers(&metrics, *id, within), replication)
         });
-        self.health.lock().record(self.started.elapsed(), term, answers);
+        self.health
+            .lock()
+            .record(self.started.elapsed(), term, answers);
     }
 
     async fn act(&self) -> Result<(), ChangeFailure> {
@@ -125,8 +131,8 @@ impl Membership {
         }
     }
 
-    /// Executes a planned change, and records it in the log and the report. The caller must have permission to
-    /// change the membership.
+    /// Executes a planned change, and records it in the log and the report. The caller must have
+    /// permission to change the membership.
     pub(super) async fn carry_out(&self, action: Action) -> Result<(), ChangeFailure> {
         let name_of = |id: u64| {
             self.member(id)
@@ -147,7 +153,8 @@ impl Membership {
         let error = match &done {
             Ok(()) => None,
             Err(ChangeFailure::NotMade) => Some(
-                "skipped: this node is no longer the leader, or another change is in progress".to_owned(),
+                "skipped: this node is no longer the leader, or another change is in progress"
+                    .to_owned(),
             ),
             Err(ChangeFailure::Unknown(error)) => Some(error.clone()),
         };

@@ -1,7 +1,8 @@
-//! The state of the membership as `GET /v1/cluster/autopilot` returns it. The leader makes the report
-//! (`super::reporting`); any node can be asked for it.
+//! The state of the membership as `GET /v1/cluster/autopilot` returns it. The leader makes the
+//! report (`super::reporting`); any node can be asked for it.
 //!
-//! `kv_client::Autopilot` reads this JSON. That type is released and cannot gain fields, so the node has its own.
+//! `kv_client::Autopilot` reads this JSON. That type is released and cannot gain fields, so the
+//! node has its own.
 
 use kv_proto::cluster::Next;
 use serde::{Deserialize, Serialize};
@@ -56,14 +57,15 @@ pub struct MemberReport {
     pub role: Role,
     /// The member's health.
     pub health: MemberHealth,
-    /// Whether the member is stalled. Releases without [`MemberHealth::Stalled`] could not read that variant, so between nodes its health
-    /// is `catching_up`: see [`Report::with_stalls`].
+    /// Whether the member is stalled. Releases without [`MemberHealth::Stalled`] could not read
+    /// that variant, so between nodes its health is `catching_up`: see [`Report::with_stalls`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stalled: bool,
     /// Whether the member's history was found to have forked.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_forked: bool,
-    /// For how many milliseconds the member has been responding, silent or stalled, as seen by this leader.
+    /// For how many milliseconds the member has been responding, silent or stalled, as seen by this
+    /// leader.
     pub for_ms: u64,
     /// What autopilot will do with the member if nothing changes.
     pub next: Option<Next>,

@@ -15,7 +15,9 @@ use super::{
     report::{DecisionReport, MemberHealth, MemberReport, NoReport, Report, Role},
     rules::{Peer, Roster},
 };
-use crate::{cluster::control::ControlError, consensus::raft::leader::Leader, format::types::MemberRole};
+use crate::{
+    cluster::control::ControlError, consensus::raft::leader::Leader, format::types::MemberRole,
+};
 
 impl Roster {
     /// Whether all members respond and have caught up.
@@ -53,14 +55,17 @@ impl Roster {
                     by: None,
                     why: None,
                 }),
-                None if !peer.votes && peer.member.role == MemberRole::Joined => self.next_of_spare_learner(),
+                None if !peer.votes && peer.member.role == MemberRole::Joined => {
+                    self.next_of_spare_learner()
+                }
                 _ => None,
             },
             _ => None,
         }
     }
 
-    /// What a learner that has caught up waits for, if it only lacks a second one to keep the number of voters odd.
+    /// What a learner that has caught up waits for, if it only lacks a second one to keep the
+    /// number of voters odd.
     fn next_of_spare_learner(&self) -> Option<Next> {
         let voters = self.peers.values().filter(|peer| peer.votes).count();
         let has_room_for_two = voters % 2 == 1 && voters + 2 <= self.policy.max_voters;
@@ -135,7 +140,10 @@ impl Membership {
         result.unwrap_or_else(|| Err(failure.lock().clone()))
     }
 
-    async fn ask_leader_for_report(&self, url: Option<&String>) -> Result<Option<Report>, ControlError> {
+    async fn ask_leader_for_report(
+        &self,
+        url: Option<&String>,
+    ) -> Result<Option<Report>, ControlError> {
         let Some(url) = url else { return Ok(None) };
         let report = self.client.autopilot(url).await?;
         // Another cluster may have reused the leader's old address.
@@ -143,7 +151,8 @@ impl Membership {
         Ok(report.filter(is_ours))
     }
 
-    /// Whether the cluster is healthy, and how many more voters may fail. `None` if this node does not lead.
+    /// Whether the cluster is healthy, and how many more voters may fail. `None` if this node does
+    /// not lead.
     pub(crate) fn health_here(&self) -> Option<(bool, i64)> {
         (self.leadership.current() == Leader::Here).then(|| {
             let roster = self.roster();
@@ -178,14 +187,25 @@ impl Membership {
         Report {
             cluster_id: format!("{:x}", self.cluster_id),
             leader: format!("{own:x}"),
-            term: self.raft.server_metrics().borrow_watched().vote.leader_id.term,
+            term: self
+                .raft
+                .server_metrics()
+                .borrow_watched()
+                .vote
+                .leader_id
+                .term,
             healthy: roster.is_healthy(),
             failure_tolerance: roster.failure_tolerance(),
             min_voters: policy.min_voters,
             max_voters: policy.max_voters,
             reap_after_ms: policy.reap_after.map_or(0, millis),
             members: roster.peers.iter().map(member).collect(),
-            decisions: self.decisions.lock().iter().map(DecisionReport::of).collect(),
+            decisions: self
+                .decisions
+                .lock()
+                .iter()
+                .map(DecisionReport::of)
+                .collect(),
         }
     }
 }
@@ -196,7 +216,12 @@ impl DecisionReport {
             at_unix_ms: millis(decision.at),
             action: decision.action.name().to_owned(),
             members: decision.names.clone(),
-            ids: decision.action.ids().iter().map(|id| format!("{id:x}")).collect(),
+            ids: decision
+                .action
+                .ids()
+                .iter()
+                .map(|id| format!("{id:x}"))
+                .collect(),
             error: decision.error.clone(),
         }
     }

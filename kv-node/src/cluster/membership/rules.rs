@@ -1,8 +1,9 @@
 //! Decides which membership changes are allowed, based on the leader's view of the members. No I/O.
 //!
-//! The checks and error texts are those of etcd with `--strict-reconfig-check`, its default. There is one
-//! difference: a member that was added as a voter remains a learner until it has caught up, so that adding one
-//! never costs the cluster its quorum. The checks count it as a voter from the start.
+//! The checks and error texts are those of etcd with `--strict-reconfig-check`, its default. There
+//! is one difference: a member that was added as a voter remains a learner until it has caught up,
+//! so that adding one never costs the cluster its quorum. The checks count it as a voter from the
+//! start.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -89,7 +90,9 @@ pub enum Refusal {
     #[error("etcdserver: unhealthy cluster")]
     Unhealthy,
     /// The member that wants to leave is still needed.
-    #[error("fewer voters than --min-voters would be left, and no learner can take this one's place")]
+    #[error(
+        "fewer voters than --min-voters would be left, and no learner can take this one's place"
+    )]
     TooFewVoters,
 }
 
@@ -100,13 +103,16 @@ pub(crate) struct Peer {
     pub member: Member,
     /// Whether the member has a vote in Raft.
     pub votes: bool,
-    /// Whether the member has responded to the leader recently. Always `true` for the leader itself.
+    /// Whether the member has responded to the leader recently. Always `true` for the leader
+    /// itself.
     pub answers: bool,
-    /// Whether the member's data is known to differ from the leader's: its history has forked, or it has the alarm CORRUPT.
+    /// Whether the member's data is known to differ from the leader's: its history has forked, or
+    /// it has the alarm CORRUPT.
     pub may_be_last_copy: bool,
     /// Whether the member's log has (nearly) caught up with the leader's.
     pub is_in_sync: bool,
-    /// For how long the member has stored nothing, if it responds, lacks entries, and that has lasted too long.
+    /// For how long the member has stored nothing, if it responds, lacks entries, and that has
+    /// lasted too long.
     pub stalled_for: Option<Duration>,
     /// For how long the member has been responding or silent, as seen by this leader.
     pub same_for: Duration,
@@ -176,7 +182,12 @@ impl Roster {
         }
     }
 
-    fn check_add(&self, peer_urls: &[String], is_learner: bool, new_id: u64) -> Result<(), Refusal> {
+    fn check_add(
+        &self,
+        peer_urls: &[String],
+        is_learner: bool,
+        new_id: u64,
+    ) -> Result<(), Refusal> {
         check_urls(peer_urls)?;
         if !is_learner {
             let (voting, started) = self.voting(None);
@@ -218,7 +229,10 @@ impl Roster {
             return Ok(());
         }
         let others = self.peers.iter().filter(|(other, _)| **other != id);
-        let voters: Vec<&Peer> = others.map(|(_, peer)| peer).filter(|peer| peer.votes).collect();
+        let voters: Vec<&Peer> = others
+            .map(|(_, peer)| peer)
+            .filter(|peer| peer.votes)
+            .collect();
         let working = voters.iter().filter(|peer| peer.works()).count();
         if working < quorum(voters.len()) {
             return Err(Refusal::Unhealthy);
@@ -250,15 +264,18 @@ impl Roster {
         Ok(())
     }
 
-    /// The number of voters as seen by clients, and how many of them have been started. The member `without` is
-    /// not counted.
+    /// The number of voters as seen by clients, and how many of them have been started. The member
+    /// `without` is not counted.
     fn voting(&self, without: Option<u64>) -> (usize, usize) {
         let others = self.peers.iter().filter(|(id, _)| Some(**id) != without);
         let voting: Vec<&Peer> = others
             .map(|(_, peer)| peer)
             .filter(|peer| peer.is_voting())
             .collect();
-        let started = voting.iter().filter(|peer| peer.member.is_started()).count();
+        let started = voting
+            .iter()
+            .filter(|peer| peer.member.is_started())
+            .count();
         (voting.len(), started)
     }
 }
@@ -283,8 +300,9 @@ mod tests {
         vec![format!("http://n{id}:2380")]
     }
 
-    /// `v`: voter, `d`: dead voter, `p`: member added as a voter but not started, `w`: member added as a voter
-    /// that has no vote yet, `l`: learner, `b`: learner that is behind, `j`: learner that joined through `--join`.
+    /// `v`: voter, `d`: dead voter, `p`: member added as a voter but not started, `w`: member added
+    /// as a voter that has no vote yet, `l`: learner, `b`: learner that is behind, `j`: learner
+    /// that joined through `--join`.
     fn roster(kinds: &str) -> Roster {
         let peer = |(id, kind): (usize, char)| {
             let role = match kind {
@@ -370,7 +388,11 @@ mod tests {
             ("v", promote(1), Err(NotFound)),
             ("vppl", promote(3), Err(NotEnoughStarted)),
         ] {
-            assert_eq!(roster(kinds).check(&change, 98), expected, "{kinds}: {change:?}");
+            assert_eq!(
+                roster(kinds).check(&change, 98),
+                expected,
+                "{kinds}: {change:?}"
+            );
         }
         assert_eq!(roster("v").check(&voter, 0), Err(IdExists));
         let taken = Change::Add {
@@ -394,7 +416,11 @@ mod tests {
             "ftp://n1:1",
             "http://n1:99999",
         ] {
-            assert_eq!(check_urls(&[bad.to_owned()]), Err(Refusal::BadUrls), "{bad}");
+            assert_eq!(
+                check_urls(&[bad.to_owned()]),
+                Err(Refusal::BadUrls),
+                "{bad}"
+            );
         }
         assert_eq!(check_urls(&[]), Err(Refusal::BadUrls));
         for good in ["http://n1:2380", "https://[::1]:2380"] {

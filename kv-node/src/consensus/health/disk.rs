@@ -86,7 +86,8 @@ impl DiskProgress {
     }
 
     pub(super) fn waits(&self) -> Waits {
-        let is_slow = self.long_waits >= limits::DISK_SLOW_WAITS && self.excess >= limits::DISK_SLOW_EXCESS;
+        let is_slow =
+            self.long_waits >= limits::DISK_SLOW_WAITS && self.excess >= limits::DISK_SLOW_EXCESS;
         let usual = is_slow.then_some(self.last_long_wait);
         let waiting = self.tick * self.stalled_ticks;
         let is_stalled = waiting >= self.stalled.max(2 * usual.unwrap_or_default());
@@ -101,7 +102,8 @@ impl DiskProgress {
 mod tests {
     use super::*;
 
-    /// The state of a log after these ticks: `w` is a write that ended, `-` one that waits, and `.` no work.
+    /// The state of a log after these ticks: `w` is a write that ended, `-` one that waits, and `.`
+    /// no work.
     fn after(ticks: &str) -> (Option<u64>, Option<u64>) {
         let mut disk = DiskProgress::new(
             Duration::from_millis(100),
@@ -140,7 +142,13 @@ mod tests {
         assert_eq!(after(&"-".repeat(29)), (None, None));
         assert_eq!(after(&"-".repeat(30)), (None, Some(3000)));
         let very_slow = ("-".repeat(40) + "w").repeat(3);
-        assert_eq!(after(&(very_slow.clone() + &"-".repeat(39))), (Some(4000), None));
-        assert_eq!(after(&(very_slow + &"-".repeat(80))), (Some(4000), Some(8000)));
+        assert_eq!(
+            after(&(very_slow.clone() + &"-".repeat(39))),
+            (Some(4000), None)
+        );
+        assert_eq!(
+            after(&(very_slow + &"-".repeat(80))),
+            (Some(4000), Some(8000))
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! Whether a follower's log keeps up with the leader's. Has no I/O and no clock.
 //!
-//! Heartbeats cannot tell, because they are answered without the disk. Nor can the number of entries that a follower lacks: in
-//! a quiet cluster, one whose disk is full stays a few entries behind for good. So this module measures time.
+//! Heartbeats cannot tell, because they are answered without the disk. Nor can the number of
+//! entries that a follower lacks: in a quiet cluster, one whose disk is full stays a few entries
+//! behind for good. So this module measures time.
 
 use std::time::Duration;
 
@@ -41,7 +42,8 @@ impl FollowerProgress {
         }
     }
 
-    /// Records the state at `now`. `passed` is the part of the time since the previous call that can count as a stall.
+    /// Records the state at `now`. `passed` is the part of the time since the previous call that
+    /// can count as a stall.
     pub(crate) fn record(&mut self, now: Duration, passed: Duration, seen: Replication) {
         let has_moved = seen.matched > self.matched || seen.receives_snapshot;
         self.matched = seen.matched;
@@ -90,8 +92,8 @@ mod tests {
     const TICK: Duration = Duration::from_millis(100);
     const STEP: Duration = Duration::from_millis(250);
 
-    /// Whether a member keeps up, and for how many seconds it has been stalled, after 20 s in which `at` returns the state
-    /// at each step, and whether the member responds.
+    /// Whether a member keeps up, and for how many seconds it has been stalled, after 20 s in which
+    /// `at` returns the state at each step, and whether the member responds.
     fn after(at: impl Fn(u64) -> (Replication, bool)) -> (bool, Option<u64>) {
         let mut progress = FollowerProgress::new(Duration::ZERO, at(0).0);
         for step in 1..=80 {

@@ -1,7 +1,9 @@
-//! The limits that health is compared with. The tables in `docs/operating/timeouts.md` are generated from them.
+//! The limits that health is compared with. The tables in `docs/operating/timeouts.md` are
+//! generated from them.
 //!
-//! The limits that decide who leads and who serves are counted in ticks, and so grow with the election timeout. The others are fixed: a disk is
-//! no slower in a cluster with distant members, and its operator should not wait longer for a finding.
+//! The limits that decide who leads and who serves are counted in ticks, and so grow with the
+//! election timeout. The others are fixed: a disk is no slower in a cluster with distant members,
+//! and its operator should not wait longer for a finding.
 
 use std::time::Duration;
 
@@ -43,10 +45,12 @@ limits! {
     LEADER_FULL_LOG_STALL = ELECTION;
     /// A leader that has applied no committed entry transfers the leadership.
     LEADER_APPLY_STALL = 2 * ELECTION;
-    /// A leader whose disk is nearly full transfers the leadership. Until then, voters whose disks have filled up too can report that.
+    /// A leader whose disk is nearly full transfers the leadership. Until then, voters whose disks
+    /// have filled up too can report that.
     LEADER_LOW_SPACE = ELECTION;
 
-    /// A member that has no leader, or whose calls to the leader get no answer, stops proposing writes.
+    /// A member that has no leader, or whose calls to the leader get no answer, stops proposing
+    /// writes.
     UNANSWERED = 3 * ELECTION;
     /// A member that has stored nothing while the others commit stops serving clients.
     LOG_STALL = ELECTION * 5 / 2;
@@ -54,14 +58,16 @@ limits! {
     LOG_DELAY = 5 * ELECTION;
     /// A member that has fallen behind serves again once it stores entries within this time.
     CAUGHT_UP = ELECTION;
-    /// A member that has applied no committed entry is not ready, and stops serving clients if it is a follower.
+    /// A member that has applied no committed entry is not ready, and stops serving clients if it
+    /// is a follower.
     APPLY_STALL = 10 * ELECTION;
 
     /// For autopilot, a follower that has answered no heartbeat is unreachable.
     FOLLOWER_SILENCE = ELECTION * 3 / 5;
     /// For autopilot, a follower keeps up if it has all that the leader had this long ago.
     FOLLOWER_LAG = 2 * ELECTION;
-    /// For autopilot, a follower that responds, but has stored none of its missing entries, is stalled.
+    /// For autopilot, a follower that responds, but has stored none of its missing entries, is
+    /// stalled.
     FOLLOWER_STALL = 5 * ELECTION;
     /// For autopilot, a leader that was paused for this long knows nothing about its followers.
     LEADER_PAUSE = 5 * ELECTION;
@@ -78,7 +84,8 @@ limits! {
     LARGE_PROBE_INTERVAL = ELECTION;
     /// The longest pause between connectivity checks that find no better leader.
     CHECK_PAUSE_MAX = 4 * ELECTION;
-    /// For this long after overdue work turned out to have no cause in the links, it takes more evidence to replace the leader.
+    /// For this long after overdue work turned out to have no cause in the links, it takes more
+    /// evidence to replace the leader.
     FALSE_ALARM = 20 * ELECTION;
 
     /// Lease expiry is postponed for this long while a new fault may lead to a leader transfer.
@@ -90,7 +97,8 @@ limits! {
     PRIORITY_STABLE = 5 * ELECTION;
     /// The pause after a connectivity check has ruled out a voter with a higher priority.
     PRIORITY_PAUSE = 15 * ELECTION;
-    /// The cooldown of a member that has transferred the leadership because of a fault. It doubles with each further time.
+    /// The cooldown of a member that has transferred the leadership because of a fault. It doubles
+    /// with each further time.
     COOLDOWN = 30 * ELECTION;
     /// The longest cooldown.
     COOLDOWN_MAX = 16 * COOLDOWN;
@@ -101,7 +109,8 @@ fixed_limits! {
     LOG_DISK_SLOW: Duration = Duration::from_millis(200);
     /// The log's disk is reported as stalled.
     LOG_DISK_STALL: Duration = Duration::from_secs(3);
-    /// A write to the store is slow. The store writes larger batches than the log, and no client waits for them.
+    /// A write to the store is slow. The store writes larger batches than the log, and no client
+    /// waits for them.
     STORE_DISK_SLOW: Duration = Duration::from_secs(1);
     /// The store's disk is reported as stalled.
     STORE_DISK_STALL: Duration = Duration::from_secs(6);
@@ -119,7 +128,8 @@ fixed_limits! {
     CAUGHT_UP_ENTRIES: u64 = 1000;
     /// A history of this many revisions is reported if it has more than two for each key.
     REVISIONS_MAX: u64 = 100_000;
-    /// Fewer free inodes are reported. A node has a few dozen files, and a snapshot needs as many again.
+    /// Fewer free inodes are reported. A node has a few dozen files, and a snapshot needs as many
+    /// again.
     FREE_INODES_MIN: u64 = 200;
     /// A store that uses this share of its quota is reported.
     QUOTA_PERCENT_MAX: u64 = 80, "%";
@@ -129,15 +139,18 @@ fixed_limits! {
     THROTTLED_PERCENT_MAX: u64 = 25, "%";
 }
 
-/// A member with more committed entries left to apply is not ready. `docs/reference/limits.md` lists this limit.
+/// A member with more committed entries left to apply is not ready. `docs/reference/limits.md`
+/// lists this limit.
 pub(crate) const UNAPPLIED_ENTRIES_MAX: u64 = 5000;
 
 // The remaining limits filter out noise, and are too detailed for the manual.
 
-/// A disk is slow after this many long waits, if they exceed the time of its quick writes by [`DISK_SLOW_EXCESS`].
+/// A disk is slow after this many long waits, if they exceed the time of its quick writes by
+/// [`DISK_SLOW_EXCESS`].
 pub(crate) const DISK_SLOW_WAITS: u32 = 3;
 pub(crate) const DISK_SLOW_EXCESS: Duration = Duration::from_secs(2);
-/// The cap of a disk's excess, so that a disk that has recovered counts as healthy after a few seconds.
+/// The cap of a disk's excess, so that a disk that has recovered counts as healthy after a few
+/// seconds.
 pub(crate) const DISK_EXCESS_MAX: Duration = Duration::from_secs(5);
 /// A disk's long waits are forgotten at the first quick write after this time.
 pub(crate) const DISK_RESET: Duration = Duration::from_secs(5);
@@ -148,7 +161,8 @@ pub(crate) const IDLE_DISK_RESET: Duration = Duration::from_secs(60);
 pub(crate) const WATCHED_LINK_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval between the probes of a link after a failure.
 pub(crate) const FAILED_LINK_INTERVAL: Duration = Duration::from_secs(1);
-/// After this long, two failed probes of any kind make a link faulty, because each probe of a congested link takes seconds.
+/// After this long, two failed probes of any kind make a link faulty, because each probe of a
+/// congested link takes seconds.
 pub(crate) const LINK_FAILING_MAX: Duration = Duration::from_secs(6);
 /// This many consecutive failed probes of any kind make a link faulty.
 pub(crate) const LINK_FAILURES: u32 = 4;
@@ -165,7 +179,8 @@ pub(crate) const RESENT_PERCENT_MIN: u64 = 3;
 pub(crate) const FINDING_CONFIRMED: Duration = Duration::from_secs(2);
 /// If a member has run for less time, the reports of the others describe its previous process.
 pub(crate) const RESTARTED_MS: u64 = 3_000;
-/// The finding about a link waits this long for the probes of other links, which may show that a member is the cause.
+/// The finding about a link waits this long for the probes of other links, which may show that a
+/// member is the cause.
 pub(crate) const LINK_PENDING_MS: u64 = 9_000;
 /// Within this time after a fault has ended, the probes of all links succeed again.
 pub(crate) const LINK_RECOVERY_MS: u64 = 3_000;
@@ -174,14 +189,18 @@ pub(crate) const PROBE_RECEIVED_MS: u64 = 10_000;
 /// The reports of different members may be this far apart.
 pub(crate) const REPORT_SKEW_MS: u64 = 500;
 
-/// A node that returns with a new ID replaces its former member after this silence. A live member does not pause for so long.
+/// A node that returns with a new ID replaces its former member after this silence. A live member
+/// does not pause for so long.
 pub(crate) const REPLACED_MEMBER_SILENCE: Duration = Duration::from_secs(5);
-/// If silent members are never removed, one that has been silent for this long no longer delays the replacement of others.
+/// If silent members are never removed, one that has been silent for this long no longer delays the
+/// replacement of others.
 pub(crate) const MEMBER_ABSENCE: Duration = Duration::from_secs(600);
-/// How long a node that becomes the leader while it is leaving handles the changes of others first. If it transferred the leadership at once,
-/// two leaving nodes could pass it back and forth, and no node would be removed.
+/// How long a node that becomes the leader while it is leaving handles the changes of others first.
+/// If it transferred the leadership at once, two leaving nodes could pass it back and forth, and no
+/// node would be removed.
 pub(crate) const LEAVING_LEADER_DELAY: Duration = Duration::from_millis(500);
-/// A new leader has not heard from all voters yet. If it calls the cluster unhealthy, a leaving node asks once more after this time.
+/// A new leader has not heard from all voters yet. If it calls the cluster unhealthy, a leaving
+/// node asks once more after this time.
 pub(crate) const NEW_LEADER_DELAY: Duration = Duration::from_millis(300);
 
 const _: () = {
@@ -243,7 +262,10 @@ mod tests {
     #[test]
     fn the_manual_lists_the_limits() {
         let row = |(ticks, meaning): &(u32, &str)| {
-            format!("| {} |{meaning} |\n", f64::from(*ticks) / f64::from(ELECTION))
+            format!(
+                "| {} |{meaning} |\n",
+                f64::from(*ticks) / f64::from(ELECTION)
+            )
         };
         let mut rows: String = ALL.iter().map(row).collect();
         rows += FIXED_HEAD;

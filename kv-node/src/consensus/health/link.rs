@@ -7,7 +7,8 @@ use tokio::time::Instant;
 
 use super::limits;
 
-/// The last four probes in `LinkProgress::losses`. A link has recovered once none of them has waited for a retransmission.
+/// The last four probes in `LinkProgress::losses`. A link has recovered once none of them has
+/// waited for a retransmission.
 const RECENT: u8 = 0b1111;
 
 /// The step at which a probe fails.
@@ -60,13 +61,15 @@ pub(crate) struct ProbeResult {
     pub failure: Option<(Fault, String)>,
     pub round_trip: Option<Duration>,
     pub clock_offset_ms: Option<i64>,
-    /// Whether a ping has passed, but took longer than the election timeout, or the probe after it has failed.
+    /// Whether a ping has passed, but took longer than the election timeout, or the probe after it
+    /// has failed.
     pub is_blocked: bool,
     /// Whether the probe has shown that the link carries large values.
     pub carries_large: bool,
     /// Whether the probe took as long as if a packet was lost. A busy machine has the same effect.
     pub is_delayed: bool,
-    /// The share of TCP segments that the machine has sent again meanwhile, if that explains the delay.
+    /// The share of TCP segments that the machine has sent again meanwhile, if that explains the
+    /// delay.
     pub resent_percent: Option<u64>,
 }
 
@@ -141,8 +144,8 @@ impl LinkProgress {
 
     fn passed(&mut self) {
         self.failures = 0;
-        let is_lossy =
-            self.losses.count_ones() >= limits::LINK_LOSSES || self.state == LinkState::Faulty(Fault::Lossy);
+        let is_lossy = self.losses.count_ones() >= limits::LINK_LOSSES
+            || self.state == LinkState::Faulty(Fault::Lossy);
         self.state = match (self.losses & RECENT, is_lossy) {
             (0, _) => LinkState::Healthy,
             (_, true) => LinkState::Faulty(Fault::Lossy),
@@ -152,7 +155,11 @@ impl LinkProgress {
 
     fn failed(&mut self, fault: Fault, is_alike: bool, now: Instant) {
         self.failures = self.failures.saturating_add(1);
-        self.alike = if is_alike { self.alike.saturating_add(1) } else { 1 };
+        self.alike = if is_alike {
+            self.alike.saturating_add(1)
+        } else {
+            1
+        };
         // A busy machine makes single probes slow.
         let alike_min = if fault == Fault::Slow { 3 } else { 2 };
         let failing_for = self.changed_at.map_or(Duration::ZERO, |at| now - at);
@@ -196,7 +203,8 @@ impl LinkProgress {
 mod tests {
     use super::*;
 
-    /// The states after probes, one a second: `.` for success, `l` for one after a loss, and a letter for each fault. `?` is unsure.
+    /// The states after probes, one a second: `.` for success, `l` for one after a loss, and a
+    /// letter for each fault. `?` is unsure.
     fn states(probes: &str) -> String {
         let faults = [
             ('r', Fault::Refused),

@@ -1,7 +1,8 @@
 //! The progress of this node's log and store. Has no I/O and no clock.
 //!
-//! A node can hear its leader and still fall behind: a disk may hang, or the link may have a low bandwidth or drop large packets. A quorum
-//! has stored whatever is committed, so a fault that all members share leaves none of them behind.
+//! A node can hear its leader and still fall behind: a disk may hang, or the link may have a low
+//! bandwidth or drop large packets. A quorum has stored whatever is committed, so a fault that all
+//! members share leaves none of them behind.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -34,7 +35,8 @@ pub(crate) struct LocalProgress {
     unstored_ticks: u32,
     /// Consecutive ticks at which no entry was applied, although the log had committed ones.
     unapplied_ticks: u32,
-    /// The leader's commit index at each recent tick, as far as this node has not stored that entry yet.
+    /// The leader's commit index at each recent tick, as far as this node has not stored that entry
+    /// yet.
     missing: VecDeque<u64>,
     is_left_behind: bool,
 }
@@ -97,12 +99,18 @@ impl LocalProgress {
         (self.log.waits(), self.store.waits())
     }
 
-    /// Why a node with these current indexes is not ready, if its store does not keep up with its log.
+    /// Why a node with these current indexes is not ready, if its store does not keep up with its
+    /// log.
     pub(crate) fn apply_failure(&self, committed: u64, applied: u64) -> Option<String> {
-        let behind = committed.checked_sub(applied).filter(|behind| *behind > 0)?;
+        let behind = committed
+            .checked_sub(applied)
+            .filter(|behind| *behind > 0)?;
         if applied == self.last.applied && self.unapplied_ticks >= limits::APPLY_STALL {
             let stalled = self.tick * self.unapplied_ticks;
-            return Some(format!("it has applied no entry for {} s", stalled.as_secs()));
+            return Some(format!(
+                "it has applied no entry for {} s",
+                stalled.as_secs()
+            ));
         }
         (behind > limits::UNAPPLIED_ENTRIES_MAX).then(|| format!("{behind} entries behind"))
     }
@@ -182,7 +190,10 @@ mod tests {
             (9, 8, None),
             (6009, 9, Some("6000 entries behind")),
         ] {
-            assert_eq!(progress.apply_failure(committed, applied).as_deref(), expected);
+            assert_eq!(
+                progress.apply_failure(committed, applied).as_deref(),
+                expected
+            );
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Measures whether this node, its followers and its links work. Leader transfer, readiness, autopilot and the diagnosis compare the
-//! results with limits.
+//! Measures whether this node, its followers and its links work. Leader transfer, readiness,
+//! autopilot and the diagnosis compare the results with limits.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -10,8 +10,9 @@
 //! | `link` | the state of the link to another member, from the results of `cluster::probe`; pure |
 //! | `serving` | whether this node can serve its clients |
 //!
-//! A *tick* is a tenth of the election timeout, and at least 100 ms. `local` and `disk` count the ticks of `cluster::monitor`, so a pause
-//! of the process does not count as a stall. `follower` and `link` get the time from their callers, and `serving` reads the clock.
+//! A *tick* is a tenth of the election timeout, and at least 100 ms. `local` and `disk` count the
+//! ticks of `cluster::monitor`, so a pause of the process does not count as a stall. `follower` and
+//! `link` get the time from their callers, and `serving` reads the clock.
 
 pub(crate) mod disk;
 pub(crate) mod follower;
@@ -20,7 +21,8 @@ pub(crate) mod link;
 pub(crate) mod local;
 pub(crate) mod serving;
 
-/// The number of consecutive ticks at which a condition has held, after a tick at which it `holds` or not.
+/// The number of consecutive ticks at which a condition has held, after a tick at which it `holds`
+/// or not.
 pub(crate) fn streak(ticks: u32, holds: bool) -> u32 {
     if holds { ticks.saturating_add(1) } else { 0 }
 }

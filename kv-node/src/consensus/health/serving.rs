@@ -1,4 +1,5 @@
-//! Tracks whether this node can serve requests. A node that cannot proposes nothing, so its clients can safely try another member.
+//! Tracks whether this node can serve requests. A node that cannot proposes nothing, so its clients
+//! can safely try another member.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -15,7 +16,8 @@ use super::limits;
 pub(crate) struct ServingState {
     /// Whether there has been no leader for some time.
     pub(crate) leaderless: watch::Sender<bool>,
-    /// Whether there has been no leader for at least as long as `leaderless` takes with the default timeouts.
+    /// Whether there has been no leader for at least as long as `leaderless` takes with the default
+    /// timeouts.
     pub(crate) is_long_leaderless: AtomicBool,
     /// Whether the others commit entries that this node does not get, store or apply.
     pub(crate) left_behind: watch::Sender<bool>,
@@ -24,12 +26,14 @@ pub(crate) struct ServingState {
     calls: Mutex<Calls>,
 }
 
-/// The calls of this node to its leader. The node may hear the leader although they do not arrive, for example because of a firewall.
+/// The calls of this node to its leader. The node may hear the leader although they do not arrive,
+/// for example because of a firewall.
 #[derive(Default)]
 struct Calls {
     /// When the calls in progress began, the oldest first.
     pending: Vec<Instant>,
-    /// When the first call after the last response began, counting only calls to the current leader.
+    /// When the first call after the last response began, counting only calls to the current
+    /// leader.
     unanswered: Option<Instant>,
     /// When the first call after the last response began, even if the leader has changed since.
     unanswered_by_any: Option<Instant>,
@@ -68,12 +72,15 @@ impl ServingState {
         waited.max(self.unanswered_for())
     }
 
-    /// Whether this node's calls do not arrive. A new leader gets some time to answer, but not the whole deadline again.
+    /// Whether this node's calls do not arrive. A new leader gets some time to answer, but not the
+    /// whole deadline again.
     pub(crate) fn is_unheard(&self, tick: Duration) -> bool {
         let calls = self.calls.lock();
-        let is_older =
-            |since: Option<Instant>, ticks| since.is_some_and(|since| since.elapsed() > tick * ticks);
-        (is_older(calls.unanswered_by_any, limits::UNANSWERED) && is_older(calls.unanswered, limits::OVERDUE))
+        let is_older = |since: Option<Instant>, ticks| {
+            since.is_some_and(|since| since.elapsed() > tick * ticks)
+        };
+        (is_older(calls.unanswered_by_any, limits::UNANSWERED)
+            && is_older(calls.unanswered, limits::OVERDUE))
             || self.loses_requests.load(Ordering::Relaxed)
     }
 
@@ -85,7 +92,8 @@ impl ServingState {
 }
 
 impl Call<'_> {
-    /// Notes that the leader has handled the call. A response that it does not lead, or has no quorum, does not count.
+    /// Notes that the leader has handled the call. A response that it does not lead, or has no
+    /// quorum, does not count.
     pub(crate) fn answered(self) {
         let mut calls = self.calls.lock();
         calls.unanswered = None;
@@ -110,7 +118,12 @@ mod tests {
     async fn a_failed_call_counts_until_another_is_answered_and_a_slow_one_until_it_ends() {
         let second = Duration::from_secs(1);
         let state = ServingState::default();
-        let waits = || (state.unanswered_for().as_secs(), state.longest_wait().as_secs());
+        let waits = || {
+            (
+                state.unanswered_for().as_secs(),
+                state.longest_wait().as_secs(),
+            )
+        };
         drop(state.call());
         tokio::time::advance(second).await;
         let slow = state.call();

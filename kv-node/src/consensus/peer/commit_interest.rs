@@ -1,9 +1,10 @@
 //! Lets a follower tell its leader whether any of its clients is waiting for commits.
 //!
-//! After an isolated write, the leader announces the commit in a request of its own, which wakes each
-//! follower once more. A follower without clients can learn the commit index from the next entry instead. It
-//! reports this with a *notice* among its responses to AppendEntries, and [`super::flow`] acts on that.
-//! Notices only decide when a request is sent, so nothing is unsafe if one is late.
+//! After an isolated write, the leader announces the commit in a request of its own, which wakes
+//! each follower once more. A follower without clients can learn the commit index from the next
+//! entry instead. It reports this with a *notice* among its responses to AppendEntries, and
+//! [`super::flow`] acts on that. Notices only decide when a request is sent, so nothing is unsafe
+//! if one is late.
 
 use std::{
     sync::Arc,
@@ -18,7 +19,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::{Request, Status, metadata::MetadataValue};
 
-/// Marks a stream whose sender understands notices. Releases before 0.1.3 would take one for a broken response.
+/// Marks a stream whose sender understands notices. Releases before 0.1.3 would take one for a
+/// broken response.
 const HEADER: &str = "quorate-notices";
 /// How long a follower stays interested in commits after a client request.
 const LINGER: Duration = Duration::from_secs(1);
@@ -63,7 +65,8 @@ pub(super) fn is_invited<T>(request: &Request<T>) -> bool {
     request.metadata().contains_key(HEADER)
 }
 
-/// Tracks whether recent requests on this node need the latest commit index. Clones share the state.
+/// Tracks whether recent requests on this node need the latest commit index. Clones share the
+/// state.
 #[derive(Clone, Default)]
 pub(crate) struct CommitInterest(Arc<Mutex<Latest>>);
 
@@ -75,7 +78,8 @@ struct Latest {
 }
 
 impl CommitInterest {
-    /// Records a client request, and wakes the response stream so that the leader is notified immediately.
+    /// Records a client request, and wakes the response stream so that the leader is notified
+    /// immediately.
     pub(crate) fn note(&self) {
         let mut latest = self.0.lock();
         latest.request = Some(Instant::now());
@@ -94,8 +98,8 @@ impl CommitInterest {
         is_present
     }
 
-    /// Adds notices to a follower's responses. `Unawaited` is only sent together with a response, so it needs
-    /// no extra packet.
+    /// Adds notices to a follower's responses. `Unawaited` is only sent together with a response,
+    /// so it needs no extra packet.
     pub(super) fn among(
         self,
         responses: impl Stream<Item = Result<Frame, Status>> + Send,
@@ -141,7 +145,9 @@ mod tests {
     }
 
     /// Drains the frames that are ready. `None` stands for a response.
-    fn packet(frames: &mut (impl Stream<Item = Result<Frame, Status>> + Unpin)) -> Vec<Option<Notice>> {
+    fn packet(
+        frames: &mut (impl Stream<Item = Result<Frame, Status>> + Unpin),
+    ) -> Vec<Option<Notice>> {
         let ready = std::iter::from_fn(|| frames.next().now_or_never()?);
         ready.map(|frame| Notice::of(&frame.unwrap())).collect()
     }

@@ -1,8 +1,8 @@
 //! A connection to a peer, as openraft uses it.
 //!
-//! AppendEntries is one long-lived bidirectional stream per follower, pipelined. Heartbeats and snapshots
-//! ([`crate::consensus::raft::snapshot_transfer::send`]) have their own connections, so that they do not wait behind a full
-//! stream of entries.
+//! AppendEntries is one long-lived bidirectional stream per follower, pipelined. Heartbeats and
+//! snapshots ([`crate::consensus::raft::snapshot_transfer::send`]) have their own connections, so
+//! that they do not wait behind a full stream of entries.
 
 use std::{error::Error, time::Duration};
 
@@ -14,8 +14,8 @@ use openraft::{
     errors::{NetworkError, RPCError, Timeout, Unreachable},
     network::{Backoff, NetBackoff, NetStreamAppend, NetTransferLeader, NetVote, RPCOption},
     raft::{
-        AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, TransferLeaderResponse,
-        VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use tokio::{sync::watch, time::Instant};
@@ -68,8 +68,15 @@ impl Connection {
         Connection::open(network, target, member, Some(Lane::default()))
     }
 
-    fn open(network: Network, target: u64, member: &Member, heartbeats: Option<Lane>) -> Connection {
-        let messages = heartbeats.as_ref().map_or(Messages::Any, |_| Messages::Small);
+    fn open(
+        network: Network,
+        target: u64,
+        member: &Member,
+        heartbeats: Option<Lane>,
+    ) -> Connection {
+        let messages = heartbeats
+            .as_ref()
+            .map_or(Messages::Any, |_| Messages::Small);
         let transport = network.transport(target, member, messages);
         Connection {
             client: transport.map(|transport| network.client(target, transport)),
@@ -84,7 +91,10 @@ impl Connection {
         self.network.snapshot_transfers()
     }
 
-    #[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
+    #[expect(
+        clippy::result_large_err,
+        reason = "openraft's error has room for a member"
+    )]
     pub(crate) fn client(&mut self) -> Result<Client, RPCError<TypeConfig>> {
         if let Some(member) = self.network.moved(self.target, &self.peer_urls) {
             let heartbeats = self.heartbeats.as_ref().map(|_| Lane::default());
@@ -94,7 +104,10 @@ impl Connection {
     }
 
     /// Describes this node's log to a follower in a term that this node leads.
-    #[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
+    #[expect(
+        clippy::result_large_err,
+        reason = "openraft's error has room for a member"
+    )]
     pub(crate) fn summary_as_leader(&self, term: u64) -> Result<LogSummary, RPCError<TypeConfig>> {
         let summary = self.network.history().summary_as_leader(term);
         summary.ok_or_else(|| rpc_error(&Status::unavailable("this node no longer leads")))
@@ -118,7 +131,9 @@ impl Connection {
         let frame = with_summary(frame, self.network.history().summary().as_ref());
         let timeout = self.network.deadlines().call();
         match tokio::time::timeout(timeout, send(self.client()?, frame)).await {
-            Ok(Ok(response)) => format::decode(&response.into_inner().payload).map_err(|e| network_error(&e)),
+            Ok(Ok(response)) => {
+                format::decode(&response.into_inner().payload).map_err(|e| network_error(&e))
+            }
             Ok(Err(status)) => Err(refusal(&status, self.network.history())),
             Err(_) => {
                 let target = self.target;
@@ -137,8 +152,8 @@ pub(crate) fn network_error<E: Error + 'static>(error: &E) -> RPCError<TypeConfi
     RPCError::Network(NetworkError::new(error))
 }
 
-/// After `Unreachable`, openraft pauses before it calls the peer again. After any other error, it retries
-/// immediately.
+/// After `Unreachable`, openraft pauses before it calls the peer again. After any other error, it
+/// retries immediately.
 pub(crate) fn rpc_error(status: &Status) -> RPCError<TypeConfig> {
     match status.code() {
         tonic::Code::Unavailable | tonic::Code::FailedPrecondition => {
@@ -148,8 +163,8 @@ pub(crate) fn rpc_error(status: &Status) -> RPCError<TypeConfig> {
     }
 }
 
-/// Like [`rpc_error`], but also records a forked history. The peer may not know this node's address, so this
-/// node must start the log comparison.
+/// Like [`rpc_error`], but also records a forked history. The peer may not know this node's
+/// address, so this node must start the log comparison.
 fn refusal(status: &Status, history: &TermHistory) -> RPCError<TypeConfig> {
     if log_headers::is_forked(status) {
         history.note_conflict();
@@ -180,7 +195,10 @@ pub(crate) async fn open_append(
 
 pub(crate) type AppendAnswer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-#[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
+#[expect(
+    clippy::result_large_err,
+    reason = "openraft's error has room for a member"
+)]
 pub(crate) fn decode_answer(answer: Result<Frame, Status>) -> AppendAnswer {
     match answer {
         Ok(frame) => format::decode(&frame.payload).map_err(|e| network_error(&e)),
@@ -188,11 +206,19 @@ pub(crate) fn decode_answer(answer: Result<Frame, Status>) -> AppendAnswer {
     }
 }
 
-/// Records the index that a follower acknowledges to the leader of `term`. A follower that has lost an
-/// acknowledged entry is reported as unreachable: openraft would neither resend the entry nor lower the
-/// follower's match index.
-#[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
-fn hold_to_promise(promises: &Promises, target: u64, term: u64, answer: AppendAnswer) -> AppendAnswer {
+/// Records the index that a follower acknowledges to the leader of `term`. A follower that has lost
+/// an acknowledged entry is reported as unreachable: openraft would neither resend the entry nor
+/// lower the follower's match index.
+#[expect(
+    clippy::result_large_err,
+    reason = "openraft's error has room for a member"
+)]
+fn hold_to_promise(
+    promises: &Promises,
+    target: u64,
+    term: u64,
+    answer: AppendAnswer,
+) -> AppendAnswer {
     planted!("older-disk-goes-on" => return answer);
     match &answer {
         // Without an entry, a heartbeat may be answered before the vote is stored.
@@ -225,16 +251,22 @@ impl Connection {
         let frame = Frame {
             payload: format::encode(&request).map_err(|e| network_error(&e))?,
         };
-        // A heartbeat's `prev_log_id` is the last entry that the follower has acknowledged, through either
-        // AppendEntries or a snapshot.
+        // A heartbeat's `prev_log_id` is the last entry that the follower has acknowledged, through
+        // either AppendEntries or a snapshot.
         let term = request.vote.leader_id.term;
         let index = request.prev_log_id.map(|id| id.index);
         if index.is_some() {
-            self.network.promises().note(self.target, Promise { term, index });
+            self.network
+                .promises()
+                .note(self.target, Promise { term, index });
         }
         let client = self.client()?;
         let timeout = self.network.deadlines().call();
-        if !self.heartbeats.as_ref().is_some_and(|lane| lane.is_open_in(term)) {
+        if !self
+            .heartbeats
+            .as_ref()
+            .is_some_and(|lane| lane.is_open_in(term))
+        {
             let summary = self.summary_as_leader(term)?;
             self.heartbeats = Some(Lane::open(
                 client,
@@ -261,7 +293,10 @@ impl NetStreamAppend<TypeConfig> for Connection {
         _option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
+        Result<
+            BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>,
+            RPCError<TypeConfig>,
+        >,
     >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -270,8 +305,8 @@ impl NetStreamAppend<TypeConfig> for Connection {
             if self.heartbeats.is_some() {
                 return self.heartbeat(input).await;
             }
-            // openraft's pause after failures is part of its stream: connecting before the stream returns the first
-            // request would retry a dead peer without a pause.
+            // openraft's pause after failures is part of its stream: connecting before the stream
+            // returns the first request would retry a dead peer without a pause.
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
             };
@@ -286,28 +321,36 @@ impl NetStreamAppend<TypeConfig> for Connection {
             let ended = over.clone().cancelled_owned();
             let over = over.drop_guard();
             let requests = futures::stream::once(std::future::ready(first)).chain(input);
-            // A request that cannot be encoded ends the stream. openraft gets no response and retries.
+            // A request that cannot be encoded ends the stream. openraft gets no response and
+            // retries.
             let frames = flow
                 .clone()
                 .requests(requests, self.network.extent().subscribe())
                 .map(|request| format::encode(&request))
                 .scan((), |(), frame| {
-                    let frame =
-                        frame.inspect_err(|error| tracing::error!(%error, "cannot encode AppendEntries"));
+                    let frame = frame.inspect_err(
+                        |error| tracing::error!(%error, "cannot encode AppendEntries"),
+                    );
                     std::future::ready(frame.ok().map(|payload| Frame { payload }))
                 });
-            // Without `take_until`, HTTP/2 would keep consuming requests that belong to the next stream. It
-            // must be the outermost adapter, because the inner ones may wait without polling their input.
-            let frames = paced(self.network.clone(), self.target, Box::pin(frames)).take_until(ended);
+            // Without `take_until`, HTTP/2 would keep consuming requests that belong to the next
+            // stream. It must be the outermost adapter, because the inner ones may wait without
+            // polling their input.
+            let frames =
+                paced(self.network.clone(), self.target, Box::pin(frames)).take_until(ended);
             let mut request = with_summary(frames, Some(&summary));
             commit_interest::invite(&mut request);
             let timeout = self.network.deadlines().call();
-            let answers = open_append(&mut client, request, timeout, self.network.history()).await?;
+            let answers =
+                open_append(&mut client, request, timeout, self.network.history()).await?;
             let answers = without_notices(answers, flow.clone());
             let log = self.network.extent().subscribe();
-            #[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
-            let answers =
-                answers.map(move |answer| hold_to_promise(&promises, target, term, decode_answer(answer)));
+            #[expect(
+                clippy::result_large_err,
+                reason = "openraft's error has room for a member"
+            )]
+            let answers = answers
+                .map(move |answer| hold_to_promise(&promises, target, term, decode_answer(answer)));
             let answers = unless_stuck(answers, flow.clone(), log, over);
             Ok(Box::pin(answers.inspect(move |_| flow.answered())) as BoxStream<'s, _>)
         })
@@ -325,10 +368,11 @@ fn without_notices(
     })
 }
 
-/// Ends a stream whose requests are not answered, for example because the follower's disk is full. openraft keeps all
-/// entries that it is sending, so the leader's log would grow until the leader's disk is full as well. For the same reason, a stream
-/// ends if its follower is so slow that it needs entries for which `log` has no more room. `over` ends the requests when the
-/// responses are dropped.
+/// Ends a stream whose requests are not answered, for example because the follower's disk is full.
+/// openraft keeps all entries that it is sending, so the leader's log would grow until the leader's
+/// disk is full as well. For the same reason, a stream ends if its follower is so slow that it
+/// needs entries for which `log` has no more room. `over` ends the requests when the responses are
+/// dropped.
 fn unless_stuck(
     answers: impl Stream<Item = AppendAnswer> + Send + Unpin,
     flow: Flow,
@@ -343,8 +387,10 @@ fn unless_stuck(
                 Ok(answer) => {
                     let answer = answer?;
                     let unwanted = log.borrow().unwanted;
-                    if matches!(&answer, Ok(Ok(confirmed)) if confirmed.map_or(0, |id| id.index) < unwanted) {
-                        let behind = Status::unavailable("the peer is too far behind, and needs a snapshot");
+                    if matches!(&answer, Ok(Ok(confirmed)) if confirmed.map_or(0, |id| id.index) < unwanted)
+                    {
+                        let behind =
+                            Status::unavailable("the peer is too far behind, and needs a snapshot");
                         return Some((Err(rpc_error(&behind)), None));
                     }
                     return Some((answer, Some((answers, flow, log, over))));
@@ -359,8 +405,8 @@ fn unless_stuck(
     })
 }
 
-/// Limits the rate at which entries are sent to a learner that is far behind. Voters have to catch up as fast as
-/// possible, because the cluster tolerates fewer failures until then.
+/// Limits the rate at which entries are sent to a learner that is far behind. Voters have to catch
+/// up as fast as possible, because the cluster tolerates fewer failures until then.
 fn paced(
     network: Network,
     target: u64,

@@ -1,16 +1,16 @@
-//! Timeouts for calls to peers. All are derived from the election timeout, which operators choose to suit the
-//! round-trip time of their network.
+//! Timeouts for calls to peers. All are derived from the election timeout, which operators choose
+//! to suit the round-trip time of their network.
 
 use std::time::Duration;
 
 use crate::consensus::health::limits;
 
-/// Lower bound of the base timeout. A shorter election timeout replaces leaders sooner, but does not make a
-/// busy peer respond faster.
+/// Lower bound of the base timeout. A shorter election timeout replaces leaders sooner, but does
+/// not make a busy peer respond faster.
 const UNIT_MIN: Duration = Duration::from_secs(1);
 
-/// The timeouts derived from an election timeout. Like the leader lease, each tolerates a round-trip time of
-/// two thirds of the election timeout.
+/// The timeouts derived from an election timeout. Like the leader lease, each tolerates a
+/// round-trip time of two thirds of the election timeout.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deadlines {
     unit: Duration,
@@ -44,8 +44,8 @@ impl Deadlines {
         self.unit * 3
     }
 
-    /// Timeout for confirming a read index. A follower needs up to five round trips if a confirmation round
-    /// and a heartbeat are already in progress.
+    /// Timeout for confirming a read index. A follower needs up to five round trips if a
+    /// confirmation round and a heartbeat are already in progress.
     pub(crate) fn round(self) -> Duration {
         self.unit * 4
     }
@@ -70,8 +70,9 @@ impl Deadlines {
         self.unit / 2
     }
 
-    /// Timeout for the reply to a ping. On a low-bandwidth link, the reply queues behind the connection's
-    /// other messages. A failed link is detected sooner, by the missing TCP acknowledgements.
+    /// Timeout for the reply to a ping. On a low-bandwidth link, the reply queues behind the
+    /// connection's other messages. A failed link is detected sooner, by the missing TCP
+    /// acknowledgements.
     pub(crate) fn ping(self, messages: Messages) -> Duration {
         match messages {
             Messages::Small => self.connect(),

@@ -1,8 +1,10 @@
 //! Decides when openraft can create the next request of a stream of AppendEntries.
 //!
-//! openraft sends requests with entries, and requests without entries that only announce the commit index. If no client of the follower waits
-//! for commits ([`super::commit_interest`]), the announcement waits up to [`HOLD_MAX`] for the next entries, which carry the commit index too.
-//! openraft creates a request only when its stream is polled, so not polling delays the announcement.
+//! openraft sends requests with entries, and requests without entries that only announce the commit
+//! index. If no client of the follower waits for commits ([`super::commit_interest`]), the
+//! announcement waits up to [`HOLD_MAX`] for the next entries, which carry the commit index too.
+//! openraft creates a request only when its stream is polled, so not polling delays the
+//! announcement.
 
 use std::{
     sync::Arc,
@@ -36,7 +38,8 @@ struct Sent {
     unanswered: usize,
     /// The index of the entry with which the latest request ended.
     last: Option<u64>,
-    /// Whether the latest request had entries, and only commands. A change of members is never held back.
+    /// Whether the latest request had entries, and only commands. A change of members is never held
+    /// back.
     had_commands: bool,
     notice: Notice,
     /// The task that sends the requests, while it waits. A notice wakes it.
@@ -50,9 +53,13 @@ impl Sent {
     }
 
     fn note(&mut self, request: &Request) {
-        let mut payloads = request.entries.iter().map(|entry| &entry.payload).peekable();
-        self.had_commands =
-            payloads.peek().is_some() && payloads.all(|payload| matches!(payload, EntryPayload::Normal(_)));
+        let mut payloads = request
+            .entries
+            .iter()
+            .map(|entry| &entry.payload)
+            .peekable();
+        self.had_commands = payloads.peek().is_some()
+            && payloads.all(|payload| matches!(payload, EntryPayload::Normal(_)));
         self.last = last_index(request);
         self.unanswered += 1;
     }
@@ -151,12 +158,16 @@ mod tests {
         let (log, extent) = watch::channel(Extent::default());
         let flow = Flow::default();
         flow.told(Notice::Unawaited);
-        let created = [(0, 1), (1, 2), (2, 2), (2, 3), (3, 3)].map(|(prev, last)| request(prev, last));
+        let created =
+            [(0, 1), (1, 2), (2, 2), (2, 3), (3, 3)].map(|(prev, last)| request(prev, last));
         let mut requests = flow.clone().requests(stream::iter(created), extent);
         let began = Instant::now();
         for index in 1..=3 {
             log.send_modify(|extent| extent.appended = index);
-            assert!(requests.next().now_or_never().is_some(), "entries never wait");
+            assert!(
+                requests.next().now_or_never().is_some(),
+                "entries never wait"
+            );
             flow.answered();
             log.send_modify(|extent| extent.committed = index);
             assert!(requests.next().now_or_never().is_none());

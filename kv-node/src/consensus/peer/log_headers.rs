@@ -1,5 +1,5 @@
-//! Headers that identify the log history of a call's sender, for fork detection. Releases before 0.1.4
-//! neither send nor read them.
+//! Headers that identify the log history of a call's sender, for fork detection. Releases before
+//! 0.1.4 neither send nor read them.
 
 use tonic::{
     Request, Status,
@@ -11,12 +11,15 @@ use crate::{
     format::types::LogSummary,
 };
 
-/// The summary of the sender's log, as JSON. It is sent with votes and snapshots, and once for each stream of entries or heartbeats.
+/// The summary of the sender's log, as JSON. It is sent with votes and snapshots, and once for each
+/// stream of entries or heartbeats.
 const SUMMARY_HEADER: &str = "quorate-log";
-/// The ID of the term that the sender follows, in decimal. It is sent with requests to the leader, which are too frequent for a summary.
+/// The ID of the term that the sender follows, in decimal. It is sent with requests to the leader,
+/// which are too frequent for a summary.
 const FOLLOWED_HEADER: &str = "quorate-term-id";
 
-/// With `FailedPrecondition`, the caller knows that the call was not executed, and pauses before the next one.
+/// With `FailedPrecondition`, the caller knows that the call was not executed, and pauses before
+/// the next one.
 impl From<Forked> for Status {
     fn from(forked: Forked) -> Status {
         Status::failed_precondition(forked.to_string())
@@ -63,8 +66,9 @@ pub(crate) fn for_leader<T>(message: T, history: &TermHistory) -> Request<T> {
     request
 }
 
-/// Checks that the sender of a request has accepted the current leader. A member that remembers this node as
-/// its leader from another history would otherwise get a read index that means nothing in its own log.
+/// Checks that the sender of a request has accepted the current leader. A member that remembers
+/// this node as its leader from another history would otherwise get a read index that means nothing
+/// in its own log.
 ///
 /// # Errors If the sender follows another term. The sender tries again, which succeeds once a heartbeat has
 /// reached it.

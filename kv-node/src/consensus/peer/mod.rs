@@ -1,7 +1,7 @@
 //! The protocol between nodes, on the peer port.
 //!
-//! Members call each other with gRPC (`crates/proto/proto/quorate/peer.proto`). Every call of the service `Peer` names the cluster and the target node, and
-//! any other node rejects it.
+//! Members call each other with gRPC (`crates/proto/proto/quorate/peer.proto`). Every call of the
+//! service `Peer` names the cluster and the target node, and any other node rejects it.
 //!
 //! | module | contents |
 //! | --- | --- |

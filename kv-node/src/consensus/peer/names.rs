@@ -1,6 +1,8 @@
-//! Looks up the host names of peers, and keeps their last addresses, so that an election does not depend on a name server.
+//! Looks up the host names of peers, and keeps their last addresses, so that an election does not
+//! depend on a name server.
 //!
-//! An address that is out of date does no harm to Raft: its calls name their cluster and their target, and any other node rejects them.
+//! An address that is out of date does no harm to Raft: its calls name their cluster and their
+//! target, and any other node rejects them.
 
 use std::{
     collections::BTreeMap,
@@ -17,8 +19,8 @@ use futures::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// How long to wait for a lookup if cached addresses exist. A slower lookup continues in the background and
-/// updates the cache.
+/// How long to wait for a lookup if cached addresses exist. A slower lookup continues in the
+/// background and updates the cache.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(50);
 /// Maximum number of names that are kept. Beyond it, the least recently used name is evicted.
 const NAMES_MAX: usize = 256;
@@ -32,7 +34,8 @@ type LookUp = dyn Fn(String) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> 
 
 /// The resolver shared by all nodes in this process, since they use the same name servers.
 pub(crate) static SYSTEM: LazyLock<Arc<Names>> = LazyLock::new(|| {
-    let look_up = |host: String| async move { Ok(tokio::net::lookup_host((host, 0)).await?.collect()) };
+    let look_up =
+        |host: String| async move { Ok(tokio::net::lookup_host((host, 0)).await?.collect()) };
     Names::new(move |host| look_up(host).boxed())
 });
 
@@ -52,8 +55,8 @@ struct Known {
 struct Name {
     /// The result of the last lookup that succeeded.
     addresses: Option<Vec<SocketAddr>>,
-    /// The latest lookup. Callers share it, because each lookup can block a thread until the name servers
-    /// time out.
+    /// The latest lookup. Callers share it, because each lookup can block a thread until the name
+    /// servers time out.
     latest: Option<Shared<BoxFuture<'static, Found>>>,
     /// Sequence number of the last access to this name, for LRU eviction.
     asked: u64,
@@ -75,7 +78,10 @@ pub(crate) struct LookupFault {
 impl Names {
     /// Creates a resolver that calls `look_up`, with an empty cache.
     pub fn new(
-        look_up: impl Fn(String) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> + Send + Sync + 'static,
+        look_up: impl Fn(String) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>
+        + Send
+        + Sync
+        + 'static,
     ) -> Arc<Names> {
         Arc::new(Names {
             look_up: Box::new(look_up),
@@ -83,20 +89,26 @@ impl Names {
         })
     }
 
-    /// The addresses of a host, with port 0: its current ones or, if the lookup fails or is slow, its last ones.
+    /// The addresses of a host, with port 0: its current ones or, if the lookup fails or is slow,
+    /// its last ones.
     ///
     /// # Errors
     /// If the lookup fails, and none has succeeded before.
     pub async fn resolve(self: Arc<Self>, host: String) -> io::Result<Vec<SocketAddr>> {
         let (lookup, last) = self.begin(host);
         let Some(last) = last else {
-            return lookup.await.map_err(|error| io::Error::new(error.kind(), error));
+            return lookup
+                .await
+                .map_err(|error| io::Error::new(error.kind(), error));
         };
         let found = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
         Ok(found.ok().and_then(Result::ok).unwrap_or(last))
     }
 
-    fn begin(self: Arc<Self>, host: String) -> (Shared<BoxFuture<'static, Found>>, Option<Vec<SocketAddr>>) {
+    fn begin(
+        self: Arc<Self>,
+        host: String,
+    ) -> (Shared<BoxFuture<'static, Found>>, Option<Vec<SocketAddr>>) {
         let mut known = self.known.lock();
         let name = known.entry(&host);
         let running = name.latest.clone().filter(|lookup| lookup.peek().is_none());
@@ -130,15 +142,25 @@ impl Names {
     /// The result of the last lookup of a host that has succeeded.
     pub(crate) fn last_addresses(&self, host: &str) -> Vec<IpAddr> {
         let known = self.known.lock();
-        let addresses = known.names.get(host).and_then(|name| name.addresses.as_ref());
-        addresses.into_iter().flatten().map(SocketAddr::ip).collect()
+        let addresses = known
+            .names
+            .get(host)
+            .and_then(|name| name.addresses.as_ref());
+        addresses
+            .into_iter()
+            .flatten()
+            .map(SocketAddr::ip)
+            .collect()
     }
 
     /// What is wrong with the latest lookups of a host.
     pub(crate) fn fault(&self, host: &str) -> Option<LookupFault> {
         let known = self.known.lock();
         let name = known.names.get(host)?;
-        let is_slow = name.was_slow || name.running_since.is_some_and(|since| since.elapsed() >= SLOW);
+        let is_slow = name.was_slow
+            || name
+                .running_since
+                .is_some_and(|since| since.elapsed() >= SLOW);
         let why = if name.failures >= FAILURES_MIN {
             name.error.clone()
         } else {
@@ -180,7 +202,9 @@ mod tests {
         let names = Names::new(move |_| {
             let (answer, answered) = oneshot::channel();
             ask.send(answer).unwrap();
-            answered.map(|found| found.map_err(io::Error::other)).boxed()
+            answered
+                .map(|found| found.map_err(io::Error::other))
+                .boxed()
         });
         let resolve = || names.clone().resolve("n1".to_owned());
         for (answer, expected) in [

@@ -1,7 +1,7 @@
 //! Connections to other members, at the addresses passed to [`Network::know`].
 //!
-//! Every call names its cluster and its target node, and is rejected by any other node (see [`super::service`]).
-//! openraft's calls go through [`super::connection`].
+//! Every call names its cluster and its target node, and is rejected by any other node (see
+//! [`super::service`]). openraft's calls go through [`super::connection`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -55,7 +55,8 @@ use crate::{
 pub(crate) const CLUSTER_HEADER: &str = "quorate-cluster-id";
 /// Header with the ID of the node that a call is for, in decimal.
 pub(crate) const TARGET_HEADER: &str = "quorate-target-id";
-/// Header with the ID of the node that makes a call, in decimal. For metrics, and to recognize its earlier streams of entries.
+/// Header with the ID of the node that makes a call, in decimal. For metrics, and to recognize its
+/// earlier streams of entries.
 const SOURCE_HEADER: &str = "quorate-source-id";
 
 /// Interval at which the names of all members are looked up.
@@ -75,7 +76,8 @@ pub type Transport = BoxCloneSyncService<http::Request<Body>, http::Response<Bod
 /// A gRPC client of a peer.
 pub(crate) type Client = PeerClient<InterceptedService<Transport, Stamp>>;
 
-/// Opens a connection lazily, with the connector if it uses TLS. Simulations replace the network here.
+/// Opens a connection lazily, with the connector if it uses TLS. Simulations replace the network
+/// here.
 pub type Dial = Arc<dyn Fn(Endpoint, Connector) -> Transport + Send + Sync>;
 
 /// Connects over TCP, with TLS if the URL is an `https` URL.
@@ -84,8 +86,8 @@ pub fn dial(endpoint: Endpoint, connector: Connector) -> Transport {
         let found = names::SYSTEM.clone().resolve(name.as_str().to_owned());
         found.map_ok(Vec::into_iter).boxed()
     });
-    // The connector divides the connect timeout among the addresses of a host, and excludes the DNS lookup
-    // from it.
+    // The connector divides the connect timeout among the addresses of a host, and excludes the DNS
+    // lookup from it.
     let mut plain = HttpConnector::new_with_resolver(resolver);
     plain.enforce_http(false);
     plain.set_nodelay(endpoint.get_tcp_nodelay());
@@ -94,7 +96,12 @@ pub fn dial(endpoint: Endpoint, connector: Connector) -> Transport {
     plain.set_tcp_user_timeout(endpoint.get_connect_timeout());
     if endpoint.uri().scheme_str() == Some("https") {
         let secure = service_fn(move |url| {
-            with_tls(plain.clone().oneshot(Uri::clone(&url)), url, connector.clone()).boxed()
+            with_tls(
+                plain.clone().oneshot(Uri::clone(&url)),
+                url,
+                connector.clone(),
+            )
+            .boxed()
         });
         return over_http2(endpoint.connect_with_connector_lazy(secure.map_response(corked)));
     }
@@ -171,8 +178,12 @@ impl Interceptor for Stamp {
         request
             .metadata_mut()
             .insert(CLUSTER_HEADER, self.cluster.clone());
-        request.metadata_mut().insert(SOURCE_HEADER, self.source.clone());
-        request.metadata_mut().insert(TARGET_HEADER, self.target.clone());
+        request
+            .metadata_mut()
+            .insert(SOURCE_HEADER, self.source.clone());
+        request
+            .metadata_mut()
+            .insert(TARGET_HEADER, self.target.clone());
         Ok(request)
     }
 }
@@ -197,8 +208,8 @@ pub struct Network {
     extent: Arc<watch::Sender<Extent>>,
 }
 
-/// The members as last seen by this node. openraft keeps using an existing connection when a member's address
-/// changes, so each connection checks the address here before it is used.
+/// The members as last seen by this node. openraft keeps using an existing connection when a
+/// member's address changes, so each connection checks the address here before it is used.
 #[derive(Default)]
 struct AddressBook {
     members: BTreeMap<u64, Member>,
@@ -206,15 +217,16 @@ struct AddressBook {
     found: BTreeMap<u64, DiscoveredUrls>,
 }
 
-/// The addresses where a member was found, if the membership expects it at others. If all members move at
-/// once, there is no leader that could update the membership.
+/// The addresses where a member was found, if the membership expects it at others. If all members
+/// move at once, there is no leader that could update the membership.
 struct DiscoveredUrls {
     listed: Vec<String>,
     at: Vec<String>,
 }
 
 impl AddressBook {
-    /// The member with the addresses to call: those where it was found, unless the membership has been updated since.
+    /// The member with the addresses to call: those where it was found, unless the membership has
+    /// been updated since.
     fn found(&self, id: u64, member: &Member) -> Member {
         let found = self
             .found
@@ -309,8 +321,8 @@ impl Network {
         known.voters = voters;
     }
 
-    /// Periodically resolves the host names of the other members. Followers need each other's addresses only
-    /// once the leader is gone, and the name server may be gone with it.
+    /// Periodically resolves the host names of the other members. Followers need each other's
+    /// addresses only once the leader is gone, and the name server may be gone with it.
     pub(crate) async fn remember_addresses(self, names: Arc<Names>) {
         let mut hosts_before = BTreeSet::new();
         let mut due = Instant::now();
@@ -329,7 +341,8 @@ impl Network {
     fn host_names(&self) -> BTreeSet<String> {
         let known = self.known.lock();
         let others = known.members.iter().filter(|(id, _)| **id != self.node_id);
-        let urls = others.filter_map(|(id, member)| known.found(*id, member).peer_urls.first()?.parse().ok());
+        let urls = others
+            .filter_map(|(id, member)| known.found(*id, member).peer_urls.first()?.parse().ok());
         urls.map(|url: Uri| host_of(&url).to_owned())
             .filter(|host| host.parse::<IpAddr>().is_err())
             .collect()
@@ -346,7 +359,11 @@ impl Network {
             known.found.remove(&id);
             return;
         }
-        if known.found.get(&id).is_some_and(|found| found.at == peer_urls) {
+        if known
+            .found
+            .get(&id)
+            .is_some_and(|found| found.at == peer_urls)
+        {
             return;
         }
         tracing::info!(
@@ -416,7 +433,12 @@ impl Network {
 
     /// The peer URL at which a member is called.
     pub(crate) fn url_of(&self, id: u64, member: &Member) -> Option<String> {
-        self.known.lock().found(id, member).peer_urls.into_iter().next()
+        self.known
+            .lock()
+            .found(id, member)
+            .peer_urls
+            .into_iter()
+            .next()
     }
 
     /// The TLS configuration for `https` URLs.
@@ -477,8 +499,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// With TLS, tonic reports that connecting has timed out without a [`tonic::ConnectError`]. Errors of open connections can have
-/// the same kind, but not this cause.
+/// With TLS, tonic reports that connecting has timed out without a [`tonic::ConnectError`]. Errors
+/// of open connections can have the same kind, but not this cause.
 fn is_connect_timeout(error: &io::Error) -> bool {
     error
         .get_ref()
@@ -518,8 +540,8 @@ pub(super) mod tests {
     /// Nothing listens on this port, and the system never assigns it.
     pub(crate) const CLOSED_PORT: &str = "http://127.0.0.1:1";
 
-    /// Nothing listens at the address, so the call can safely be retried on another node. The same applies to
-    /// repeated attempts.
+    /// Nothing listens at the address, so the call can safely be retried on another node. The same
+    /// applies to repeated attempts.
     #[tokio::test]
     async fn a_call_is_not_executed_if_its_connection_is_refused() {
         let network = Network::new(1, 1, Arc::new(dial), None);
@@ -534,7 +556,8 @@ pub(super) mod tests {
         }
     }
 
-    /// The peer receives the call and then closes the connection, so the call may have been executed.
+    /// The peer receives the call and then closes the connection, so the call may have been
+    /// executed.
     #[tokio::test]
     async fn a_call_may_be_executed_if_its_connection_breaks() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

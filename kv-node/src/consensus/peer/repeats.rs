@@ -1,9 +1,9 @@
 //! Delays a follower's duplicate acknowledgements, to send them with its next response.
 //!
-//! After an isolated write, the leader tells its followers in a request without entries that the write is
-//! committed. The response to that repeats the previous one, and the leader does not wait for it, but it
-//! would cost a packet and wake the leader once more. The network may delay any response, so holding it back
-//! is safe, also with a leader of an earlier release.
+//! After an isolated write, the leader tells its followers in a request without entries that the
+//! write is committed. The response to that repeats the previous one, and the leader does not wait
+//! for it, but it would cost a packet and wake the leader once more. The network may delay any
+//! response, so holding it back is safe, also with a leader of an earlier release.
 
 use std::{
     collections::VecDeque,
@@ -19,12 +19,12 @@ use crate::format::types::TypeConfig;
 
 /// Maximum delay of a duplicate acknowledgement.
 ///
-/// Longer than the interval of the election timer: tokio wakes its thread for a timer that ends before all
-/// others.
+/// Longer than the interval of the election timer: tokio wakes its thread for a timer that ends
+/// before all others.
 const HOLD_MAX: Duration = Duration::from_millis(50);
 
-/// Yields all responses in order. A duplicate acknowledgement is delayed until the next different response,
-/// or for at most [`HOLD_MAX`].
+/// Yields all responses in order. A duplicate acknowledgement is delayed until the next different
+/// response, or for at most [`HOLD_MAX`].
 pub(super) fn held_back<E: Send>(
     responses: impl Stream<Item = Result<AppendResult<TypeConfig>, E>> + Send,
 ) -> impl Stream<Item = Result<AppendResult<TypeConfig>, E>> + Send {
@@ -41,7 +41,10 @@ pub(super) fn held_back<E: Send>(
             }
             match responses.poll_next_unpin(context) {
                 Poll::Ready(Some(response)) => {
-                    let confirmed = response.as_ref().ok().and_then(|result| *result.as_ref().ok()?);
+                    let confirmed = response
+                        .as_ref()
+                        .ok()
+                        .and_then(|result| *result.as_ref().ok()?);
                     is_sending |= confirmed.is_none() || confirmed != last;
                     last = confirmed;
                     if !is_sending && waiting.is_empty() {

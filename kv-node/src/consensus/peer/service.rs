@@ -1,7 +1,7 @@
 //! The server side of the gRPC protocol between nodes.
 //!
-//! openraft responds to a vote or an append only after the log has reported it as durable. Calls for another
-//! cluster or node are rejected before their content is read.
+//! openraft responds to a vote or an append only after the log has reported it as durable. Calls
+//! for another cluster or node are rejected before their content is read.
 
 use std::{
     collections::BTreeMap,
@@ -13,8 +13,8 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt, stream::Fuse};
 use kv_proto::peer::{
-    FetchSnapshotRequest, Frame, ProposeRequest, ProposeResponse, ReadIndexRequest, ReadIndexResponse,
-    SnapshotProgressRequest, SnapshotProgressResponse,
+    FetchSnapshotRequest, Frame, ProposeRequest, ProposeResponse, ReadIndexRequest,
+    ReadIndexResponse, SnapshotProgressRequest, SnapshotProgressResponse,
     peer_server::{Peer, PeerServer},
 };
 use kv_store::{SnapshotEncoding, SnapshotHeader, Store};
@@ -106,11 +106,12 @@ impl tonic::service::Interceptor for Guard {
 }
 
 impl PeerService {
-    /// Registers a new stream of entries from `leader`, and ends its previous one. Returns the cancellation
-    /// token of the new stream.
+    /// Registers a new stream of entries from `leader`, and ends its previous one. Returns the
+    /// cancellation token of the new stream.
     ///
-    /// A leader cannot end a stream that it has given up while the flow-control window of that stream is
-    /// full. With a full disk, this node would keep the contents of one more window in memory every minute.
+    /// A leader cannot end a stream that it has given up while the flow-control window of that
+    /// stream is full. With a full disk, this node would keep the contents of one more window in
+    /// memory every minute.
     fn replace_append(&self, leader: Option<u64>) -> CancellationToken {
         let over = self.stop.child_token();
         if let Some(leader) = leader
@@ -136,7 +137,8 @@ impl PeerService {
     /// The summary of the caller's log, if it has sent one.
     ///
     /// # Errors
-    /// If the caller's history has forked from this node's. Raft must not see such a call: even its term could depose a leader.
+    /// If the caller's history has forked from this node's. Raft must not see such a call: even its
+    /// term could depose a leader.
     fn checked_log<T>(&self, request: &Request<T>) -> Result<Option<LogSummary>, Status> {
         let log = summary_in(request.metadata())?;
         if let Some(log) = &log {
@@ -145,7 +147,8 @@ impl PeerService {
         Ok(log)
     }
 
-    /// Rejects a request for a vote or pre-vote that Raft must not grant. Returns `None` to let Raft decide.
+    /// Rejects a request for a vote or pre-vote that Raft must not grant. Returns `None` to let
+    /// Raft decide.
     fn rejection(
         &self,
         request: &VoteRequest<TypeConfig>,
@@ -159,7 +162,8 @@ impl PeerService {
         // Release 0.1.4 can send a summary that ends too early.
         let log = log.filter(|log| log.end() >= end);
         let log = log.or(end.map(|(term, index)| LogSummary::ending_with(term, index)));
-        // Raft itself rejects a candidate whose log is behind, and its response speeds up the election.
+        // Raft itself rejects a candidate whose log is behind, and its response speeds up the
+        // election.
         let is_behind = end < self.peer_logs.history().summary().and_then(|own| own.end());
         if is_behind || self.peer_logs.may_elect(&log.unwrap_or_default()) {
             return elections::rejection(&self.raft, &self.heard, request);
@@ -177,7 +181,10 @@ impl PeerService {
                 Err(status) => return Some((Err(status), (leader, heartbeats))),
             };
             let answer = answer.ok_or_else(|| stopped("Raft has ended"));
-            Some((answer.and_then(|answer| encode(&answer)), (leader, heartbeats)))
+            Some((
+                answer.and_then(|answer| encode(&answer)),
+                (leader, heartbeats),
+            ))
         });
         Box::pin(answers.take_until(self.stop.clone().cancelled_owned()))
     }
@@ -206,8 +213,8 @@ struct Sender {
 }
 
 impl Drop for Sender {
-    /// Checks the unread frames for a connection error. When the connection breaks, this stream is dropped
-    /// with the responses, usually before the error has been read.
+    /// Checks the unread frames for a connection error. When the connection breaks, this stream is
+    /// dropped with the responses, usually before the error has been read.
     fn drop(&mut self) {
         while let Some(Some(frame)) = self.frames.next().now_or_never() {
             if let Err(status) = frame {
@@ -230,8 +237,8 @@ impl Sender {
     }
 
     fn note_end(&self, status: &Status) {
-        // `Cancelled` means that the leader closed the stream deliberately. A crash of the leader produces a
-        // different status.
+        // `Cancelled` means that the leader closed the stream deliberately. A crash of the leader
+        // produces a different status.
         if status.code() != Code::Cancelled
             && let Some(term) = self.term
         {
@@ -259,8 +266,8 @@ impl Sender {
             self.heard
                 .note(term, request.leader_commit.map_or(0, |id| id.index));
             if self.term.replace(term) != Some(term) {
-                // Record only the leader's vote for itself. Its entries may not be durable yet, because it
-                // sends them before it stores them.
+                // Record only the leader's vote for itself. Its entries may not be durable yet,
+                // because it sends them before it stores them.
                 self.promises
                     .note(request.vote.leader_id.voted_for, Promise::vote(term));
             }
@@ -342,14 +349,17 @@ impl Peer for PeerService {
     type AppendStream = FrameStream;
     type FetchSnapshotStream = FrameStream;
 
-    async fn append(&self, request: Request<Streaming<Frame>>) -> Result<Response<FrameStream>, Status> {
+    async fn append(
+        &self,
+        request: Request<Streaming<Frame>>,
+    ) -> Result<Response<FrameStream>, Status> {
         let log = self.checked_log(&request)?;
         if heartbeats::are_in(&request) {
             let leader = Sender::new(self, request.into_inner(), log);
             return Ok(Response::new(self.answer_heartbeats(leader)));
         }
-        // Wait until Raft responds. While it is blocked by a full disk, each new stream would add requests to
-        // its queue.
+        // Wait until Raft responds. While it is blocked by a full disk, each new stream would add
+        // requests to its queue.
         let (alive, responds) = oneshot::channel();
         let asked = self.raft.external_request(move |_| {
             // The leader may have given up.
@@ -361,8 +371,8 @@ impl Peer for PeerService {
         let takes_notices = commit_interest::is_invited(&request);
         let leader = Sender::new(self, request.into_inner(), log);
         let space = self.space.clone();
-        // A broken stream or frame ends the input. Earlier requests are still answered, and then the leader
-        // receives the error.
+        // A broken stream or frame ends the input. Earlier requests are still answered, and then
+        // the leader receives the error.
         let why = Arc::new(OnceLock::new());
         let broken = why.clone();
         let requests = futures::stream::unfold(leader, move |mut leader| {
@@ -382,10 +392,11 @@ impl Peer for PeerService {
             }
         });
         let requests = requests.take_until(over.clone().cancelled_owned());
-        let answers = repeats::held_back(self.raft.stream_append(requests)).map(|answer| match answer {
-            Ok(result) => encode(&result),
-            Err(fatal) => Err(stopped(fatal)),
-        });
+        let answers =
+            repeats::held_back(self.raft.stream_append(requests)).map(|answer| match answer {
+                Ok(result) => encode(&result),
+                Err(fatal) => Err(stopped(fatal)),
+            });
         let end = futures::stream::once(async move { why.get().cloned().map(Err) });
         let answers = answers
             .chain(end.filter_map(std::future::ready))
@@ -439,18 +450,25 @@ impl Peer for PeerService {
     async fn transfer_leader(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         self.checked_log(&request)?;
         let transfer: TransferLeaderRequest<TypeConfig> = decode(&request.get_ref().payload)?;
-        self.heard.transferred(transfer.from_leader().leader_id.term);
-        let answer = self.call(self.raft.handle_transfer_leader(transfer)).await?;
+        self.heard
+            .transferred(transfer.from_leader().leader_id.term);
+        let answer = self
+            .call(self.raft.handle_transfer_leader(transfer))
+            .await?;
         Ok(Response::new(encode(&answer)?))
     }
 
-    async fn install_snapshot(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frame>, Status> {
+    async fn install_snapshot(
+        &self,
+        request: Request<Streaming<Frame>>,
+    ) -> Result<Response<Frame>, Status> {
         let arrival = self.arrivals.enter()?;
         let raft = self.raft.clone();
         let store = self.store.clone();
         let stop = self.stop.clone();
         let history = self.peer_logs.history().clone();
-        // If the connection breaks, the call is cancelled, but this task continues and keeps the received part.
+        // If the connection breaks, the call is cancelled, but this task continues and keeps the
+        // received part.
         let received = tokio::spawn(async move {
             tokio::select! {
                 biased;
@@ -506,14 +524,18 @@ impl Peer for PeerService {
         Ok(response)
     }
 
-    async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeResponse>, Status> {
+    async fn propose(
+        &self,
+        request: Request<ProposeRequest>,
+    ) -> Result<Response<ProposeResponse>, Status> {
         check_follower(&request, self.peer_logs.history())?;
         let outcomes = self
             .proposer
             .propose_forwarded(request.into_inner().commands)
             .await;
         let outcomes = outcomes.iter().map(|outcome| {
-            // The request has been executed, and so have the others in this call, whose results can be sent.
+            // The request has been executed, and so have the others in this call, whose results can
+            // be sent.
             let frame = encode(outcome).or_else(|status| {
                 tracing::warn!(%status, "cannot send the result of a request that another node forwarded");
                 encode(&Attempt::Failed(ProposeError::ConnectionLost))

@@ -1,7 +1,7 @@
 //! Ends all calls into Raft before it is shut down.
 //!
-//! openraft logs an error for each call that it does not answer. Many tasks make calls, and some outlive the request that
-//! began them, so they share a token that is kept in Raft's handle.
+//! openraft logs an error for each call that it does not answer. Many tasks make calls, and some
+//! outlive the request that began them, so they share a token that is kept in Raft's handle.
 
 use tokio_util::sync::CancellationToken;
 
@@ -15,7 +15,8 @@ pub(crate) fn token(raft: &Raft) -> CancellationToken {
     raft.extension::<Closing>().0
 }
 
-/// Runs a future that calls Raft. Returns `None`, without polling it again, once Raft is about to be shut down.
+/// Runs a future that calls Raft. Returns `None`, without polling it again, once Raft is about to
+/// be shut down.
 pub(crate) async fn unless_closed<T>(raft: &Raft, call: impl Future<Output = T>) -> Option<T> {
     let closing = token(raft);
     tokio::select! {

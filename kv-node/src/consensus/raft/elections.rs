@@ -1,22 +1,26 @@
 //! Decides when a node starts an election.
 //!
-//! openraft has a single timer that counts from the last processed heartbeat. It gives a dead leader as much time as a
-//! slow one, and on a busy machine it replaces leaders that work. That timer is therefore off, and this module decides:
+//! openraft has a single timer that counts from the last processed heartbeat. It gives a dead
+//! leader as much time as a slow one, and on a busy machine it replaces leaders that work. That
+//! timer is therefore off, and this module decides:
 //!
-//! - When a process dies, its connections break. A follower that loses the leader's connection, and hears nothing
-//!   for one and a half heartbeat intervals, considers the leader dead.
+//! - When a process dies, its connections break. A follower that loses the leader's connection, and
+//!   hears nothing for one and a half heartbeat intervals, considers the leader dead.
 //! - A leader that is only silent has the whole election timeout to respond.
-//! - Time does not count while this node itself was delayed: a node that did not run for a second has not waited
-//!   for a second.
-//! - Voters start elections one after another, so that they do not split the vote. A failed election is repeated
-//!   after a growing pause, because votes take time on slow disks.
-//! - A node that refuses a candidate because of its log does not wait for its turn: it may be the only one that can win.
-//! - A node that should not lead lets the others go first. One that may lack acknowledged writes does not campaign ([`super::forks`]).
+//! - Time does not count while this node itself was delayed: a node that did not run for a second
+//!   has not waited for a second.
+//! - Voters start elections one after another, so that they do not split the vote. A failed
+//!   election is repeated after a growing pause, because votes take time on slow disks.
+//! - A node that refuses a candidate because of its log does not wait for its turn: it may be the
+//!   only one that can win.
+//! - A node that should not lead lets the others go first. One that may lack acknowledged writes
+//!   does not campaign ([`super::forks`]).
 //!
-//! The rest is up to openraft. Each election begins with a pre-vote, which voters reject while they hear from the
-//! leader (see also [`rejection`]).
+//! The rest is up to openraft. Each election begins with a pre-vote, which voters reject while they
+//! hear from the leader (see also [`rejection`]).
 //!
-//! Heartbeats are also sent from here, because openraft's timer for them would fill its queue while it waits for a full disk.
+//! Heartbeats are also sent from here, because openraft's timer for them would fill its queue while
+//! it waits for a full disk.
 
 use std::time::Duration;
 
@@ -37,8 +41,8 @@ use crate::format::types::{LogId, TypeConfig, Vote};
 
 /// Ticks per heartbeat interval.
 const TICKS_PER_HEARTBEAT: u32 = 4;
-/// An ID that no member has. A transfer to it only ends the leader's lease on this node. openraft does not document this use, so
-/// `kv-node/tests/openraft_assumptions.rs` tests it.
+/// An ID that no member has. A transfer to it only ends the leader's lease on this node. openraft
+/// does not document this use, so `kv-node/tests/openraft_assumptions.rs` tests it.
 const NO_NODE: u64 = 0;
 
 /// The input of the election timer at one tick.
@@ -85,7 +89,8 @@ struct ElectionTimer {
     gave_up: bool,
     /// Whether the leader's connection was lost at the last check.
     was_lost: bool,
-    /// Campaigns since the last sign of life from a leader, and the pause after the latest campaign.
+    /// Campaigns since the last sign of life from a leader, and the pause after the latest
+    /// campaign.
     campaigns: u32,
     pause: Duration,
     /// [`Signs::rejected_candidates`] at the last check.
@@ -99,7 +104,8 @@ enum EarlyCampaign {
     No,
     /// The node campaigns when the timer has been quiet for this long.
     First(Duration),
-    /// The first early campaign has begun. If it only learns the term of the other candidate, a second one follows.
+    /// The first early campaign has begun. If it only learns the term of the other candidate, a
+    /// second one follows.
     Tried,
     Second(Duration),
 }
@@ -168,9 +174,14 @@ impl ElectionTimer {
 
     fn next_early_campaign(&self, view: &View) -> EarlyCampaign {
         let own_turn = self.heartbeat / 2 * (1 + view.turn);
-        let is_led = view.signs.count != self.known.1 || (view.is_led && !self.gave_up && !is_lost(view));
+        let is_led =
+            view.signs.count != self.known.1 || (view.is_led && !self.gave_up && !is_lost(view));
         let is_new_term = view.term != self.known.0;
-        let quiet = if is_new_term { Duration::ZERO } else { self.quiet };
+        let quiet = if is_new_term {
+            Duration::ZERO
+        } else {
+            self.quiet
+        };
         match self.early_campaign {
             _ if is_led || view.is_candidate => EarlyCampaign::No,
             EarlyCampaign::No | EarlyCampaign::Tried
@@ -178,7 +189,9 @@ impl ElectionTimer {
             {
                 EarlyCampaign::First(quiet + own_turn)
             }
-            EarlyCampaign::First(_) | EarlyCampaign::Tried if is_new_term => EarlyCampaign::Second(own_turn),
+            EarlyCampaign::First(_) | EarlyCampaign::Tried if is_new_term => {
+                EarlyCampaign::Second(own_turn)
+            }
             EarlyCampaign::Second(_) if is_new_term => EarlyCampaign::No,
             early_campaign => early_campaign,
         }
@@ -193,8 +206,8 @@ impl ElectionTimer {
         if let EarlyCampaign::First(due) | EarlyCampaign::Second(due) = self.early_campaign {
             due
         } else if self.campaigns > 0 {
-            // Even the only voter pauses: a new campaign discards the votes of the previous one, and storing a vote may take longer than a
-            // tick.
+            // Even the only voter pauses: a new campaign discards the votes of the previous one,
+            // and storing a vote may take longer than a tick.
             self.pause
         } else if view.is_alone {
             Duration::ZERO
@@ -209,8 +222,8 @@ impl ElectionTimer {
         }
     }
 
-    /// The campaign delay. A node with a longer log than a candidate may be the only one that can win, so a
-    /// single unreachable voter does not delay it.
+    /// The campaign delay. A node with a longer log than a candidate may be the only one that can
+    /// win, so a single unreachable voter does not delay it.
     fn delay(&self, view: &View) -> Duration {
         match self.early_campaign {
             EarlyCampaign::First(_) | EarlyCampaign::Second(_) => {
@@ -236,8 +249,8 @@ fn is_lost(view: &View) -> bool {
     view.is_led && !(view.signs.is_connected && view.signs.term >= view.term)
 }
 
-/// Starts elections for a node, and sends heartbeats while it leads. Returns when Raft has stopped. `campaign_delay` says by how
-/// much its campaigns are to be delayed.
+/// Starts elections for a node, and sends heartbeats while it leads. Returns when Raft has stopped.
+/// `campaign_delay` says by how much its campaigns are to be delayed.
 pub(crate) async fn run(
     raft: Raft,
     heard: LeaderContact,
@@ -255,10 +268,12 @@ pub(crate) async fn run(
         let was_paused = ticks.tick().await.elapsed() > heartbeat;
         if metrics.borrow_watched().state == ServerState::Leader {
             if was_paused {
-                // openraft suspends heartbeats if its lease has expired, which it seems to have until the waiting responses are read.
+                // openraft suspends heartbeats if its lease has expired, which it seems to have
+                // until the waiting responses are read.
                 tokio::time::sleep(timer.tick_interval()).await;
             }
-            // Heartbeats follow the clock, because a process that is short of CPU time misses most ticks.
+            // Heartbeats follow the clock, because a process that is short of CPU time misses most
+            // ticks.
             if Instant::now() >= heartbeat_due {
                 heartbeat_due = Instant::now() + heartbeat - timer.tick_interval() / 2;
                 if raft.trigger().heartbeat().await.is_err() {
@@ -269,10 +284,14 @@ pub(crate) async fn run(
         }
         let (view, vote) = {
             let metrics = metrics.borrow_watched();
-            (view(&metrics, heard.signs(), campaign_delay()), metrics.vote)
+            (
+                view(&metrics, heard.signs(), campaign_delay()),
+                metrics.vote,
+            )
         };
         let Some(mut view) = view else { continue };
-        view.may_campaign = peer_logs.may_campaign() && (view.is_alone || !peer_logs.may_be_duplicate());
+        view.may_campaign =
+            peer_logs.may_campaign() && (view.is_alone || !peer_logs.may_be_duplicate());
         let stopped = match timer.decide(started.elapsed(), &view, rand::random()) {
             ElectionAction::Wait => continue,
             ElectionAction::GiveUp => {
@@ -300,12 +319,15 @@ pub(crate) async fn run(
     }
 }
 
-/// Rejects a request for a vote or pre-vote while this node hears from its leader. Returns `None` to let openraft decide.
+/// Rejects a request for a vote or pre-vote while this node hears from its leader. Returns `None`
+/// to let openraft decide.
 ///
-/// openraft has the same rule, but [`ElectionAction::GiveUp`] turns it off for the rest of the term, even if the leader is
-/// back a moment later. The next node that loses its connection could then depose a leader that works.
+/// openraft has the same rule, but [`ElectionAction::GiveUp`] turns it off for the rest of the
+/// term, even if the leader is back a moment later. The next node that loses its connection could
+/// then depose a leader that works.
 ///
-/// A former leader that this node does not reach is rejected too. It has the longest log, and would win whenever another candidate loses.
+/// A former leader that this node does not reach is rejected too. It has the longest log, and would
+/// win whenever another candidate loses.
 pub(crate) fn rejection(
     raft: &Raft,
     heard: &LeaderContact,
@@ -316,13 +338,19 @@ pub(crate) fn rejection(
     let election = Duration::from_millis(raft.config().election_timeout_min);
     let is_led = vote.committed && heard.is_alive(vote.leader_id.term, election);
     let is_unwanted = is_led || heard.is_distrusted(request.vote.leader_id.voted_for);
-    // The last entry is left out: it would only delay the candidate's timer in openraft, which is off.
-    (is_unwanted && request.leadership_transfer_from.is_none()).then(|| VoteResponse::new(vote, None, false))
+    // The last entry is left out: it would only delay the candidate's timer in openraft, which is
+    // off.
+    (is_unwanted && request.leadership_transfer_from.is_none())
+        .then(|| VoteResponse::new(vote, None, false))
 }
 
-/// Treats this node's leader as lost if it asks for a pre-vote. It has stepped down then, and its voters would otherwise reject all
-/// candidates until its lease ends.
-pub(crate) fn note_candidate(raft: &Raft, heard: &LeaderContact, request: &VoteRequest<TypeConfig>) {
+/// Treats this node's leader as lost if it asks for a pre-vote. It has stepped down then, and its
+/// voters would otherwise reject all candidates until its lease ends.
+pub(crate) fn note_candidate(
+    raft: &Raft,
+    heard: &LeaderContact,
+    request: &VoteRequest<TypeConfig>,
+) {
     let leader = raft.server_metrics().borrow_watched().vote.leader_id;
     let candidate = request.vote.leader_id;
     if candidate.voted_for == leader.voted_for && candidate.term > leader.term {
@@ -330,13 +358,14 @@ pub(crate) fn note_candidate(raft: &Raft, heard: &LeaderContact, request: &VoteR
     }
 }
 
-/// Gives an election that is beginning enough time for two candidates, because the first one may have a shorter log than a voter. See
-/// [`LeaderContact::hold_requests`].
+/// Gives an election that is beginning enough time for two candidates, because the first one may
+/// have a shorter log than a voter. See [`LeaderContact::hold_requests`].
 pub(crate) fn hold_requests(raft: &Raft, heard: &LeaderContact) {
     heard.hold_requests(Duration::from_millis(raft.config().election_timeout_min) * 3 / 4);
 }
 
-/// Records a rejected candidate if this node's answer shows that its own log is longer. Returns whether the log is longer.
+/// Records a rejected candidate if this node's answer shows that its own log is longer. Returns
+/// whether the log is longer.
 pub(crate) fn note_answer(
     heard: &LeaderContact,
     theirs: Option<LogId>,
@@ -349,9 +378,9 @@ pub(crate) fn note_answer(
     is_longer
 }
 
-/// Stops following the leader after this node has rejected a candidate with an outdated log. The candidate's
-/// new term ends the leader's anyway. But entries of that leader can keep arriving on a slow link, and would
-/// keep this node from campaigning although only it may be able to win.
+/// Stops following the leader after this node has rejected a candidate with an outdated log. The
+/// candidate's new term ends the leader's anyway. But entries of that leader can keep arriving on a
+/// slow link, and would keep this node from campaigning although only it may be able to win.
 pub(crate) fn give_up_leader(raft: &Raft, heard: &LeaderContact, candidate_term: u64) {
     let vote = raft.server_metrics().borrow_watched().vote;
     if vote.committed && vote.leader_id.term < candidate_term {
@@ -360,8 +389,12 @@ pub(crate) fn give_up_leader(raft: &Raft, heard: &LeaderContact, candidate_term:
     }
 }
 
-/// Names the leader that has handed over to a candidate, if this node follows it. See `format::peer::predecessor`.
-pub(crate) fn with_predecessor(raft: &Raft, mut request: VoteRequest<TypeConfig>) -> VoteRequest<TypeConfig> {
+/// Names the leader that has handed over to a candidate, if this node follows it. See
+/// `format::peer::predecessor`.
+pub(crate) fn with_predecessor(
+    raft: &Raft,
+    mut request: VoteRequest<TypeConfig>,
+) -> VoteRequest<TypeConfig> {
     let own = raft.server_metrics().borrow_watched().vote;
     if let Some(from) = &mut request.leadership_transfer_from
         && from.leader_id.term == own.leader_id.term
@@ -372,10 +405,15 @@ pub(crate) fn with_predecessor(raft: &Raft, mut request: VoteRequest<TypeConfig>
 }
 
 /// Returns `None` if this node must not campaign.
-fn view(metrics: &RaftServerMetrics<TypeConfig>, signs: Signs, campaign_delay: Duration) -> Option<View> {
+fn view(
+    metrics: &RaftServerMetrics<TypeConfig>,
+    signs: Signs,
+    campaign_delay: Duration,
+) -> Option<View> {
     let membership = metrics.membership_config.membership();
-    // A voter whose removal is not committed may be the only node that has this entry. Its log is then longer than those
-    // of the others, so it votes for none of them, and only it can be elected to finish the change.
+    // A voter whose removal is not committed may be the only node that has this entry. Its log is
+    // then longer than those of the others, so it votes for none of them, and only it can be
+    // elected to finish the change.
     let mut committed = metrics.committed_membership_config.membership().voter_ids();
     let was_voter = committed.any(|id| id == metrics.id);
     if metrics.state == ServerState::Learner && !was_voter {
@@ -396,7 +434,11 @@ fn view(metrics: &RaftServerMetrics<TypeConfig>, signs: Signs, campaign_delay: D
         turn: before.count() as u32,
         is_alone,
         is_candidate: metrics.state == ServerState::Candidate,
-        campaign_delay: if is_alone { Duration::ZERO } else { campaign_delay },
+        campaign_delay: if is_alone {
+            Duration::ZERO
+        } else {
+            campaign_delay
+        },
         may_campaign: true,
     })
 }
@@ -454,14 +496,15 @@ mod tests {
 
     #[test]
     fn a_voter_campaigns_until_its_removal_is_committed() {
-        let may_campaign = |committed| view(&leaving(committed), Signs::default(), Duration::ZERO).is_some();
+        let may_campaign =
+            |committed| view(&leaving(committed), Signs::default(), Duration::ZERO).is_some();
         assert!(may_campaign(vec![[1, 2].into(), [2].into()]));
         assert!(may_campaign(vec![[1, 2].into()]));
         assert!(!may_campaign(vec![[2].into()]));
     }
 
-    /// Checks a view that does not change. Returns after how many milliseconds the timer gives up the leader and
-    /// campaigns.
+    /// Checks a view that does not change. Returns after how many milliseconds the timer gives up
+    /// the leader and campaigns.
     fn wait_for(view: &View) -> (Option<u128>, u128) {
         let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
         timer.decide(Duration::ZERO, view, 0.5);
@@ -543,7 +586,8 @@ mod tests {
 
     #[test]
     fn a_node_with_a_longer_log_than_a_candidate_skips_its_pause() {
-        // The node refuses a candidate after 550 ms, and learns of a new term every 100 ms from 650 ms on.
+        // The node refuses a candidate after 550 ms, and learns of a new term every 100 ms from
+        // 650 ms on.
         let campaigns = |view: View| {
             let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
             let campaigns = (0..40_u32).filter(|tick| {
@@ -570,8 +614,8 @@ mod tests {
     }
 
     proptest! {
-        /// However late the checks are: a node starts no election if it hears from its leader at least once per
-        /// election timeout, measured by its own running time.
+        /// However late the checks are: a node starts no election if it hears from its leader at
+        /// least once per election timeout, measured by its own running time.
         #[test]
         fn a_node_that_is_held_up_does_not_blame_its_leader(ticks in prop::collection::vec((1..5_000u64, 0..20u32), 1..300)) {
             let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
@@ -580,7 +624,8 @@ mod tests {
             let mut without = 0;
             for (late_ms, heard) in ticks {
                 now += Duration::from_millis(late_ms);
-                // At least one heartbeat in twenty checks, because each check counts for at most 50 ms.
+                // At least one heartbeat in twenty checks, because each check counts for at most
+                // 50 ms.
                 if heard == 0 || without == 20 {
                     view.signs.count += 1;
                     without = 0;

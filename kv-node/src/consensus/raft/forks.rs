@@ -1,11 +1,14 @@
-//! Decides from the other members' log summaries for whom this node may vote, and whether the cluster has continued with a forked history,
-//! in which case the node is *outvoted*. Has no I/O: `cluster::log_survey` collects the summaries.
+//! Decides from the other members' log summaries for whom this node may vote, and whether the
+//! cluster has continued with a forked history, in which case the node is *outvoted*. Has no I/O:
+//! `cluster::log_survey` collects the summaries.
 //!
-//! A node cannot tell whether its disk is an older copy, and a majority of such nodes would elect a leader that lacks acknowledged
-//! writes. So until a node has caught up, it votes for no candidate that is behind a member that it can reach.
+//! A node cannot tell whether its disk is an older copy, and a majority of such nodes would elect a
+//! leader that lacks acknowledged writes. So until a node has caught up, it votes for no candidate
+//! that is behind a member that it can reach.
 //!
-//! Two sides with different voters can each have a quorum. A node that has yielded to the leader of such a side stores that verdict,
-//! because it cannot tell whether a silent rival was given up or still serves behind a partition.
+//! Two sides with different voters can each have a quorum. A node that has yielded to the leader of
+//! such a side stores that verdict, because it cannot tell whether a silent rival was given up or
+//! still serves behind a partition.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,10 +23,12 @@ use tokio::time::Instant;
 use super::term_history::TermHistory;
 use crate::format::types::LogSummary;
 
-/// For how many election timeouts after its start a node also waits for members that open their logs, and for voters with entries that
-/// are not known to be committed. Such a voter may be unable to win an election, so this wait has to end.
+/// For how many election timeouts after its start a node also waits for members that open their
+/// logs, and for voters with entries that are not known to be committed. Such a voter may be unable
+/// to win an election, so this wait has to end.
 const GRACE_ELECTIONS: u32 = 10;
-/// For how many election timeouts the report of a member counts if it accepts connections, but does not respond.
+/// For how many election timeouts the report of a member counts if it accepts connections, but does
+/// not respond.
 const REPORT_ELECTIONS: u32 = 3;
 
 /// What a member says about its log.
@@ -47,7 +52,9 @@ pub(crate) struct LogReport {
 impl LogReport {
     /// Whether the member's history has forked from that of a log.
     pub(crate) fn conflicts_with(&self, other: &LogSummary) -> bool {
-        self.log.as_ref().is_some_and(|log| log.conflicts_with(other))
+        self.log
+            .as_ref()
+            .is_some_and(|log| log.conflicts_with(other))
     }
 }
 
@@ -103,15 +110,19 @@ impl PeerLogs {
         }
 
         let reports = &mut self.state.lock().reports;
-        let is_recent = |(_, at): &(LogReport, Instant)| at.elapsed() < self.election * REPORT_ELECTIONS;
+        let is_recent =
+            |(_, at): &(LogReport, Instant)| at.elapsed() < self.election * REPORT_ELECTIONS;
         match answer {
-            Answer::Report(report) => drop(reports.insert(url.to_owned(), (report, Instant::now()))),
+            Answer::Report(report) => {
+                drop(reports.insert(url.to_owned(), (report, Instant::now())))
+            }
             Answer::TimedOut if reports.get(url).is_some_and(is_recent) => {}
             Answer::TimedOut | Answer::Absent => drop(reports.remove(url)),
         }
     }
 
-    /// The summary of this node's log that the member at a peer URL needs, according to its latest report.
+    /// The summary of this node's log that the member at a peer URL needs, according to its latest
+    /// report.
     pub(crate) fn summary_for(&self, url: &str) -> Option<LogSummary> {
         let latest = self.state.lock().reports.get(url).cloned();
         let theirs = latest.and_then(|(report, _)| report.log);
@@ -120,12 +131,19 @@ impl PeerLogs {
 
     /// Forgets the reports from all other peer URLs.
     pub(crate) fn retain(&self, urls: &BTreeSet<String>) {
-        self.state.lock().reports.retain(|url, _| urls.contains(url));
+        self.state
+            .lock()
+            .reports
+            .retain(|url, _| urls.contains(url));
     }
 
     pub(crate) fn reports(&self) -> Vec<LogReport> {
         let state = self.state.lock();
-        state.reports.values().map(|(report, _)| report.clone()).collect()
+        state
+            .reports
+            .values()
+            .map(|(report, _)| report.clone())
+            .collect()
     }
 
     /// The reports of the members whose history has forked from that of this node.
@@ -151,7 +169,8 @@ impl PeerLogs {
         self.state.lock().starting_since.is_some()
     }
 
-    /// Whether this node has a new address, and the member may still run at the old one. See `cluster::duplicates`.
+    /// Whether this node has a new address, and the member may still run at the old one. See
+    /// `cluster::duplicates`.
     pub(crate) fn may_be_duplicate(&self) -> bool {
         let state = self.state.lock();
         state.may_be_duplicate && state.starting_since.is_some()
@@ -164,13 +183,17 @@ impl PeerLogs {
     /// Whether another member is known to have all committed entries of this one.
     pub(crate) fn has_other_copy(&self) -> bool {
         let own = self.history.summary().unwrap_or_default();
-        let reports = self.reports().into_iter().filter(|report| !report.is_outvoted);
+        let reports = self
+            .reports()
+            .into_iter()
+            .filter(|report| !report.is_outvoted);
         reports
             .filter_map(|report| report.log)
             .any(|log| log.has_committed(&own))
     }
 
-    /// Whether this node has only just started, and waits for any member that may be ahead of a candidate.
+    /// Whether this node has only just started, and waits for any member that may be ahead of a
+    /// candidate.
     pub(crate) fn is_in_grace(&self) -> bool {
         let since = self.state.lock().starting_since;
         since.is_some_and(|since| since.elapsed() < self.election * GRACE_ELECTIONS)
@@ -181,12 +204,14 @@ impl PeerLogs {
         self.state.lock().outvoted_by.clone()
     }
 
-    /// Restores [`PeerLogs::outvoted_by`] after a restart. It takes effect with the next [`PeerLogs::judge`].
+    /// Restores [`PeerLogs::outvoted_by`] after a restart. It takes effect with the next
+    /// [`PeerLogs::judge`].
     pub(crate) fn restore_verdict(&self, outvoted_by: BTreeSet<u64>) {
         self.state.lock().outvoted_by = outvoted_by;
     }
 
-    /// Decides from the latest reports whether this node is outvoted. `is_led` says whether it leads or follows a leader.
+    /// Decides from the latest reports whether this node is outvoted. `is_led` says whether it
+    /// leads or follows a leader.
     pub(crate) fn judge(&self, own_voters: &BTreeSet<u64>, is_led: bool) {
         let was_outvoted = self.history.is_outvoted();
         let own_id = self.history.node_id().unwrap_or_default();
@@ -199,7 +224,9 @@ impl PeerLogs {
             rival.has_quorum &= !is_quorum_refuted(rival, own_id, &own, &reports);
         }
 
-        let winners = rivals.iter().filter(|rival| prevails(rival, voters, is_led));
+        let winners = rivals
+            .iter()
+            .filter(|rival| prevails(rival, voters, is_led));
         let outvoted_by = winners
             .map(|winner| winner.voters.clone())
             .chain([self.outvoted_by()])
@@ -247,9 +274,15 @@ impl PeerLogs {
     }
 }
 
-/// Whether a member may have acknowledged writes that a candidate lacks. Members with another history than this node's `own` do not count:
-/// they would keep a majority from electing any leader.
-fn is_ahead(member: &LogReport, candidate: &LogSummary, own: &LogSummary, is_in_grace: bool) -> bool {
+/// Whether a member may have acknowledged writes that a candidate lacks. Members with another
+/// history than this node's `own` do not count: they would keep a majority from electing any
+/// leader.
+fn is_ahead(
+    member: &LogReport,
+    candidate: &LogSummary,
+    own: &LogSummary,
+    is_in_grace: bool,
+) -> bool {
     let Some(log) = &member.log else {
         return is_in_grace;
     };
@@ -260,7 +293,8 @@ fn is_ahead(member: &LogReport, candidate: &LogSummary, own: &LogSummary, is_in_
     candidate.lacks_committed(log) || (is_in_grace && !is_learner && log.end() > candidate.end())
 }
 
-/// The voters according to the longest log that continues this node's `own`. An older copy of a disk does not know that its side has grown.
+/// The voters according to the longest log that continues this node's `own`. An older copy of a
+/// disk does not know that its side has grown.
 fn later_voters<'a>(own: &LogSummary, reports: &'a [LogReport]) -> Option<&'a BTreeSet<u64>> {
     let end = |report: &LogReport| report.log.as_ref().and_then(LogSummary::end);
     let is_later = |report: &&LogReport| end(report) > own.end() && !report.conflicts_with(own);
@@ -273,13 +307,16 @@ fn later_voters<'a>(own: &LogSummary, reports: &'a [LogReport]) -> Option<&'a BT
         .map(|report| &report.voters)
 }
 
-/// Whether a node is outvoted by the members that conflict with it: they leave its `voters` no quorum, or
-/// they have a leader and more voters. Both sides can have a quorum if one was restored to a time when the
-/// cluster was smaller.
+/// Whether a node is outvoted by the members that conflict with it: they leave its `voters` no
+/// quorum, or they have a leader and more voters. Both sides can have a quorum if one was restored
+/// to a time when the cluster was smaller.
 fn is_outvoted(voters: &BTreeSet<u64>, is_led: bool, conflicting: &[LogReport]) -> bool {
     let is_against = |id: &&u64| conflicting.iter().any(|report| report.member_id == **id);
     let against = voters.iter().filter(is_against).count();
-    leaves_no_quorum(against, voters) || conflicting.iter().any(|rival| prevails(rival, voters, is_led))
+    leaves_no_quorum(against, voters)
+        || conflicting
+            .iter()
+            .any(|rival| prevails(rival, voters, is_led))
 }
 
 fn leaves_no_quorum(against: usize, voters: &BTreeSet<u64>) -> bool {
@@ -292,9 +329,17 @@ fn prevails(rival: &LogReport, voters: &BTreeSet<u64>, is_led: bool) -> bool {
     rival.has_quorum && !rival.is_outvoted && is_larger
 }
 
-/// Whether so many of a rival's voters are on this node's side that its quorum must be outdated, or consist of copies of their disks.
-fn is_quorum_refuted(rival: &LogReport, own_id: u64, own: &LogSummary, reports: &[LogReport]) -> bool {
-    let Some(theirs) = &rival.log else { return false };
+/// Whether so many of a rival's voters are on this node's side that its quorum must be outdated, or
+/// consist of copies of their disks.
+fn is_quorum_refuted(
+    rival: &LogReport,
+    own_id: u64,
+    own: &LogSummary,
+    reports: &[LogReport],
+) -> bool {
+    let Some(theirs) = &rival.log else {
+        return false;
+    };
     let allies = reports
         .iter()
         .filter(|report| report.conflicts_with(theirs) && !report.conflicts_with(own));
@@ -302,10 +347,12 @@ fn is_quorum_refuted(rival: &LogReport, own_id: u64, own: &LogSummary, reports: 
     leaves_no_quorum(side.intersection(&rival.voters).count(), &rival.voters)
 }
 
-/// Whether a node must keep yielding to a side with the voters `winners`, even if none of them responds.
+/// Whether a node must keep yielding to a side with the voters `winners`, even if none of them
+/// responds.
 ///
-/// Sides with the same voters need no verdict, because only one can have a quorum. Otherwise it takes a member with this node's
-/// history to overturn it, by showing that their side has grown or still serves.
+/// Sides with the same voters need no verdict, because only one can have a quorum. Otherwise it
+/// takes a member with this node's history to overturn it, by showing that their side has grown or
+/// still serves.
 fn verdict_holds(
     winners: &BTreeSet<u64>,
     own: &LogSummary,
@@ -317,12 +364,15 @@ fn verdict_holds(
     allies.retain(|report| report.log.as_ref().is_some_and(continues_own));
 
     let voters = later_voters(own, &allies).unwrap_or(voters);
-    let side_serves = allies.iter().any(|ally| ally.has_quorum && !ally.is_outvoted);
+    let side_serves = allies
+        .iter()
+        .any(|ally| ally.has_quorum && !ally.is_outvoted);
     winners != voters && winners.len() >= voters.len() && !side_serves
 }
 
-/// Whether a node that was outvoted remains so although its rivals have no leader, which may only mean that they hold an election. It is
-/// released once the running voters with its own history outnumber them, because a minority must not stop a majority.
+/// Whether a node that was outvoted remains so although its rivals have no leader, which may only
+/// mean that they hold an election. It is released once the running voters with its own history
+/// outnumber them, because a minority must not stop a majority.
 fn stays_outvoted(own: &LogSummary, voters: &BTreeSet<u64>, reports: &[LogReport]) -> bool {
     let mut rivals = BTreeSet::new();
     let mut allies = BTreeSet::new();
@@ -362,14 +412,24 @@ mod tests {
             ..report(2, 3, Some(summary(&LOG, 3)))
         };
         for (case, member, in_grace, later) in [
-            ("committed", report(2, 3, Some(summary(&LOG, 2))), true, true),
+            (
+                "committed",
+                report(2, 3, Some(summary(&LOG, 2))),
+                true,
+                true,
+            ),
             (
                 "committed on a learner",
                 report(4, 3, Some(summary(&LOG, 2))),
                 true,
                 true,
             ),
-            ("uncommitted", report(2, 3, Some(summary(&LOG, 1))), true, false),
+            (
+                "uncommitted",
+                report(2, 3, Some(summary(&LOG, 1))),
+                true,
+                false,
+            ),
             (
                 "uncommitted on a learner",
                 report(4, 3, Some(summary(&LOG, 1))),
@@ -426,7 +486,11 @@ mod tests {
             ("nobody", 0, false, vec![], false),
         ] {
             let voters = (1..=voters).collect();
-            assert_eq!(is_outvoted(&voters, is_led, &conflicting), expected, "{case}");
+            assert_eq!(
+                is_outvoted(&voters, is_led, &conflicting),
+                expected,
+                "{case}"
+            );
         }
     }
 
@@ -446,7 +510,11 @@ mod tests {
             ("two against one", vec![rival(2), ally(3)], false),
             ("two against two", vec![rival(2), ally(3), rival(4)], true),
             ("with a learner", vec![rival(2), ally(6)], true),
-            ("with an unopened log", vec![rival(2), report(3, 0, None)], true),
+            (
+                "with an unopened log",
+                vec![rival(2), report(3, 0, None)],
+                true,
+            ),
         ] {
             let voters = (1..=5).collect();
             assert_eq!(stays_outvoted(&own, &voters, &reports), expected, "{case}");
@@ -465,7 +533,11 @@ mod tests {
         for (case, reports, holds) in [
             ("alone", vec![], true),
             ("its whole side runs", vec![ally(2)], true),
-            ("a rival has lost its commit index", vec![crashed_rival], true),
+            (
+                "a rival has lost its commit index",
+                vec![crashed_rival],
+                true,
+            ),
             (
                 "a rival is empty",
                 vec![report(2, 3, Some(LogSummary::default()))],
@@ -487,7 +559,10 @@ mod tests {
         let is_refuted_with = |log| is_quorum_refuted(&rival, 1, &own, &[report(2, 3, Some(log))]);
 
         assert!(is_refuted_with(own.clone()));
-        assert!(!is_refuted_with(summary(&LOG[..2], 1)), "from before the fork");
+        assert!(
+            !is_refuted_with(summary(&LOG[..2], 1)),
+            "from before the fork"
+        );
     }
 
     #[tokio::test(start_paused = true)]

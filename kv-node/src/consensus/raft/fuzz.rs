@@ -6,8 +6,8 @@ use kv_wal::Position;
 use openraft::{
     EntryPayload, Membership,
     raft::{
-        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-        VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 
@@ -19,10 +19,14 @@ use crate::format::{
     types::{Attempt, Entry, Member, RaftPoint, SnapshotMeta, TypeConfig, Vote},
 };
 
-/// A decoder for each kind of frame, selected by the first byte of the input. It returns whether the frame is
-/// valid.
+/// A decoder for each kind of frame, selected by the first byte of the input. It returns whether
+/// the frame is valid.
 const FRAMES: [fn(&[u8]) -> bool; 15] = [
-    |frame| with_shared(frame, format::peer::decode_append, |request| append(&request)),
+    |frame| {
+        with_shared(frame, format::peer::decode_append, |request| {
+            append(&request)
+        })
+    },
     |frame| with(frame, |_: VoteRequest<TypeConfig>| {}),
     |frame| with(frame, |_: TransferLeaderRequest<TypeConfig>| {}),
     |frame| with(frame, |_: (Vote, SnapshotMeta, SnapshotHeader)| {}),
@@ -30,7 +34,11 @@ const FRAMES: [fn(&[u8]) -> bool; 15] = [
     |frame| with(frame, |_: VoteResponse<TypeConfig>| {}),
     |frame| with(frame, |_: SnapshotResponse<TypeConfig>| {}),
     |frame| with(frame, |_: Attempt| {}),
-    |frame| with_shared(frame, format::decode_whole_command, |command| apply(&command)),
+    |frame| {
+        with_shared(frame, format::decode_whole_command, |command| {
+            apply(&command)
+        })
+    },
     |frame| with(frame, |_: RaftPoint| {}),
     |frame| with(frame, |_: Vote| {}),
     |frame| with(frame, |_: SnapshotHeader| {}),
@@ -39,8 +47,8 @@ const FRAMES: [fn(&[u8]) -> bool; 15] = [
     |frame| with(frame, |_: Membership<u64, Member>| {}),
 ];
 
-/// Decodes the input as a frame of the kind selected by its first byte: once unchanged, and once with a corrected
-/// checksum.
+/// Decodes the input as a frame of the kind selected by its first byte: once unchanged, and once
+/// with a corrected checksum.
 ///
 /// # Panics
 /// If a decoded value cannot be encoded again, stored or applied.
@@ -72,13 +80,33 @@ pub fn frame_seeds() -> Vec<Vec<u8>> {
         seed(14, &samples::later_membership()),
     ];
     seeds.extend(samples::appends().iter().map(|request| seed(0, request)));
-    seeds.extend(samples::vote_requests().iter().map(|request| seed(1, request)));
-    seeds.extend(samples::append_answers().iter().map(|answer| seed(4, answer)));
+    seeds.extend(
+        samples::vote_requests()
+            .iter()
+            .map(|request| seed(1, request)),
+    );
+    seeds.extend(
+        samples::append_answers()
+            .iter()
+            .map(|answer| seed(4, answer)),
+    );
     seeds.extend(samples::vote_answers().iter().map(|answer| seed(5, answer)));
-    seeds.extend(samples::attempts().iter().map(|(_, attempt)| seed(7, attempt)));
-    seeds.extend(samples::commands().iter().map(|(_, command)| seed(8, command)));
+    seeds.extend(
+        samples::attempts()
+            .iter()
+            .map(|(_, attempt)| seed(7, attempt)),
+    );
+    seeds.extend(
+        samples::commands()
+            .iter()
+            .map(|(_, command)| seed(8, command)),
+    );
     seeds.extend(samples::votes().iter().map(|vote| seed(10, vote)));
-    seeds.extend(samples::transfer_answers().iter().map(|answer| seed(13, answer)));
+    seeds.extend(
+        samples::transfer_answers()
+            .iter()
+            .map(|answer| seed(13, answer)),
+    );
     for entry in samples::entries(members()) {
         let entry = to_wal(&entry).expect("it is small");
         seeds.push([&[12], &entry.payload[..]].concat());

@@ -1,4 +1,5 @@
-//! Guards against a bug in the openraft version of releases up to 0.1.2, whose leaders this node may follow during an upgrade.
+//! Guards against a bug in the openraft version of releases up to 0.1.2, whose leaders this node
+//! may follow during an upgrade.
 
 use openraft::raft::AppendEntriesRequest;
 
@@ -6,10 +7,13 @@ use crate::format::types::TypeConfig;
 
 /// Removes the commit index from a request if it comes from a later term than the request's vote.
 ///
-/// The affected openraft checks that it still leads before it reads the commit index (openraft #2245). If the thread is delayed in between
-/// until the node leads a later term, the follower would commit entries of the old term that have been replaced. Leaders only announce
-/// commits of their own term, so the terms reveal every such request.
-pub(crate) fn own_commit(mut request: AppendEntriesRequest<TypeConfig>) -> AppendEntriesRequest<TypeConfig> {
+/// The affected openraft checks that it still leads before it reads the commit index (openraft
+/// #2245). If the thread is delayed in between until the node leads a later term, the follower
+/// would commit entries of the old term that have been replaced. Leaders only announce commits of
+/// their own term, so the terms reveal every such request.
+pub(crate) fn own_commit(
+    mut request: AppendEntriesRequest<TypeConfig>,
+) -> AppendEntriesRequest<TypeConfig> {
     let term = request.vote.leader_id.term;
     request
         .leader_commit
@@ -71,7 +75,10 @@ mod tests {
                 Hub::new(store.clone()),
                 Arc::new(watch::Sender::new(None)),
                 ClusterClock::new(Arc::new(Duration::default)),
-                (network.snapshot_transfers().clone(), network.history().clone()),
+                (
+                    network.snapshot_transfers().clone(),
+                    network.history().clone(),
+                ),
                 Default::default(),
                 Default::default(),
             );
@@ -80,7 +87,13 @@ mod tests {
                 enable_elect: false,
                 ..openraft::Config::default()
             });
-            let raft = Raft::new(2, config, network, LogStore::new(wal.clone()), machine.unwrap());
+            let raft = Raft::new(
+                2,
+                config,
+                network,
+                LogStore::new(wal.clone()),
+                machine.unwrap(),
+            );
             let raft = raft.await.unwrap();
             let follower = Follower { raft, wal, store };
             follower.receive(append(leader, 0, None)).await;

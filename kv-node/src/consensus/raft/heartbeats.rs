@@ -1,8 +1,8 @@
 //! Sends and answers heartbeats without waiting for the disk or for other requests.
 //!
-//! openraft opens a stream for each heartbeat and each confirmation of a read, and responds in its main task, which may be waiting
-//! for the disk. Here, they share one gRPC stream per peer, and a follower responds immediately if the response does not depend
-//! on its disk.
+//! openraft opens a stream for each heartbeat and each confirmation of a read, and responds in its
+//! main task, which may be waiting for the disk. Here, they share one gRPC stream per peer, and a
+//! follower responds immediately if the response does not depend on its disk.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -37,9 +37,11 @@ use crate::{
 const HEADER: &str = "quorate-heartbeats";
 /// Maximum number of unanswered heartbeats per stream.
 const WAITING_MAX: usize = 64;
-/// Maximum number of heartbeats waiting for a follower's openraft, which does not need to see every one.
+/// Maximum number of heartbeats waiting for a follower's openraft, which does not need to see every
+/// one.
 const QUEUED_MAX: usize = 16;
-/// For how long a follower does not pass identical heartbeats on to openraft. Reads cause thousands of them a second.
+/// For how long a follower does not pass identical heartbeats on to openraft. Reads cause thousands
+/// of them a second.
 const REPEATS_FOR: Duration = Duration::from_millis(5);
 
 /// All that a heartbeat says: who leads, the follower's last entry, and what is committed.
@@ -72,7 +74,8 @@ impl Lane {
         matches!(&self.0, Some((lane, of)) if *of == term && !lane.is_closed())
     }
 
-    /// Sends a heartbeat and waits for its response. Cancelling the call does not affect other heartbeats.
+    /// Sends a heartbeat and waits for its response. Cancelling the call does not affect other
+    /// heartbeats.
     pub(crate) async fn send(&mut self, frame: Frame, timeout: Duration) -> AppendAnswer {
         let Some((lane, _)) = &self.0 else {
             return Err(rpc_error(&Status::unavailable("the stream is not open")));
@@ -139,7 +142,8 @@ async fn carry(
     }
 }
 
-/// Whether a stream of AppendEntries carries only heartbeats. Older releases do not mark such streams.
+/// Whether a stream of AppendEntries carries only heartbeats. Older releases do not mark such
+/// streams.
 pub(crate) fn are_in<T>(request: &Request<T>) -> bool {
     request.metadata().contains_key(HEADER)
 }
@@ -167,8 +171,8 @@ impl Answerer {
         }
     }
 
-    /// Resolves when a heartbeat has shown that this node has lost an entry. Heartbeats refer to the last entry that the
-    /// node has confirmed to their sender.
+    /// Resolves when a heartbeat has shown that this node has lost an entry. Heartbeats refer to
+    /// the last entry that the node has confirmed to their sender.
     pub(crate) async fn rolled_back(&self) {
         self.rolled_back.cancelled().await;
     }
@@ -214,12 +218,12 @@ impl Answerer {
         }
     }
 
-    /// Whether this node's stored vote is for the sender, and its log has the entry that the heartbeat refers
-    /// to.
+    /// Whether this node's stored vote is for the sender, and its log has the entry that the
+    /// heartbeat refers to.
     ///
-    /// A vote for another candidate is stored in the log before that candidate receives it. So as long as the
-    /// stored vote is for the sender, this node has not helped to elect a later leader, and that is all the
-    /// response confirms.
+    /// A vote for another candidate is stored in the log before that candidate receives it. So as
+    /// long as the stored vote is for the sender, this node has not helped to elect a later leader,
+    /// and that is all the response confirms.
     fn knows(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
         let vote = self
             .wal
@@ -227,11 +231,18 @@ impl Answerer {
             .and_then(|vote| format::decode::<Vote>(&vote).ok());
         let is_logged = |prev: Position| match self.wal.position(prev.index) {
             Some(logged) => logged == prev,
-            None => self.wal.purged().is_some_and(|purged| purged.index >= prev.index),
+            None => self
+                .wal
+                .purged()
+                .is_some_and(|purged| purged.index >= prev.index),
         };
         request.entries.is_empty()
             && request.vote.is_committed()
             && vote.as_ref() == Some(&request.vote)
-            && request.prev_log_id.as_ref().map(position).is_none_or(is_logged)
+            && request
+                .prev_log_id
+                .as_ref()
+                .map(position)
+                .is_none_or(is_logged)
     }
 }

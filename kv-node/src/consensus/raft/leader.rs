@@ -1,11 +1,11 @@
 //! Tracks the leader, as far as this node knows it.
 //!
-//! openraft keeps naming a dead leader until another one is elected, which never happens without a quorum. So this
-//! module also checks for signs of life: a follower must have heard from the leader recently, and the leader from
-//! a quorum.
+//! openraft keeps naming a dead leader until another one is elected, which never happens without a
+//! quorum. So this module also checks for signs of life: a follower must have heard from the leader
+//! recently, and the leader from a quorum.
 //!
-//! openraft's leader lease lasts one and a half election timeouts, to cover two round trips. A follower ends its side of the lease after one
-//! election timeout.
+//! openraft's leader lease lasts one and a half election timeouts, to cover two round trips. A
+//! follower ends its side of the lease after one election timeout.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -30,12 +30,12 @@ use crate::{
     format::types::{LogId, Member, StoredMembership, TypeConfig},
 };
 
-/// A leader that transferred its leadership still works, unlike most leaders that are replaced. So other nodes
-/// wait this many times longer for its last responses.
+/// A leader that transferred its leadership still works, unlike most leaders that are replaced. So
+/// other nodes wait this many times longer for its last responses.
 const TRANSFER_GRACE: u32 = 10;
 
-/// For how long after a heartbeat that a quorum has answered a leader accepts writes. There is one heartbeat at a time, so this has to cover
-/// two round trips.
+/// For how long after a heartbeat that a quorum has answered a leader accepts writes. There is one
+/// heartbeat at a time, so this has to cover two round trips.
 pub(crate) fn lease(election: Duration) -> Duration {
     election * 3 / 2
 }
@@ -88,7 +88,8 @@ impl ContactState {
 pub(crate) struct Signs {
     /// The latest term whose leader has shown a sign of life.
     pub term: u64,
-    /// The number of signs of life. Leaders of earlier terms are ignored, because they may not know yet that they were replaced.
+    /// The number of signs of life. Leaders of earlier terms are ignored, because they may not know
+    /// yet that they were replaced.
     pub count: u64,
     /// Whether no connection from that leader has been lost since its last sign of life.
     pub is_connected: bool,
@@ -148,10 +149,17 @@ impl LeaderContact {
         self.0.lock().signs.rejected_candidates += 1;
     }
 
-    /// Treats a leader for a while as if its connection were lost. It is replaced only if a majority does so.
+    /// Treats a leader for a while as if its connection were lost. It is replaced only if a
+    /// majority does so.
     ///
-    /// If the leader has been `silent` for some time, that begins with its next sign of life: it may be paused, and has the whole election timeout.
-    pub(crate) fn distrust(&self, leader: LeaderIdOf<TypeConfig>, duration: Duration, silent: Duration) {
+    /// If the leader has been `silent` for some time, that begins with its next sign of life: it
+    /// may be paused, and has the whole election timeout.
+    pub(crate) fn distrust(
+        &self,
+        leader: LeaderIdOf<TypeConfig>,
+        duration: Duration,
+        silent: Duration,
+    ) {
         let now = Instant::now();
         let mut state = self.0.lock();
         let held_until = state.distrust().map_or(now, |distrust| distrust.held_until);
@@ -174,26 +182,30 @@ impl LeaderContact {
             .take_if(|distrust| distrust.leader == leader);
     }
 
-    /// Whether a member is a present or former leader that [`LeaderContact::distrust`] still applies to.
+    /// Whether a member is a present or former leader that [`LeaderContact::distrust`] still
+    /// applies to.
     pub(crate) fn is_distrusted(&self, id: u64) -> bool {
         let mut state = self.0.lock();
         let distrust = state.distrust();
         distrust.is_some_and(|distrust| distrust.leader.voted_for == id)
     }
 
-    /// Delays the requests of a distrusted leader, so that an election can finish. Each of them would cancel this node's pre-vote, and each
-    /// entry would make its log longer than the candidate's.
+    /// Delays the requests of a distrusted leader, so that an election can finish. Each of them
+    /// would cancel this node's pre-vote, and each entry would make its log longer than the
+    /// candidate's.
     pub(crate) fn hold_requests(&self, duration: Duration) {
         if let Some(distrust) = self.0.lock().distrust() {
             distrust.held_until = Instant::now() + duration;
         }
     }
 
-    /// Whether a request from the leader of a term has to wait. That ends with a transfer, because the successor needs all entries.
+    /// Whether a request from the leader of a term has to wait. That ends with a transfer, because
+    /// the successor needs all entries.
     pub(crate) fn is_held(&self, term: u64) -> bool {
         let mut state = self.0.lock();
-        let holds =
-            |distrust: &mut Distrust| distrust.leader.term == term && Instant::now() < distrust.held_until;
+        let holds = |distrust: &mut Distrust| {
+            distrust.leader.term == term && Instant::now() < distrust.held_until
+        };
         state.transferred != term && state.distrust().is_some_and(holds)
     }
 
@@ -204,8 +216,8 @@ impl LeaderContact {
         state.transferred = state.transferred.max(term);
     }
 
-    /// Whether the leader of a term is connected, has shown a sign of life `within` this time, and is not transferring its
-    /// leadership.
+    /// Whether the leader of a term is connected, has shown a sign of life `within` this time, and
+    /// is not transferring its leadership.
     pub(crate) fn is_alive(&self, term: u64, within: Duration) -> bool {
         let state = self.0.lock();
         state.signs.term == term
@@ -291,8 +303,9 @@ impl Leadership {
         is_left_behind || (was_leaderless && !self.is_led()) || self.serving.is_unheard(self.tick())
     }
 
-    /// Whether the leader has neither handled this node's calls nor committed anything for some time. A leader that has lost its quorum
-    /// still sends heartbeats at intervals, and for each read.
+    /// Whether the leader has neither handled this node's calls nor committed anything for some
+    /// time. A leader that has lost its quorum still sends heartbeats at intervals, and for each
+    /// read.
     pub(crate) fn has_stalled_leader(&self) -> bool {
         let limit = self.tick() * limits::UNANSWERED;
         self.serving.unanswered_for() > limit && self.heard.0.lock().committed_at.elapsed() > limit
@@ -341,8 +354,8 @@ impl Leadership {
         Some(member)
     }
 
-    /// Whether the leader of a term has shown a sign of life since this node was started. Otherwise, the node only remembers
-    /// for whom it voted.
+    /// Whether the leader of a term has shown a sign of life since this node was started.
+    /// Otherwise, the node only remembers for whom it voted.
     pub(crate) fn has_heard(&self, term: u64) -> bool {
         self.heard.signs().term >= term
     }
@@ -379,8 +392,9 @@ impl Leadership {
         self.alive(&metrics) == Some(self.node_id)
     }
 
-    /// Resolves `grace` after another node has replaced `leader`, which can still answer pending requests during
-    /// that time. After a leadership transfer, it waits [`TRANSFER_GRACE`] times as long.
+    /// Resolves `grace` after another node has replaced `leader`, which can still answer pending
+    /// requests during that time. After a leadership transfer, it waits [`TRANSFER_GRACE`] times as
+    /// long.
     pub(crate) async fn replaced(&self, leader: u64, grace: Duration) {
         let mut leadership = self.clone();
         let term = self.metrics.borrow_watched().vote.leader_id.term;
@@ -393,16 +407,17 @@ impl Leadership {
             leadership.changed(Instant::now() + self.election).await;
         }
         tokio::time::sleep(grace).await;
-        // Check only after the grace period: the old leader's transfer request can arrive after the new leader's first message.
+        // Check only after the grace period: the old leader's transfer request can arrive after the
+        // new leader's first message.
         let is_transfer = self.heard.0.lock().transferred == term;
         if is_transfer {
             tokio::time::sleep(grace * (TRANSFER_GRACE - 1)).await;
         }
     }
 
-    /// Calls `attempt` with the current leader until it returns a result. `None` from an attempt means that the
-    /// node was not the leader. Between attempts, waits for a change of leader, but not longer than `pause`.
-    /// Returns `None` after `give_up`.
+    /// Calls `attempt` with the current leader until it returns a result. `None` from an attempt
+    /// means that the node was not the leader. Between attempts, waits for a change of leader, but
+    /// not longer than `pause`. Returns `None` after `give_up`.
     pub(crate) async fn ask<T, F: Future<Output = Option<T>>>(
         &mut self,
         give_up: Instant,
@@ -424,7 +439,8 @@ impl Leadership {
     pub(crate) async fn changed(&mut self, deadline: Instant) -> bool {
         match tokio::time::timeout_at(deadline, self.metrics.changed()).await {
             Ok(Ok(())) => true,
-            // Raft has stopped, so nothing will change. Wait anyway, because callers retry in a loop.
+            // Raft has stopped, so nothing will change. Wait anyway, because callers retry in a
+            // loop.
             Ok(Err(_)) => {
                 tokio::time::sleep_until(deadline).await;
                 false
@@ -434,8 +450,8 @@ impl Leadership {
     }
 }
 
-/// Whether this node leads. openraft keeps naming a leader that stepped down because it was removed, since its
-/// vote is still the latest one.
+/// Whether this node leads. openraft keeps naming a leader that stepped down because it was
+/// removed, since its vote is still the latest one.
 fn leads(metrics: &RaftServerMetrics<TypeConfig>) -> bool {
     metrics.state == ServerState::Leader
 }

@@ -12,12 +12,13 @@ use crate::{
     telemetry::metrics,
 };
 
-/// Streams that require a leader are ended after this many checks without one. Checks are half an election timeout
-/// apart, and a leader is considered lost after one and a half, so streams end after about three, as in etcd.
+/// Streams that require a leader are ended after this many checks without one. Checks are half an
+/// election timeout apart, and a leader is considered lost after one and a half, so streams end
+/// after about three, as in etcd.
 const LEADERLESS_CHECKS: u32 = 3;
 
-/// Sets `ServingState::leaderless` when there has been no leader for several election timeouts, and clears it when there is one
-/// again.
+/// Sets `ServingState::leaderless` when there has been no leader for several election timeouts, and
+/// clears it when there is one again.
 pub(crate) async fn notice_no_leader(leadership: Leadership) {
     let serving = leadership.serving();
     let election = leadership.election();
@@ -27,7 +28,8 @@ pub(crate) async fn notice_no_leader(leadership: Leadership) {
     let is_led = || leadership.is_led() && !leadership.has_stalled_leader();
     loop {
         tokio::time::sleep(election / 2 - settle).await;
-        // After a pause of the process, timers fire before the leader's messages are read. So a check has two samples.
+        // After a pause of the process, timers fire before the leader's messages are read. So a
+        // check has two samples.
         let was_led = is_led();
         tokio::time::sleep(settle).await;
         without = streak(without, !was_led && !is_led());
@@ -51,7 +53,10 @@ pub(crate) async fn count_leader_changes(raft: Raft) {
             if last.is_some() {
                 changes.increment(1);
             }
-            tracing::info!(leader = leader.map(|id| format!("{id:x}")), "leader changed");
+            tracing::info!(
+                leader = leader.map(|id| format!("{id:x}")),
+                "leader changed"
+            );
             last = leader;
         }
         if metrics.changed().await.is_err() {

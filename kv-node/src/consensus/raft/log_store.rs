@@ -1,11 +1,12 @@
 //! openraft's log storage on top of [`kv_wal::Wal`].
 //!
-//! Votes, appends, truncations and purges go through the single queue of the write-ahead log, so they reach the
-//! disk in the order in which openraft issued them. `append` returns before the flush; the log's thread calls the
-//! callback after it.
+//! Votes, appends, truncations and purges go through the single queue of the write-ahead log, so
+//! they reach the disk in the order in which openraft issued them. `append` returns before the
+//! flush; the log's thread calls the callback after it.
 //!
-//! A restarted node applies only what the next leader reports as committed. The committed index is stored all the same, without a sync
-//! of its own, so that the node refuses a leader that lacks those entries.
+//! A restarted node applies only what the next leader reports as committed. The committed index is
+//! stored all the same, without a sync of its own, so that the node refuses a leader that lacks
+//! those entries.
 
 use std::{
     collections::BTreeMap,
@@ -36,8 +37,8 @@ use crate::{
 
 /// Maximum size of the entries that are read from the log at a time, in bytes.
 const READ_BYTES_MAX: usize = 4 << 20;
-/// Maximum size of one read for a follower that is more than one request behind, in bytes. Small, because the thread that reads and sends
-/// the entries also serves clients.
+/// Maximum size of one read for a follower that is more than one request behind, in bytes. Small,
+/// because the thread that reads and sends the entries also serves clients.
 const CATCH_UP_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of entries in a request to a follower.
 pub(crate) const APPEND_ENTRIES_MAX: u64 = 1024;
@@ -51,7 +52,8 @@ pub(crate) struct Extent {
     pub(crate) committed: u64,
     /// Entries up to this index must be purged to free space, even if a follower still needs them.
     pub(crate) unwanted: u64,
-    /// Entries up to this index are committed too, although Raft may not have said so since the start.
+    /// Entries up to this index are committed too, although Raft may not have said so since the
+    /// start.
     pub(crate) applied_at_start: u64,
     /// Some entries up to this index cannot be read, see `node::maintenance::unreadable_log`.
     pub(crate) unreadable: Option<u64>,
@@ -65,9 +67,11 @@ pub struct LogStore {
     /// Receives how far the log reaches.
     extent: Arc<watch::Sender<Extent>>,
     history: TermHistory,
-    /// The last committed entry, until the next append stores it. A mark that waited in the queue would look like a stalled disk.
+    /// The last committed entry, until the next append stores it. A mark that waited in the queue
+    /// would look like a stalled disk.
     unmarked: Option<LogId>,
-    /// The entries that change the membership, by index, from when they are appended until they are to be applied.
+    /// The entries that change the membership, by index, from when they are appended until they are
+    /// to be applied.
     membership_changes: Arc<Mutex<BTreeMap<u64, Entry>>>,
 }
 
@@ -82,8 +86,8 @@ impl LogStore {
         )
     }
 
-    /// Adapts an open log. `instruments` receives the times at which entries are appended and synced, `extent` how far the log
-    /// reaches, and `history` its terms.
+    /// Adapts an open log. `instruments` receives the times at which entries are appended and
+    /// synced, `extent` how far the log reaches, and `history` its terms.
     pub(crate) fn measured_by(
         wal: Wal,
         instruments: Instruments,
@@ -109,8 +113,8 @@ impl LogStore {
             .collect()
     }
 
-    /// Requests a purge of entries that cannot be read for a follower. Returns the error if they may not be
-    /// committed: no snapshot can replace them, so another member must lead.
+    /// Requests a purge of entries that cannot be read for a follower. Returns the error if they
+    /// may not be committed: no snapshot can replace them, so another member must lead.
     fn give_up(&self, range: std::ops::Range<u64>, error: io::Error) -> io::Result<()> {
         let extent = *self.extent.borrow();
         let committed = extent.committed.max(extent.applied_at_start);
@@ -159,7 +163,9 @@ fn half_open(range: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
 ///
 /// # Errors
 /// When the log has failed or stopped.
-pub(crate) async fn durable(start: impl FnOnce(Box<dyn FnOnce(io::Result<()>) + Send>)) -> io::Result<()> {
+pub(crate) async fn durable(
+    start: impl FnOnce(Box<dyn FnOnce(io::Result<()>) + Send>),
+) -> io::Result<()> {
     let (done, waiting) = oneshot::channel();
     start(Box::new(move |result| {
         // The receiver is gone only when the node is stopping.
@@ -179,7 +185,10 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let behind = self.wal.last().map_or(0, |last| last.index.saturating_sub(start));
+        let behind = self
+            .wal
+            .last()
+            .map_or(0, |last| last.index.saturating_sub(start));
         let max_bytes = if behind > APPEND_ENTRIES_MAX {
             CATCH_UP_BYTES_MAX
         } else {
@@ -189,17 +198,24 @@ impl RaftLogReader<TypeConfig> for LogStore {
             Ok(entries) => entries,
             Err(error) => return self.give_up(start..end, error).map(|()| Vec::new()),
         };
-        // Return nothing if the first entries have just been purged. openraft would send the rest, and the follower's log refuses a gap,
-        // which ends its process.
-        let is_whole = entries.first().is_none_or(|first| first.log_id.index == start);
+        // Return nothing if the first entries have just been purged. openraft would send the rest,
+        // and the follower's log refuses a gap, which ends its process.
+        let is_whole = entries
+            .first()
+            .is_none_or(|first| first.log_id.index == start);
         Ok(if is_whole { entries } else { Vec::new() })
     }
 
-    /// Returns blank entries with the right IDs. openraft calls this only for the state machine, and first collects the whole stream, which
-    /// can be a backlog of any size. So the state machine reads the payloads itself, one batch at a time.
+    /// Returns blank entries with the right IDs. openraft calls this only for the state machine,
+    /// and first collects the whole stream, which can be a backlog of any size. So the state
+    /// machine reads the payloads itself, one batch at a time.
     ///
-    /// Membership changes that were appended since the start are complete, because openraft copies them into the response to their proposer.
-    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
+    /// Membership changes that were appended since the start are complete, because openraft copies
+    /// them into the response to their proposer.
+    async fn entries_stream<RB>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
@@ -212,7 +228,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         drop(changes);
         let indexes = range.start..range.end.min(end);
         futures::stream::iter(indexes.map(move |index| {
-            let purged = || io::Error::other(format!("the log entry {index} is purged, but not applied"));
+            let purged =
+                || io::Error::other(format!("the log entry {index} is purged, but not applied"));
             let log_id = log_id(
                 self.wal
                     .position(index)
@@ -220,14 +237,20 @@ impl RaftLogReader<TypeConfig> for LogStore {
                     .ok_or_else(purged)?,
             );
             // A change may have been truncated, and replaced by another entry.
-            let change = due.remove(&log_id.index).filter(|entry| entry.log_id == log_id);
+            let change = due
+                .remove(&log_id.index)
+                .filter(|entry| entry.log_id == log_id);
             let payload = change.map_or(EntryPayload::Blank, |entry| entry.payload);
             Ok(Entry { log_id, payload })
         }))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.wal.vote().map(|bytes| format::decode(&bytes)).transpose()?)
+        Ok(self
+            .wal
+            .vote()
+            .map(|bytes| format::decode(&bytes))
+            .transpose()?)
     }
 }
 
@@ -269,8 +292,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .collect::<io::Result<Vec<_>>>()?;
         self.history.note_appended(&mut entries);
         if let Some(committed) = self.unmarked.take() {
-            // A mark that is refused leaves an older one, which is still true. If the log has failed, the append reports it.
-            let _ = self.wal.save_committed(to_commit_mark(position(&committed)));
+            // A mark that is refused leaves an older one, which is still true. If the log has
+            // failed, the append reports it.
+            let _ = self
+                .wal
+                .save_committed(to_commit_mark(position(&committed)));
         }
         planted!("flushed-early" => return unflushed(&self.wal, entries, callback));
         let last = entries.last().map_or(0, |entry| entry.position.index);
@@ -290,18 +316,20 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         self.unmarked = committed;
         let committed = committed.map_or(0, |id| id.index);
-        self.extent.send_modify(|extent| extent.committed = committed);
+        self.extent
+            .send_modify(|extent| extent.committed = committed);
         Ok(())
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         let last = last_log_id.map(|id| id.index);
-        self.history.note_truncation(last_log_id.as_ref().map(position))?;
+        self.history
+            .note_truncation(last_log_id.as_ref().map(position))?;
         durable(|done| self.wal.truncate_after(last, done)).await
     }
 
-    /// Does not wait for the disk: after a power failure, the log may still contain purged entries, which is
-    /// harmless. If the log has failed, the next append returns the error.
+    /// Does not wait for the disk: after a power failure, the log may still contain purged entries,
+    /// which is harmless. If the log has failed, the next append returns the error.
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         self.wal.purge(position(&log_id), |_| {});
         Ok(())
@@ -310,7 +338,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
 /// A planted mistake: appends entries, and reports them as flushed before they are.
 #[cfg(feature = "planted")]
-fn unflushed(wal: &Wal, entries: Vec<kv_wal::Entry>, callback: IOFlushed<TypeConfig>) -> io::Result<()> {
+fn unflushed(
+    wal: &Wal,
+    entries: Vec<kv_wal::Entry>,
+    callback: IOFlushed<TypeConfig>,
+) -> io::Result<()> {
     wal.append(entries, |_| {});
     callback.io_completed(Ok(()));
     Ok(())

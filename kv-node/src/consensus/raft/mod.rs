@@ -2,19 +2,20 @@
 //!
 //! # Reading openraft's metrics
 //!
-//! openraft publishes its metrics between two iterations of its main loop, and an iteration can wait for the disk. They are
-//! therefore a consistent view of the past: an entry can be applied and acknowledged before they show it, and a deposed leader
-//! can still appear to lead. Use them only where an old value is safe:
+//! openraft publishes its metrics between two iterations of its main loop, and an iteration can
+//! wait for the disk. They are therefore a consistent view of the past: an entry can be applied and
+//! acknowledged before they show it, and a deposed leader can still appear to lead. Use them only
+//! where an old value is safe:
 //!
-//! - As a lower bound: a follower's match index, the last snapshot, or the time of the last response. An old value can only
-//!   delay or refuse an action.
-//! - As a hint that Raft checks again: where to send a request, when to campaign, whom to transfer leadership to, or the term
-//!   in which to propose.
+//! - As a lower bound: a follower's match index, the last snapshot, or the time of the last
+//!   response. An old value can only delay or refuse an action.
+//! - As a hint that Raft checks again: where to send a request, when to campaign, whom to transfer
+//!   leadership to, or the term in which to propose.
 //! - For reports to operators.
 //!
-//! Never use them as an upper bound on what was acknowledged, or as proof of leadership. A read index gives both. The vote
-//! comes from the log, and the applied index from the state machine. To read the membership after a read barrier, first call
-//! `ReadIndex::until_reported`.
+//! Never use them as an upper bound on what was acknowledged, or as proof of leadership. A read
+//! index gives both. The vote comes from the log, and the applied index from the state machine. To
+//! read the membership after a read barrier, first call `ReadIndex::until_reported`.
 
 pub(crate) mod closing;
 pub(crate) mod elections;

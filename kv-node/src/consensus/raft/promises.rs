@@ -1,15 +1,18 @@
-//! Remembers the votes and entries that other members have acknowledged, to recognize one that returns with an older copy of its disk.
+//! Remembers the votes and entries that other members have acknowledged, to recognize one that
+//! returns with an older copy of its disk.
 //!
-//! Raft relies on every member keeping its vote and the entries that it has confirmed. A restored virtual machine or volume
-//! has lost some of them, and cannot tell by itself. So its peers remember, as long as they run, and it asks them when it starts.
+//! Raft relies on every member keeping its vote and the entries that it has confirmed. A restored
+//! virtual machine or volume has lost some of them, and cannot tell by itself. So its peers
+//! remember, as long as they run, and it asks them when it starts.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// The term and index that a member has acknowledged. It never decreases while the member's disk is intact:
-/// entries are only truncated for the leader of a later term, and the term is compared first.
+/// The term and index that a member has acknowledged. It never decreases while the member's disk is
+/// intact: entries are only truncated for the leader of a later term, and the term is compared
+/// first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Promise {
     /// The term of its vote. A member votes once in a term.
@@ -51,7 +54,8 @@ impl Promises {
         self.0.lock().get(&member).copied().unwrap_or_default()
     }
 
-    /// Whether a member that lacks the leader's entry at `index` had confirmed it to the leader of this term.
+    /// Whether a member that lacks the leader's entry at `index` had confirmed it to the leader of
+    /// this term.
     pub(crate) fn is_broken(&self, member: u64, term: u64, index: u64) -> bool {
         let promise = self.of(member);
         promise.term == term && promise.index >= Some(index)
@@ -78,7 +82,9 @@ mod tests {
         assert_eq!(promises.of(5), entry(2, 9));
         assert!(promises.is_broken(5, 2, 9));
         assert!(
-            !promises.is_broken(5, 2, 10) && !promises.is_broken(5, 3, 9) && !promises.is_broken(6, 2, 9)
+            !promises.is_broken(5, 2, 10)
+                && !promises.is_broken(5, 3, 9)
+                && !promises.is_broken(6, 2, 9)
         );
         promises.note(5, Promise::vote(3));
         assert!(entry(3, 4) > promises.of(5) && entry(2, 9) < promises.of(5));

@@ -1,14 +1,16 @@
 //! Waits for changes of the vote, the leader, the members, or this node's role.
 //!
-//! openraft's server metrics also contain the time of the last message from the leader. On a follower, each request would wake all tasks that
-//! wait for them. Here it wakes only one.
+//! openraft's server metrics also contain the time of the last message from the leader. On a
+//! follower, each request would wake all tasks that wait for them. Here it wakes only one.
 
 use std::{
     ops::Deref,
     sync::{Arc, OnceLock},
 };
 
-use openraft::{alias::WatchReceiverOf, async_runtime::watch::WatchReceiver, metrics::RaftServerMetrics};
+use openraft::{
+    alias::WatchReceiverOf, async_runtime::watch::WatchReceiver, metrics::RaftServerMetrics,
+};
 use tokio::sync::watch::{self, error::RecvError};
 
 use super::Raft;

@@ -1,7 +1,8 @@
 //! openraft's state machine on top of [`kv_store::Store`].
 //!
-//! Committed entries are applied in batches, together with the applied index. If the disk is full, or an entry needs a
-//! damaged value, applying waits: nothing is lost, because the log has all entries.
+//! Committed entries are applied in batches, together with the applied index. If the disk is full,
+//! or an entry needs a damaged value, applying waits: nothing is lost, because the log has all
+//! entries.
 
 use std::{io, ops::Deref, sync::Arc, time::Duration};
 
@@ -27,8 +28,8 @@ use crate::{
         entry::{from_wal, position},
         point::PointEncoder,
         types::{
-            Admission, AppliedClusterConfig, EntryOutcome, LogId, RaftPoint, SnapshotMeta, StoredMembership,
-            TypeConfig,
+            Admission, AppliedClusterConfig, EntryOutcome, LogId, RaftPoint, SnapshotMeta,
+            StoredMembership, TypeConfig,
         },
     },
     runtime::blocking::{block_in_place, spawn_blocking},
@@ -43,7 +44,8 @@ use crate::{
 
 /// Maximum number of entries applied to the store in one batch.
 const BATCH_ENTRIES_MAX: usize = 512;
-/// Maximum size of a batch with several entries, in bytes. The store needs several times as much memory to write it.
+/// Maximum size of a batch with several entries, in bytes. The store needs several times as much
+/// memory to write it.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Pause before an operation that failed because of a full disk is retried.
 const NO_SPACE_RETRY: Duration = Duration::from_millis(500);
@@ -88,9 +90,10 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    /// Creates a state machine that applies a log to a store. `hub` receives the written records, `applied` the index of the last
-    /// applied entry as soon as its data can be read, and `clock` the timestamps in commands. `transfers` tracks
-    /// the snapshots that are being sent, and `history` the terms of the log.
+    /// Creates a state machine that applies a log to a store. `hub` receives the written records,
+    /// `applied` the index of the last applied entry as soon as its data can be read, and `clock`
+    /// the timestamps in commands. `transfers` tracks the snapshots that are being sent, and
+    /// `history` the terms of the log.
     ///
     /// # Errors
     /// See [`RaftPoint::of`].
@@ -109,7 +112,9 @@ impl StateMachine {
             wal,
             store,
             hub,
-            cluster_config: watch::Sender::new(AppliedClusterConfig::of(point.cluster_config.clone())?),
+            cluster_config: watch::Sender::new(AppliedClusterConfig::of(
+                point.cluster_config.clone(),
+            )?),
             point,
             encoder: PointEncoder::default(),
             applied,
@@ -138,7 +143,8 @@ impl StateMachine {
         self.cluster_config.subscribe()
     }
 
-    /// Called before the store changes, so that whoever has read changes finds the cluster configuration under which they were made.
+    /// Called before the store changes, so that whoever has read changes finds the cluster
+    /// configuration under which they were made.
     fn set_cluster_config(&self, bytes: &bytes::Bytes) -> Result<(), format::FormatError> {
         if self.cluster_config.borrow().bytes != *bytes {
             self.cluster_config
@@ -176,14 +182,17 @@ impl StateMachine {
             .send_if_modified(|known| std::mem::replace(known, source) != source);
     }
 
-    /// Tells watches about the records of a batch that has changed a standby. A copy can bring revisions that are already compacted, of which
-    /// it has only some records or none. Watches then continue from the store, which tells them so.
+    /// Tells watches about the records of a batch that has changed a standby. A copy can bring
+    /// revisions that are already compacted, of which it has only some records or none. Watches
+    /// then continue from the store, which tells them so.
     fn publish_copied(&self, records: &[(Revision, Record)]) {
         self.set_source();
         let next = self.hub.published() + 1;
         let has_skipped = records
             .first()
-            .map_or(self.store.revision() >= next, |(first, _)| first.main > next);
+            .map_or(self.store.revision() >= next, |(first, _)| {
+                first.main > next
+            });
         if has_skipped
             || self.store.compacted() > next
             || matches!(self.store.with_state(role), Role::Seeding { .. })
@@ -194,8 +203,9 @@ impl StateMachine {
         }
     }
 
-    /// Continues the clock from the one in the store. It does not matter which leader set that timestamp: either
-    /// there is no leader yet, or a snapshot replaced entries, so this node does not lead.
+    /// Continues the clock from the one in the store. It does not matter which leader set that
+    /// timestamp: either there is no leader yet, or a snapshot replaced entries, so this node does
+    /// not lead.
     fn set_clock(&self) {
         self.clock
             .stamped(NO_TERM, self.store.with_state(State::clock_ms));
@@ -245,7 +255,8 @@ impl StateMachine {
                     }
                 }
                 EntryPayload::Membership(membership) => {
-                    self.point.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
+                    self.point.membership =
+                        StoredMembership::new(Some(entry.log_id), membership.clone());
                     None
                 }
             };
@@ -267,16 +278,20 @@ impl StateMachine {
         let kv_store::Applied { outcomes, records } = self.store_batch(&entries).await?;
         assert_eq!(
             outcomes.len(),
-            entries.iter().filter(|(_, command)| command.is_some()).count()
+            entries
+                .iter()
+                .filter(|(_, command)| command.is_some())
+                .count()
         );
         if let Some(term) = stamped {
-            self.clock.stamped(term, self.store.with_state(State::clock_ms));
+            self.clock
+                .stamped(term, self.store.with_state(State::clock_ms));
         }
         self.clock.applied(self.term());
         self.leases.see(&outcomes);
         self.operations.see(&outcomes);
-        // Publish the events before the writers get their responses, so that a client that knows about a
-        // write can rely on its event.
+        // Publish the events before the writers get their responses, so that a client that knows
+        // about a write can rely on its event.
         if entries
             .iter()
             .flat_map(|(_, logged)| logged)
@@ -312,7 +327,8 @@ impl StateMachine {
         let began = Instant::now();
         loop {
             let apply = || kv_store::internals::apply(&self.store, entries, raft.clone());
-            // `block_in_place` wakes another thread, so it is only used if the store may block on the disk.
+            // `block_in_place` wakes another thread, so it is only used if the store may block on
+            // the disk.
             let applied = if kv_store::internals::apply_may_block(&self.store, entries) {
                 block_in_place(apply)
             } else {
@@ -329,7 +345,9 @@ impl StateMachine {
                     tracing::warn!("disk full: waiting for space to apply entries");
                     tokio::time::sleep(NO_SPACE_RETRY).await;
                 }
-                Err(StoreFault::Damaged(_)) if self.awaits_repair() => tokio::time::sleep(REPAIR_RETRY).await,
+                Err(StoreFault::Damaged(_)) if self.awaits_repair() => {
+                    tokio::time::sleep(REPAIR_RETRY).await
+                }
                 Err(fault) => return Err(io::Error::other(fault)),
             }
         }
@@ -337,20 +355,28 @@ impl StateMachine {
 
     /// Whether entries that failed on a damaged value can be retried.
     fn awaits_repair(&self) -> bool {
-        matches!(self.store.trouble(), None | Some(StoreFault::NoSpace { .. })) && !self.stop.is_cancelled()
+        matches!(
+            self.store.trouble(),
+            None | Some(StoreFault::NoSpace { .. })
+        ) && !self.stop.is_cancelled()
     }
 }
 
-/// Removes the first entries from `unread`, which must not be empty, and returns them with their payloads. `LogStore::entries_stream`
-/// leaves those out.
+/// Removes the first entries from `unread`, which must not be empty, and returns them with their
+/// payloads. `LogStore::entries_stream` leaves those out.
 fn read_batch(
     wal: &Wal,
     unread: &mut Vec<EntryResponder<TypeConfig>>,
 ) -> io::Result<Vec<EntryResponder<TypeConfig>>> {
     let first = unread[0].0.log_id.index;
     let stored = wal.read(first..first + unread.len() as u64, BATCH_BYTES_MAX)?;
-    if stored.first().is_none_or(|entry| entry.position.index != first) {
-        return Err(io::Error::other(format!("entry {first} is missing from the log")));
+    if stored
+        .first()
+        .is_none_or(|entry| entry.position.index != first)
+    {
+        return Err(io::Error::other(format!(
+            "entry {first} is missing from the log"
+        )));
     }
     let rest = unread.split_off(stored.len());
     let mut batch = std::mem::replace(unread, rest);
@@ -415,10 +441,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             while !unread.is_empty() {
                 let mut batch = read_batch(&self.wal, &mut unread)?;
-                // The entry that begins a term comes first in its batch, so that the revision before it is that of the store.
+                // The entry that begins a term comes first in its batch, so that the revision
+                // before it is that of the store.
                 while let Some(before) = batch.iter().skip(1).position(is_blank) {
                     let next_term = batch.split_off(before + 1);
-                    self.apply_batch(std::mem::replace(&mut batch, next_term)).await?;
+                    self.apply_batch(std::mem::replace(&mut batch, next_term))
+                        .await?;
                 }
                 self.apply_batch(batch).await?;
             }
@@ -430,7 +458,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.builder()
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: SnapshotData,
+    ) -> io::Result<()> {
         let SnapshotData::Received(prepared) = snapshot else {
             return Err(io::Error::other(
                 "a snapshot must be received before it is installed",
@@ -457,8 +489,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    /// Returns a new view each time, so that followers get the latest state and no file is kept. Only an
-    /// interrupted transfer resumes with its previous view.
+    /// Returns a new view each time, so that followers get the latest state and no file is kept.
+    /// Only an interrupted transfer resumes with its previous view.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         if let Some(view) = self.transfers.unfinished() {
             return snapshot_of(view).map(Some);
@@ -475,7 +507,9 @@ async fn until_there_is_room<T: Send + 'static>(
     work: impl Fn() -> Result<T, StoreFault> + Clone + Send + 'static,
 ) -> io::Result<T> {
     loop {
-        let done = spawn_blocking(work.clone()).await.map_err(io::Error::other)?;
+        let done = spawn_blocking(work.clone())
+            .await
+            .map_err(io::Error::other)?;
         match done {
             Ok(value) => return Ok(value),
             Err(StoreFault::NoSpace { .. }) => {
@@ -487,7 +521,8 @@ async fn until_there_is_room<T: Send + 'static>(
     }
 }
 
-/// "Building" a snapshot makes the applied state durable, so that the log can be purged up to that point.
+/// "Building" a snapshot makes the applied state durable, so that the log can be purged up to that
+/// point.
 pub(crate) struct Builder {
     store: Store,
     transfers: Transfers,
@@ -504,7 +539,9 @@ fn snapshot_of(view: Arc<SnapshotView>) -> io::Result<Snapshot> {
 impl Builder {
     async fn view(&self) -> io::Result<Snapshot> {
         let store = self.store.clone();
-        snapshot_of(Arc::new(until_there_is_room(move || store.snapshot()).await?))
+        snapshot_of(Arc::new(
+            until_there_is_room(move || store.snapshot()).await?,
+        ))
     }
 }
 

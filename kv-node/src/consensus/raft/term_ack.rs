@@ -1,8 +1,10 @@
-//! Confirms a leader without a round of heartbeats, if the follower that asks makes a quorum with it.
+//! Confirms a leader without a round of heartbeats, if the follower that asks makes a quorum with
+//! it.
 //!
-//! A heartbeat only establishes that a follower has not voted in a later term. A follower that asks for a read index can state that in its
-//! request, with a *term acknowledgement*. With up to three voters, the follower and the leader are a quorum, so no later leader had been
-//! elected when the follower read its vote. No clock is involved.
+//! A heartbeat only establishes that a follower has not voted in a later term. A follower that asks
+//! for a read index can state that in its request, with a *term acknowledgement*. With up to three
+//! voters, the follower and the leader are a quorum, so no later leader had been elected when the
+//! follower read its vote. No clock is involved.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +28,8 @@ const HEADER: &str = "quorate-witness-term";
 /// With more voters, two members are never a quorum.
 pub(crate) const VOTERS_MAX: usize = 3;
 
-/// A member's acknowledgement that it has voted in no term after `term`. Valid only for requests that arrived before it was created.
+/// A member's acknowledgement that it has voted in no term after `term`. Valid only for requests
+/// that arrived before it was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TermAck {
     member: u64,
@@ -45,7 +48,8 @@ struct LeaderState<'a> {
 }
 
 impl TermAck {
-    /// Acknowledges the term of the vote in the log. A vote is stored before any candidate receives it, whereas openraft's metrics may lag.
+    /// Acknowledges the term of the vote in the log. A vote is stored before any candidate receives
+    /// it, whereas openraft's metrics may lag.
     pub(crate) fn of(member: u64, wal: &Wal) -> Option<TermAck> {
         let vote: Vote = format::decode(&wal.vote()?).ok()?;
         let term = vote.leader_id.term;
@@ -59,7 +63,13 @@ impl TermAck {
 
     /// The acknowledgement in a request, if there is one.
     pub(crate) fn attached<T>(request: &Request<T>) -> Option<TermAck> {
-        let term = request.metadata().get(HEADER)?.to_str().ok()?.parse().ok()?;
+        let term = request
+            .metadata()
+            .get(HEADER)?
+            .to_str()
+            .ok()?
+            .parse()
+            .ok()?;
         let member = member_of(request.metadata().as_ref())?;
         Some(TermAck { member, term })
     }
@@ -74,7 +84,10 @@ impl TermAck {
                 id,
                 leads_in: leads.then(|| state.vote_ref().leader_id.term),
                 // Followers may apply a committed entry before the leader does.
-                committed: state.cluster_committed().max(state.local_committed()).copied(),
+                committed: state
+                    .cluster_committed()
+                    .max(state.local_committed())
+                    .copied(),
                 voters: state.membership_state.effective().get_joint_config(),
             };
             // The follower may have given up.
@@ -88,13 +101,17 @@ impl TermAck {
 
     fn read_index(self, leader: LeaderState<'_>) -> Option<u64> {
         let is_quorum = |voters: &BTreeSet<u64>| {
-            let present = voters.iter().filter(|id| [leader.id, self.member].contains(id));
+            let present = voters
+                .iter()
+                .filter(|id| [leader.id, self.member].contains(id));
             2 * present.count() > voters.len()
         };
-        // Until an entry of its own term is committed, a leader does not know how far its predecessors got.
+        // Until an entry of its own term is committed, a leader does not know how far its
+        // predecessors got.
         let committed = leader.committed?;
         let knows_commit = **committed.committed_leader_id() == self.term;
-        let is_confirmed = leader.leads_in == Some(self.term) && leader.voters.iter().all(is_quorum);
+        let is_confirmed =
+            leader.leads_in == Some(self.term) && leader.voters.iter().all(is_quorum);
         (knows_commit && is_confirmed).then_some(committed.index)
     }
 }
@@ -129,7 +146,10 @@ mod tests {
             (&[&[1, 2, 3, 4, 5], &[1, 2, 3]], false),
         ];
         for (sets, is_enough) in cases {
-            let voters: Vec<_> = sets.iter().map(|set| set.iter().copied().collect()).collect();
+            let voters: Vec<_> = sets
+                .iter()
+                .map(|set| set.iter().copied().collect())
+                .collect();
             let index = ACK.read_index(leader(&voters));
             assert_eq!(index, is_enough.then_some(57), "{sets:?}");
         }

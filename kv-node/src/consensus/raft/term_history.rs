@@ -1,15 +1,18 @@
 //! Keeps the [`LogSummary`] of this node, and admits only leaders whose logs agree with it.
 //!
-//! Nothing here needs a format that earlier releases cannot read. A leader sends its summary in a header when it opens a stream. The ID
-//! of a term is stored in the blank entry that begins the term, so it is durable as soon as the term's entries are. `identity.json` keeps
-//! the terms whose entries are purged.
+//! Nothing here needs a format that earlier releases cannot read. A leader sends its summary in a
+//! header when it opens a stream. The ID of a term is stored in the blank entry that begins the
+//! term, so it is durable as soon as the term's entries are. `identity.json` keeps the terms whose
+//! entries are purged.
 //!
-//! Headers carry only the latest terms. A member that is further behind refuses the leader until `cluster::log_survey` has brought the
-//! omitted terms, because a snapshot would otherwise overwrite a forked history.
+//! Headers carry only the latest terms. A member that is further behind refuses the leader until
+//! `cluster::log_survey` has brought the omitted terms, because a snapshot would otherwise
+//! overwrite a forked history.
 //!
-//! The ID of the first term is the cluster's lineage ID, which its archive and backups also carry. Repairs, hash comparisons and promises are
-//! rejected between conflicting logs too. Leaders before release 0.1.4 send no summary, so only the checks in the log store and the state
-//! machine cover them.
+//! The ID of the first term is the cluster's lineage ID, which its archive and backups also carry.
+//! Repairs, hash comparisons and promises are rejected between conflicting logs too. Leaders before
+//! release 0.1.4 send no summary, so only the checks in the log store and the state machine cover
+//! them.
 
 #[cfg(test)]
 mod properties;
@@ -34,7 +37,8 @@ use crate::format::{
 
 /// The value of [`TermHistory::followed`] before this node has admitted a leader with an ID.
 const NO_LEADER: u64 = 0;
-/// Maximum number of full summaries of other members that are kept. Beyond it, the oldest is dropped.
+/// Maximum number of full summaries of other members that are kept. Beyond it, the oldest is
+/// dropped.
 const PEER_SUMMARIES_MAX: usize = 8;
 
 /// The log of another member does not belong to the same history as that of this node.
@@ -49,7 +53,8 @@ pub(crate) struct TermHistory(Arc<Inner>);
 #[derive(Default)]
 struct Inner {
     state: Mutex<State>,
-    /// The ID of the term that this node follows or leads. It is read for each request, so it needs no lock.
+    /// The ID of the term that this node follows or leads. It is read for each request, so it needs
+    /// no lock.
     followed: AtomicU64,
     unsaved: Notify,
     conflict: Notify,
@@ -60,16 +65,19 @@ struct State {
     /// `None` until the log is open.
     node_id: Option<u64>,
     log: LogSummary,
-    /// The lineage ID in the cluster's configuration. It takes precedence, because a promotion or a standby's source can change it.
+    /// The lineage ID in the cluster's configuration. It takes precedence, because a promotion or a
+    /// standby's source can change it.
     configured_lineage: Option<u64>,
     /// See [`LogSummary::has_original_lineage`].
     has_original_lineage: bool,
-    /// The last entry that Raft has applied or called committed. `log` can know of later ones from before the start.
+    /// The last entry that Raft has applied or called committed. `log` can know of later ones from
+    /// before the start.
     irrevocable: Option<u64>,
     vote: Option<Vote>,
     /// The ID that this node has drawn for the term of its vote.
     own_id: Option<u64>,
-    /// The log from which the next entries or the next snapshot come, if its member has described it.
+    /// The log from which the next entries or the next snapshot come, if its member has described
+    /// it.
     source: Option<LogSummary>,
     /// The full summaries of members that are far ahead, until a leader is admitted.
     peer_summaries: Vec<LogSummary>,
@@ -104,7 +112,12 @@ impl State {
 
     /// Adds the earlier terms that are known here to the summary of another member.
     fn extended(&self, mut theirs: LogSummary) -> LogSummary {
-        for known in self.peer_summaries.iter().chain(&self.source).chain([&self.log]) {
+        for known in self
+            .peer_summaries
+            .iter()
+            .chain(&self.source)
+            .chain([&self.log])
+        {
             theirs.extend_back(known);
         }
         theirs
@@ -115,9 +128,12 @@ impl State {
         voted.is_some_and(|voted| voted.term == term && Some(voted.voted_for) == self.node_id)
     }
 
-    /// Returns the ID of the term in which this node was elected. The first such ID becomes the cluster's lineage ID.
+    /// Returns the ID of the term in which this node was elected. The first such ID becomes the
+    /// cluster's lineage ID.
     fn lead(&mut self) -> u64 {
-        let id = *self.own_id.get_or_insert_with(|| rand::random::<u64>().max(1));
+        let id = *self
+            .own_id
+            .get_or_insert_with(|| rand::random::<u64>().max(1));
         self.log.lineage.get_or_insert(id);
         id
     }
@@ -129,7 +145,8 @@ impl State {
         self.source.as_ref()?.record_of(term)?.id
     }
 
-    /// Notes that the store has applied the log up to an entry, which it may have got with a snapshot from `source`.
+    /// Notes that the store has applied the log up to an entry, which it may have got with a
+    /// snapshot from `source`.
     fn reach(&mut self, applied: Position) {
         let Position { term, index } = applied;
         // After a crash, the store can be more terms behind the log than the summary remembers.
@@ -165,7 +182,8 @@ impl TermHistory {
         state.node_id.map(|_| state.summary_for(theirs))
     }
 
-    /// Keeps the summary of another member if it has terms that this node needs, and that a leader would omit.
+    /// Keeps the summary of another member if it has terms that this node needs, and that a leader
+    /// would omit.
     pub(crate) fn note_peer_summary(&self, theirs: &LogSummary) {
         let mut state = self.0.state.lock();
         if theirs.omitted_from.is_some() || !theirs.shortened().is_too_short_for(&state.log) {
@@ -185,19 +203,22 @@ impl TermHistory {
         self.0.state.lock().node_id
     }
 
-    /// The ID of the cluster's history. `None` until this node has had a leader that runs release 0.1.4 or later.
+    /// The ID of the cluster's history. `None` until this node has had a leader that runs release
+    /// 0.1.4 or later.
     pub(crate) fn lineage(&self) -> Option<u64> {
         let state = self.0.state.lock();
         state.configured_lineage.or(state.log.lineage)
     }
 
-    /// The summary that describes this node's log for the whole of a term that it leads. `None` if its term is over.
+    /// The summary that describes this node's log for the whole of a term that it leads. `None` if
+    /// its term is over.
     pub(crate) fn summary_as_leader(&self, term: u64) -> Option<LogSummary> {
         let mut state = self.0.state.lock();
         if !state.has_voted_for_itself(term) {
             return None;
         }
-        // openraft starts to replicate before it stores its election, and before it appends the first entry of the term.
+        // openraft starts to replicate before it stores its election, and before it appends the
+        // first entry of the term.
         let id = Some(state.lead());
         let mut log = state.full_summary();
         if log.end().is_none_or(|(last, _)| last < term) {
@@ -234,11 +255,17 @@ impl TermHistory {
         }
     }
 
-    /// Decides whether Raft may see a request from a leader. `theirs` is `None` if the leader runs an earlier release.
+    /// Decides whether Raft may see a request from a leader. `theirs` is `None` if the leader runs
+    /// an earlier release.
     ///
     /// # Errors
-    /// If following that leader would mix two histories, or lose a committed entry, or if only terms that it has omitted can tell.
-    pub(crate) fn admit_leader(&self, vote: &Vote, theirs: Option<&LogSummary>) -> Result<(), Forked> {
+    /// If following that leader would mix two histories, or lose a committed entry, or if only
+    /// terms that it has omitted can tell.
+    pub(crate) fn admit_leader(
+        &self,
+        vote: &Vote,
+        theirs: Option<&LogSummary>,
+    ) -> Result<(), Forked> {
         let id = theirs.and_then(|theirs| theirs.terms.last()?.id);
         if id == Some(self.followed()) {
             return Ok(());
@@ -252,7 +279,8 @@ impl TermHistory {
         }
         let stored = state.vote.unwrap_or(*vote);
         if stored.leader_id.term > vote.leader_id.term {
-            // A replaced leader may lack committed entries. Raft rejects it, and tells it the current term.
+            // A replaced leader may lack committed entries. Raft rejects it, and tells it the
+            // current term.
             return Ok(());
         }
         let is_second_leader = stored.committed
@@ -270,7 +298,9 @@ impl TermHistory {
         }
 
         state.peer_summaries.clear();
-        self.0.followed.store(id.unwrap_or(NO_LEADER), Ordering::Relaxed);
+        self.0
+            .followed
+            .store(id.unwrap_or(NO_LEADER), Ordering::Relaxed);
         state.source = theirs.cloned();
         if let Some(theirs) = theirs {
             state.log.lineage = theirs.lineage.or(own.lineage);
@@ -336,7 +366,8 @@ impl TermHistory {
         let mut state = self.0.state.lock();
         for appended in entries {
             let Position { term, index } = appended.position;
-            // The entries that follow a snapshot can arrive before it is installed. The last known term must not extend over the gap.
+            // The entries that follow a snapshot can arrive before it is installed. The last known
+            // term must not extend over the gap.
             let follows_gap = index > state.log.last + 1;
             planted!("unknown-terms-differ" => let follows_gap = false);
             if follows_gap {
@@ -348,7 +379,8 @@ impl TermHistory {
                     id,
                     ..TermRecord::at(term, index)
                 });
-                if let Some((id, lineage)) = id.zip(state.configured_lineage.or(state.log.lineage)) {
+                if let Some((id, lineage)) = id.zip(state.configured_lineage.or(state.log.lineage))
+                {
                     entry::set_term_start(appended, TermStart { id, lineage });
                 }
             }
@@ -368,11 +400,14 @@ impl TermHistory {
     /// Notes that the entries after `kept` are about to be removed.
     ///
     /// # Errors
-    /// If one of them is committed. Only a leader of an earlier release can get this far with another history.
+    /// If one of them is committed. Only a leader of an earlier release can get this far with
+    /// another history.
     pub(crate) fn note_truncation(&self, kept: Option<Position>) -> io::Result<()> {
         let last = kept.map(|kept| kept.index);
         let mut state = self.0.state.lock();
-        let committed = state.irrevocable.filter(|committed| Some(*committed) > last);
+        let committed = state
+            .irrevocable
+            .filter(|committed| Some(*committed) > last);
         planted!("terms-trusted" => let committed = None);
         if let Some(committed) = committed {
             return Err(other_history(&format!(
@@ -392,11 +427,21 @@ impl TermHistory {
     ///
     /// # Errors
     /// If the snapshot does not extend the history of the store.
-    pub(crate) fn note_snapshot(&self, applied: Option<Position>, snapshot: Position) -> io::Result<()> {
+    pub(crate) fn note_snapshot(
+        &self,
+        applied: Option<Position>,
+        snapshot: Position,
+    ) -> io::Result<()> {
         let mut state = self.0.state.lock();
         let own = state.summary();
-        let is_behind = applied.is_some_and(|it| it.index >= snapshot.index || it.term > snapshot.term);
-        if is_behind || state.source.as_ref().is_some_and(|it| it.lacks_committed(&own)) {
+        let is_behind =
+            applied.is_some_and(|it| it.index >= snapshot.index || it.term > snapshot.term);
+        if is_behind
+            || state
+                .source
+                .as_ref()
+                .is_some_and(|it| it.lacks_committed(&own))
+        {
             return Err(other_history(&format!(
                 "the leader's snapshot at {snapshot} lacks entries that the store has applied"
             )));
@@ -414,7 +459,12 @@ impl TermHistory {
     /// Notes the revision of the store before the first entry of a term is applied.
     pub(crate) fn note_term_applied(&self, term: u64, revision: i64) {
         let mut state = self.0.state.lock();
-        if let Some(record) = state.log.terms.iter_mut().find(|record| record.term == term) {
+        if let Some(record) = state
+            .log
+            .terms
+            .iter_mut()
+            .find(|record| record.term == term)
+        {
             record.revision = Some(revision);
             self.0.unsaved.notify_one();
         }
@@ -450,7 +500,8 @@ mod tests {
 
     const LOG: [(u64, u64); 4] = [(0, 0), (1, 7), (1, 7), (1, 7)];
 
-    /// Member 1, which has followed member 2 in term 1, and has applied all of [`LOG`] but the last entry.
+    /// Member 1, which has followed member 2 in term 1, and has applied all of [`LOG`] but the last
+    /// entry.
     fn follower() -> TermHistory {
         let history = TermHistory::default();
         *history.0.state.lock() = State {

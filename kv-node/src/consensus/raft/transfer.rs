@@ -1,9 +1,12 @@
-//! Transfers the leadership to another voter. `cluster::leader_transfer` decides on transfers for faults and priorities.
+//! Transfers the leadership to another voter. `cluster::leader_transfer` decides on transfers for
+//! faults and priorities.
 
 use std::time::Duration;
 
 use kv_proto::peer::Frame;
-use openraft::{Instant as _, ServerState, async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest};
+use openraft::{
+    Instant as _, ServerState, async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest,
+};
 
 use super::Raft;
 use crate::{
@@ -11,9 +14,11 @@ use crate::{
     format::{self, types::TypeConfig},
 };
 
-/// Transfers leadership from this node to a responsive voter: the one with the highest `rank`, and then the most complete log.
+/// Transfers leadership from this node to a responsive voter: the one with the highest `rank`, and
+/// then the most complete log.
 pub(crate) async fn to_best_voter(raft: &Raft, rank: impl Fn(u64) -> u8) {
-    let timeout = Deadlines::of(Duration::from_millis(raft.config().election_timeout_min)).transfer();
+    let timeout =
+        Deadlines::of(Duration::from_millis(raft.config().election_timeout_min)).transfer();
     let target = {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -46,10 +51,11 @@ pub(crate) async fn to_best_voter(raft: &Raft, rank: impl Fn(u64) -> u8) {
     }
 }
 
-/// Transfers leadership to a voter. Returns `false` if `to` is not a voter or does not take over in time.
+/// Transfers leadership to a voter. Returns `false` if `to` is not a voter or does not take over in
+/// time.
 ///
-/// openraft accepts any member as the target, and the leader steps down in any case. But a learner never takes
-/// over, and if there is no other voter, the cluster remains without a leader.
+/// openraft accepts any member as the target, and the leader steps down in any case. But a learner
+/// never takes over, and if there is no other voter, the cluster remains without a leader.
 pub(crate) async fn transfer_leader(raft: &Raft, to: u64, timeout: Duration) -> bool {
     // A leader that transferred to itself would refuse writes, and no election would follow.
     let is_own = to == *raft.node_id();
@@ -63,12 +69,14 @@ pub(crate) async fn transfer_leader(raft: &Raft, to: u64, timeout: Duration) -> 
     taken_over.is_ok()
 }
 
-/// Like [`transfer_leader`], for a leader whose last entries may never reach `to`. openraft lets a successor campaign only once it has them.
+/// Like [`transfer_leader`], for a leader whose last entries may never reach `to`. openraft lets a
+/// successor campaign only once it has them.
 ///
-/// A forced transfer is as safe as any election: if the successor lacks a committed entry, it loses, and another voter campaigns.
+/// A forced transfer is as safe as any election: if the successor lacks a committed entry, it
+/// loses, and another voter campaigns.
 ///
-/// openraft has no call for this, so the request is built here, without a last log ID. `kv-node/tests/openraft_assumptions.rs` tests that
-/// openraft accepts it.
+/// openraft has no call for this, so the request is built here, without a last log ID.
+/// `kv-node/tests/openraft_assumptions.rs` tests that openraft accepts it.
 pub(crate) async fn force(raft: &Raft, network: &Network, to: u64) {
     let deadlines = network.deadlines();
     let metrics = raft.server_metrics().borrow_watched().clone();
@@ -79,9 +87,13 @@ pub(crate) async fn force(raft: &Raft, network: &Network, to: u64) {
         return;
     }
     let request = TransferLeaderRequest::<TypeConfig>::new(metrics.vote, to, None);
-    if let (Ok(mut client), Ok(payload)) = (network.forwarding(to, member), format::encode(&request)) {
-        // If the request is lost, the voters elect a leader by themselves, because this node sends no more heartbeats.
-        let _ = tokio::time::timeout(deadlines.call(), client.transfer_leader(Frame { payload })).await;
+    if let (Ok(mut client), Ok(payload)) =
+        (network.forwarding(to, member), format::encode(&request))
+    {
+        // If the request is lost, the voters elect a leader by themselves, because this node sends
+        // no more heartbeats.
+        let _ =
+            tokio::time::timeout(deadlines.call(), client.transfer_leader(Frame { payload })).await;
     }
 }
 

@@ -1,10 +1,10 @@
 //! Forwards proposals from a follower to the leader, many in one call.
 //!
-//! Once the leader has executed a write, it is acknowledged as soon as this node has applied it as well, so that
-//! clients can read their own writes here.
+//! Once the leader has executed a write, it is acknowledged as soon as this node has applied it as
+//! well, so that clients can read their own writes here.
 //!
-//! Each leader has its own task. While calls are in progress, new proposals queue up and are sent together, so a busy
-//! follower needs few calls.
+//! Each leader has its own task. While calls are in progress, new proposals queue up and are sent
+//! together, so a busy follower needs few calls.
 
 use std::{cell::Cell, collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -128,7 +128,11 @@ impl Forwarder {
         }
     }
 
-    fn lane(&self, leader: u64, member: &Arc<Member>) -> Result<mpsc::Sender<ForwardRequest>, Status> {
+    fn lane(
+        &self,
+        leader: u64,
+        member: &Arc<Member>,
+    ) -> Result<mpsc::Sender<ForwardRequest>, Status> {
         let mut lanes = self.lanes.lock();
         if let Some((_, lane)) = lanes
             .get(&leader)
@@ -193,8 +197,8 @@ async fn next(
     }
 }
 
-/// Takes the proposals that are already queued, up to the limits of a call. One that no longer fits is `held` for
-/// the next call.
+/// Takes the proposals that are already queued, up to the limits of a call. One that no longer fits
+/// is `held` for the next call.
 fn take_batch(
     first: ForwardRequest,
     held: &mut Option<ForwardRequest>,
@@ -226,13 +230,16 @@ impl LeaderCaller {
         if batch.is_empty() {
             return;
         }
-        // Another node may have taken over while the proposals were queued. The old leader may be about to stop, and would
-        // have little time to answer.
+        // Another node may have taken over while the proposals were queued. The old leader may be
+        // about to stop, and would have little time to answer.
         if !matches!(self.leadership.current(), Leader::There(id, _) if id == self.leader) {
             answer_all(batch, || Attempt::NotLeader);
             return;
         }
-        let commands = batch.iter().map(|waiting| waiting.encoded.clone()).collect();
+        let commands = batch
+            .iter()
+            .map(|waiting| waiting.encoded.clone())
+            .collect();
         let pending = self.leadership.serving().call();
         let call = self
             .client
@@ -255,8 +262,12 @@ impl LeaderCaller {
             _ => drop(pending),
         }
         let why = match answered {
-            Ok(Ok((attempts, index))) => return self.answer(batch, attempts, index, deadline).await,
-            Ok(Err(status)) if was_not_executed(&status) => return answer_all(batch, || Attempt::NotLeader),
+            Ok(Ok((attempts, index))) => {
+                return self.answer(batch, attempts, index, deadline).await;
+            }
+            Ok(Err(status)) if was_not_executed(&status) => {
+                return answer_all(batch, || Attempt::NotLeader);
+            }
             Ok(Err(status)) => {
                 tracing::debug!(%status, "a forwarded call failed");
                 ProposeError::ConnectionLost
@@ -270,8 +281,8 @@ impl LeaderCaller {
         answer_all(batch, || Attempt::Failed(why));
     }
 
-    /// Returns the results to the callers: failures immediately, successful writes once they can be read on this
-    /// node.
+    /// Returns the results to the callers: failures immediately, successful writes once they can be
+    /// read on this node.
     async fn answer(
         self,
         batch: Vec<ForwardRequest>,
@@ -282,7 +293,9 @@ impl LeaderCaller {
         let mut done = Vec::new();
         for (waiting, attempt) in batch.into_iter().zip(attempts) {
             match attempt {
-                Attempt::Done(ref outcome) if outcome.result.is_ok() => done.push((waiting, attempt)),
+                Attempt::Done(ref outcome) if outcome.result.is_ok() => {
+                    done.push((waiting, attempt))
+                }
                 refused => waiting.reply(refused),
             }
         }
@@ -304,14 +317,15 @@ impl LeaderCaller {
     }
 }
 
-/// Whether a failed call was certainly not executed: it was never sent, or the peer rejected it before reading its body.
+/// Whether a failed call was certainly not executed: it was never sent, or the peer rejected it
+/// before reading its body.
 fn was_not_executed(status: &Status) -> bool {
     planted!("retry-of-unknown" => return true);
     never_taken(status) || status.code() == tonic::Code::FailedPrecondition
 }
 
-/// Whether the other node has acted as a leader. One that has lost its quorum still responds, but cannot
-/// commit.
+/// Whether the other node has acted as a leader. One that has lost its quorum still responds, but
+/// cannot commit.
 fn is_from_leader(attempt: &Attempt) -> bool {
     !matches!(
         attempt,

@@ -1,8 +1,8 @@
 //! Proposes commands: directly on the leader, or forwarded once by a follower.
 //!
-//! Every error says whether the command may have been executed. "Not executed" is only reported if it is certain:
-//! the proposal never reached a leader, or the leader rejected it before appending it. Only such proposals are
-//! retried here.
+//! Every error says whether the command may have been executed. "Not executed" is only reported if
+//! it is certain: the proposal never reached a leader, or the leader rejected it before appending
+//! it. Only such proposals are retried here.
 
 use std::{sync::Arc, time::Duration};
 
@@ -37,15 +37,17 @@ use crate::{
     runtime::wall_clock::{UnixClock, now_ms},
 };
 
-/// Maximum number of pending proposals on a node. Further ones fail with `etcdserver: too many requests`.
+/// Maximum number of pending proposals on a node. Further ones fail with
+/// `etcdserver: too many requests`.
 pub(crate) const PENDING_MAX: usize = 8192;
-/// Maximum size of the pending proposals on a leader, in KiB. Further ones fail with `etcdserver: too many
-/// requests`.
+/// Maximum size of the pending proposals on a leader, in KiB. Further ones fail with
+/// `etcdserver: too many requests`.
 const PENDING_KIB_MAX: usize = 128 << 10;
 /// Pause before a refused proposal is retried, unless the leader changes earlier.
 const REROUTE_PAUSE: Duration = Duration::from_millis(20);
-/// Maximum difference between a request's timestamp and the leader's clock, beyond which the leader replaces
-/// the timestamp. Revision times thus follow one clock, while few commands need re-encoding.
+/// Maximum difference between a request's timestamp and the leader's clock, beyond which the leader
+/// replaces the timestamp. Revision times thus follow one clock, while few commands need
+/// re-encoding.
 const TIME_TOLERANCE_MS: u64 = 100;
 
 /// Proposes commands for clients and for other nodes. Clones share it.
@@ -102,8 +104,8 @@ impl Proposer {
         command.sent(caller, now_ms(&self.unix_time), address)
     }
 
-    /// Proposes a validated command and waits until it is applied, on this node as well, so that clients can read
-    /// their own writes here.
+    /// Proposes a validated command and waits until it is applied, on this node as well, so that
+    /// clients can read their own writes here.
     ///
     /// # Errors
     /// See [`ProposeError`].
@@ -113,7 +115,8 @@ impl Proposer {
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
         let proposal = || Proposal::new(command);
-        self.propose_encoded(proposal, Some(command), deadline).await
+        self.propose_encoded(proposal, Some(command), deadline)
+            .await
     }
 
     /// Like [`Proposer::propose`], for an amendment that all members understand.
@@ -125,12 +128,15 @@ impl Proposer {
         amendment: Amendment,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
-        let proposal =
-            || format::encode_command(&LogCommand::Amend(amendment)).map(|encoded| Proposal { encoded });
+        let proposal = || {
+            format::encode_command(&LogCommand::Amend(amendment))
+                .map(|encoded| Proposal { encoded })
+        };
         self.propose_encoded(proposal, None, deadline).await
     }
 
-    /// `command` is what the proposal contains, unless it is an amendment, which has no time and does not grow the store.
+    /// `command` is what the proposal contains, unless it is an amendment, which has no time and
+    /// does not grow the store.
     async fn propose_encoded(
         &self,
         proposal: impl FnOnce() -> Result<Proposal, format::FormatError>,
@@ -145,10 +151,15 @@ impl Proposer {
             .try_acquire()
             .map_err(|_| ProposeError::TooManyRequests)?;
         let proposal = &proposal().map_err(|_| ProposeError::TooLarge)?;
-        let sent_ms = command.and_then(Command::origin).map(|origin| origin.unix_ms);
+        let sent_ms = command
+            .and_then(Command::origin)
+            .map(|origin| origin.unix_ms);
         let attempt = |leader| async move {
             let attempt = match leader {
-                Leader::Here => self.here(proposal.clone(), command, sent_ms, deadline).await,
+                Leader::Here => {
+                    self.here(proposal.clone(), command, sent_ms, deadline)
+                        .await
+                }
                 Leader::There(id, member) => {
                     self.forwarder
                         .forward(id, &member, proposal.encoded.clone(), deadline)
@@ -168,10 +179,12 @@ impl Proposer {
         result.unwrap_or(Err(ProposeError::NoLeader))
     }
 
-    /// Proposes a small command with a timestamp, but only if this node leads in `term`, and waits until it is applied.
+    /// Proposes a small command with a timestamp, but only if this node leads in `term`, and waits
+    /// until it is applied.
     ///
     /// # Errors
-    /// See [`Proposer::propose`]; [`ProposeError::NoLeader`] if this node does not lead in that term.
+    /// See [`Proposer::propose`]; [`ProposeError::NoLeader`] if this node does not lead in that
+    /// term.
     pub(crate) async fn propose_in_term(
         &self,
         mut command: Command,
@@ -180,7 +193,9 @@ impl Proposer {
     ) -> Result<(), ProposeError> {
         command.stamp(self.clock.stamp(term).ok_or(ProposeError::NoLeader)?);
         let proposal = Proposal::new(&command).map_err(|_| ProposeError::TooLarge)?;
-        self.submit_in_term(proposal, term, deadline).await.map(drop)
+        self.submit_in_term(proposal, term, deadline)
+            .await
+            .map(drop)
     }
 
     /// Proposes a command that all members can apply, but only if this node leads in `term`.
@@ -200,7 +215,8 @@ impl Proposer {
         let proposal = encoded
             .map(|encoded| Proposal { encoded })
             .filter(Proposal::fits_log);
-        let submitted = self.submit_in_term(proposal.ok_or(ProposeError::TooLarge)?, term, deadline);
+        let submitted =
+            self.submit_in_term(proposal.ok_or(ProposeError::TooLarge)?, term, deadline);
         submitted.await?.0.ok_or(ProposeError::WrongAnswer)
     }
 
@@ -213,7 +229,8 @@ impl Proposer {
         if self.space.log_is_behind() {
             return Err(ProposeError::TooManyRequests);
         }
-        match tokio::time::timeout_at(deadline, self.submitter.submit_in_term(proposal, term)).await {
+        match tokio::time::timeout_at(deadline, self.submitter.submit_in_term(proposal, term)).await
+        {
             Ok(Ok(outcome)) => Ok(outcome),
             Ok(Err(SubmitError::NotLeader)) => Err(ProposeError::NoLeader),
             Ok(Err(SubmitError::Stopped)) => Err(ProposeError::Stopped),
@@ -222,7 +239,8 @@ impl Proposer {
         }
     }
 
-    /// Proposes to this node's own Raft, which refuses unless this node leads with a quorum. `sent_ms` is the time in the proposal.
+    /// Proposes to this node's own Raft, which refuses unless this node leads with a quorum.
+    /// `sent_ms` is the time in the proposal.
     async fn here(
         &self,
         proposal: Proposal,
@@ -237,8 +255,8 @@ impl Proposer {
             self.space.quota_alarm_is_raised(deadline).await;
             return Attempt::Failed(ProposeError::NoSpace);
         }
-        // Bytes are limited as well, because a few large proposals fill the log's queue as much as many small
-        // ones.
+        // Bytes are limited as well, because a few large proposals fill the log's queue as much as
+        // many small ones.
         let kib = u32::try_from(proposal.encoded.len() / 1024 + 1).unwrap_or(u32::MAX);
         let Ok(_bytes) = self.pending_kib.try_acquire_many(kib) else {
             return Attempt::Failed(ProposeError::TooManyRequests);
@@ -260,7 +278,8 @@ impl Proposer {
         }
     }
 
-    /// The proposal, with a time that agrees with this node's clock. `None` if that makes it too large.
+    /// The proposal, with a time that agrees with this node's clock. `None` if that makes it too
+    /// large.
     fn on_time(&self, proposal: Proposal, sent_ms: Option<u64>) -> Option<Proposal> {
         let now_ms = now_ms(&self.unix_time);
         if sent_ms.is_none_or(|sent_ms| sent_ms.abs_diff(now_ms) <= TIME_TOLERANCE_MS) {
@@ -288,7 +307,8 @@ impl Proposer {
         self.submitter.submit_in_term(proposal, term).await
     }
 
-    /// Refuses all further proposals of other nodes, and waits until the earlier ones have been answered.
+    /// Refuses all further proposals of other nodes, and waits until the earlier ones have been
+    /// answered.
     pub(crate) async fn answered(&self) {
         self.forwarded.close();
         self.forwarded.wait().await;
@@ -296,11 +316,12 @@ impl Proposer {
 
     /// Proposes commands that another node forwarded. Returns the results in the same order.
     pub(crate) async fn propose_forwarded(&self, commands: Vec<Bytes>) -> Vec<Attempt> {
-        // Take the token before checking `is_closed`, so that `answered` waits for every call that passes the
-        // check.
+        // Take the token before checking `is_closed`, so that `answered` waits for every call that
+        // passes the check.
         let _in_progress = self.forwarded.token();
         if self.forwarded.is_closed() {
-            // Raft is about to stop. It would drop the proposals without saying whether it has appended them.
+            // Raft is about to stop. It would drop the proposals without saying whether it has
+            // appended them.
             return commands.iter().map(|_| Attempt::NotLeader).collect();
         }
         let deadline = Instant::now() + self.request_timeout;
@@ -308,8 +329,8 @@ impl Proposer {
             let Ok(_pending) = self.pending.try_acquire() else {
                 return Attempt::Failed(ProposeError::TooManyRequests);
             };
-            // A command that cannot be decoded must not reach the log, because every node would stop when applying
-            // it.
+            // A command that cannot be decoded must not reach the log, because every node would
+            // stop when applying it.
             let logged = match format::decode_command(&encoded) {
                 Ok(logged) => logged,
                 Err(error) => {

@@ -1,8 +1,8 @@
 //! Submits proposals to this node's own Raft, in batches.
 //!
-//! A batch costs openraft, the log's sync, each follower and the state machine about as much as a single proposal.
-//! So while some proposals are in progress, new ones are collected for the next batch. If none are in progress, a
-//! proposal is submitted immediately.
+//! A batch costs openraft, the log's sync, each follower and the state machine about as much as a
+//! single proposal. So while some proposals are in progress, new ones are collected for the next
+//! batch. If none are in progress, a proposal is submitted immediately.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,10 +23,11 @@ use crate::{
 
 /// Maximum number of proposals in one batch.
 const BATCH_MAX: usize = 512;
-/// Maximum number of batches in progress: one is being made durable while the next one is being submitted.
+/// Maximum number of batches in progress: one is being made durable while the next one is being
+/// submitted.
 const BATCHES_MAX: usize = 2;
-/// Maximum time for which a batch blocks the next one. Without a quorum, no batch would ever finish, and the
-/// proposals behind it must be refused instead of waiting.
+/// Maximum time for which a batch blocks the next one. Without a quorum, no batch would ever
+/// finish, and the proposals behind it must be refused instead of waiting.
 const HOLD_MAX: Duration = Duration::from_millis(50);
 
 /// Why Raft returned no result.
@@ -61,8 +62,8 @@ impl Submitter {
         Submitter { raft, queue }
     }
 
-    /// Appends a proposal to the log and waits until it is applied. If the caller stops waiting, the outcome is
-    /// unknown.
+    /// Appends a proposal to the log and waits until it is applied. If the caller stops waiting,
+    /// the outcome is unknown.
     ///
     /// # Errors
     /// See [`SubmitError`].
@@ -75,7 +76,8 @@ impl Submitter {
         result.await.unwrap_or(Err(SubmitError::Lost))
     }
 
-    /// Like [`Submitter::submit`], but only if this node leads in the given term, and without batching.
+    /// Like [`Submitter::submit`], but only if this node leads in the given term, and without
+    /// batching.
     ///
     /// # Errors
     /// See [`SubmitError`].
@@ -85,7 +87,11 @@ impl Submitter {
         term: u64,
     ) -> Result<EntryOutcome, SubmitError> {
         let (responder, result) = ProgressResponder::complete_only();
-        let write = self.raft.write(proposal).with_leader(term).responder(responder);
+        let write = self
+            .raft
+            .write(proposal)
+            .with_leader(term)
+            .responder(responder);
         let Some(Ok(())) = closing::unless_closed(&self.raft, write.into_future()).await else {
             return Err(SubmitError::Stopped);
         };
@@ -124,8 +130,11 @@ async fn submit(raft: Raft, batch: Vec<SubmitRequest>, permit: OwnedSemaphorePer
         .into_iter()
         .map(|waiting| (waiting.proposal, waiting.answer))
         .unzip();
-    let Some(Ok(results)) =
-        closing::unless_closed(&raft, raft.client_write_many(proposals, WriteOption::default())).await
+    let Some(Ok(results)) = closing::unless_closed(
+        &raft,
+        raft.client_write_many(proposals, WriteOption::default()),
+    )
+    .await
     else {
         for answer in answers {
             // The caller may have timed out.
@@ -141,8 +150,8 @@ async fn submit(raft: Raft, batch: Vec<SubmitRequest>, permit: OwnedSemaphorePer
     }
 }
 
-/// Returns the results to the callers. If Raft stops, the results end early, and the remaining outcomes are
-/// unknown.
+/// Returns the results to the callers. If Raft stops, the results end early, and the remaining
+/// outcomes are unknown.
 async fn deliver<S>(results: S, answers: Vec<oneshot::Sender<Result<EntryOutcome, SubmitError>>>)
 where
     S: Stream<Item = Result<WriteResult<TypeConfig>, Fatal<TypeConfig>>>,

@@ -1,7 +1,9 @@
-//! Keeps the identity in two files, so that either can be lost, damaged or replaced by an older one.
+//! Keeps the identity in two files, so that either can be lost, damaged or replaced by an older
+//! one.
 //!
-//! `identity.json` is replaced first, and durably. The copy needs no sync: its seal shows whether it is complete, and the next
-//! start writes it again. Earlier releases change or remove only the first file.
+//! `identity.json` is replaced first, and durably. The copy needs no sync: its seal shows whether
+//! it is complete, and the next start writes it again. Earlier releases change or remove only the
+//! first file.
 
 use std::{
     fs::{self, File},
@@ -67,8 +69,8 @@ pub(super) fn owner_of_log(dir: &Path) -> Option<u64> {
     kv_wal::internals::log_id(&dir.join(LOG))
 }
 
-/// Whether the directory has a store, a log or a backup. Without any, the identity's copy is a leftover from
-/// emptying the directory.
+/// Whether the directory has a store, a log or a backup. Without any, the identity's copy is a
+/// leftover from emptying the directory.
 fn has_data(dir: &Path) -> bool {
     exists(&dir.join("store")) || exists(&dir.join(RESTORE_FILE)) || owner_of_log(dir).is_some()
 }
@@ -88,7 +90,9 @@ pub(super) fn load(dir: &Path) -> Result<Option<Identity>, DirError> {
         Ok(Some(first)) => *first != copy && is_outdated(first, &copy, owner_of_log(dir)),
         Ok(None) => has_data(dir) && fits_log(),
         Err(DirError::Newer { .. }) => false,
-        Err(DirError::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => false,
+        Err(DirError::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => {
+            false
+        }
         Err(_) => fits_log(),
     };
     let found = if is_copy_better { Some(copy) } else { first? };
@@ -102,7 +106,8 @@ fn is_outdated(first: &Found, copy: &Found, owner_of_log: Option<u64>) -> bool {
     if first.serial.is_some() {
         return first.serial < copy.serial;
     }
-    // An earlier release wrote the first file, before or after the copy. A member with a log never resets the fields compared below.
+    // An earlier release wrote the first file, before or after the copy. A member with a log never
+    // resets the fields compared below.
     let first = &first.identity;
     let copy = &copy.identity;
     owner_of_log.is_some()
@@ -117,7 +122,9 @@ pub(super) fn save(dir: &Path, identity: &Identity) -> Result<(), DirError> {
     let write = || {
         let text = sealed::seal(&serde_json::to_vec_pretty(identity)?, serial);
         private::replace(&path, &text)?;
-        if let Err(error) = private::create(&dir.join(COPY)).and_then(|mut copy| copy.write_all(&text)) {
+        if let Err(error) =
+            private::create(&dir.join(COPY)).and_then(|mut copy| copy.write_all(&text))
+        {
             incidents::warn(dir, format!("cannot write {COPY}: {error}"));
         }
         Ok(())
@@ -138,8 +145,8 @@ pub(super) fn heal(dir: &Path, identity: &Identity) -> Result<(), DirError> {
     save(dir, identity)
 }
 
-/// Removes both identity files. The copy goes first, because it would otherwise be loaded in place of the
-/// main file. The sync also makes earlier removals durable.
+/// Removes both identity files. The copy goes first, because it would otherwise be loaded in place
+/// of the main file. The sync also makes earlier removals durable.
 pub(super) fn remove(dir: &Path) -> io::Result<()> {
     [COPY, FILE]
         .into_iter()
@@ -173,7 +180,11 @@ mod tests {
             segment_bytes: 8 << 10,
             ..Options::default()
         };
-        Wal::open(Arc::new(RealDisk::new(dir.path().join(LOG)).unwrap()), options).unwrap();
+        Wal::open(
+            Arc::new(RealDisk::new(dir.path().join(LOG)).unwrap()),
+            options,
+        )
+        .unwrap();
         dir
     }
 
@@ -199,7 +210,12 @@ mod tests {
             fs::remove_file(&path).unwrap();
             for wrong in flipped.chain(cut).chain([older.clone()]) {
                 fs::write(&path, &wrong).unwrap();
-                assert_eq!(load(dir).unwrap(), Some(member(42)), "{}", wrong.escape_ascii());
+                assert_eq!(
+                    load(dir).unwrap(),
+                    Some(member(42)),
+                    "{}",
+                    wrong.escape_ascii()
+                );
                 fs::remove_file(&path).unwrap();
             }
             assert!(exist(dir));
@@ -243,7 +259,10 @@ mod tests {
         };
         save_as_earlier_release(root.path(), &former);
         let cleared = DataDir::open(root.path()).unwrap().clear();
-        assert!(matches!(cleared, Err(DirError::Unidentified { owner: 42, .. })));
+        assert!(matches!(
+            cleared,
+            Err(DirError::Unidentified { owner: 42, .. })
+        ));
         assert_eq!(owner_of_log(root.path()), Some(42));
     }
 }

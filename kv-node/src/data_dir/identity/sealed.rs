@@ -1,5 +1,5 @@
-//! JSON with a checksum and a serial number. Both are in its first field, which earlier releases ignore, and leave out when
-//! they write the file. No I/O.
+//! JSON with a checksum and a serial number. Both are in its first field, which earlier releases
+//! ignore, and leave out when they write the file. No I/O.
 
 const BEFORE_SEAL: &[u8] = b"{\n  \"seal\": \"";
 const AFTER_SEAL: &[u8] = b"\",";
@@ -10,7 +10,8 @@ pub(super) enum Seal {
     /// The text is unchanged, and has this serial number.
     Intact(u64),
     Broken,
-    /// There is no seal, or the length has changed. An editor changes the length and leaves valid JSON, but disk damage does not.
+    /// There is no seal, or the length has changed. An editor changes the length and leaves valid
+    /// JSON, but disk damage does not.
     Absent,
 }
 
@@ -35,7 +36,9 @@ pub(super) fn check(text: &[u8]) -> Seal {
     let Some((seal, fields)) = split(text) else {
         return Seal::Absent;
     };
-    let mut numbers = seal.split(' ').map_while(|number| number.parse::<u64>().ok());
+    let mut numbers = seal
+        .split(' ')
+        .map_while(|number| number.parse::<u64>().ok());
     match (numbers.next(), numbers.next()) {
         (Some(serial), _) if seal == seal_of(fields, serial) => Seal::Intact(serial),
         (_, Some(length)) if length != fields.len() as u64 => Seal::Absent,

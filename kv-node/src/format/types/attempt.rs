@@ -3,8 +3,8 @@
 use kv_core::Outcome;
 use serde::{Deserialize, Serialize};
 
-/// Why a proposal has no outcome. Leaders send the number of the variant to followers, so new variants go at the
-/// end.
+/// Why a proposal has no outcome. Leaders send the number of the variant to followers, so new
+/// variants go at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum ProposeError {
     /// No leader could be found in time. Not executed.

@@ -1,7 +1,8 @@
 //! The replicated cluster configuration, which does not depend on the flags of the current leader.
 //!
-//! The configuration records the lineage ID with its ancestry, the archive and its encryption, and is changed by compare-and-set.
-//! The membership, which the Raft paper also calls a configuration, is not part of it.
+//! The configuration records the lineage ID with its ancestry, the archive and its encryption, and
+//! is changed by compare-and-set. The membership, which the Raft paper also calls a configuration,
+//! is not part of it.
 
 use bytes::Bytes;
 use kv_backup::internals::LogEnd;
@@ -10,11 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::format::FormatError;
 
-/// The lineage of a cluster, and its archive, encryption and standby settings. It is replicated beside the
-/// membership, as JSON.
+/// The lineage of a cluster, and its archive, encryption and standby settings. It is replicated
+/// beside the membership, as JSON.
 ///
-/// A cluster gets one when it first has an archive, encryption, a standby, a source or a token salt. Release 0.1.2 cannot
-/// open a store that has one, so other clusters can still go back to it.
+/// A cluster gets one when it first has an archive, encryption, a standby, a source or a token
+/// salt. Release 0.1.2 cannot open a store that has one, so other clusters can still go back to it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ClusterConfig {
@@ -30,20 +31,23 @@ pub(crate) struct ClusterConfig {
     /// Whether the archive and scheduled backups are encrypted.
     #[serde(skip_serializing_if = "is_false")]
     pub is_encrypted: bool,
-    /// Whether an operator has disabled encryption, so that plain objects may follow encrypted ones.
+    /// Whether an operator has disabled encryption, so that plain objects may follow encrypted
+    /// ones.
     #[serde(skip_serializing_if = "is_false")]
     pub has_stopped_encrypting: bool,
-    /// Whether the cluster has followed a source with `--standby-of`, unlike the target of `migrate`.
+    /// Whether the cluster has followed a source with `--standby-of`, unlike the target of
+    /// `migrate`.
     #[serde(skip_serializing_if = "is_false")]
     pub has_followed: bool,
     /// While a standby copies a full backup: the revision that it had before, whose state it keeps.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fallback: Option<i64>,
-    /// Whether a standby has left its source's history for a forced promotion, and can only finish that.
+    /// Whether a standby has left its source's history for a forced promotion, and can only finish
+    /// that.
     #[serde(skip_serializing_if = "is_false")]
     pub is_forcing: bool,
-    /// The ID of a lineage in which this standby and its source have different writes, because the source's disks were rolled back. It is
-    /// stored because a compaction erases the evidence.
+    /// The ID of a lineage in which this standby and its source have different writes, because the
+    /// source's disks were rolled back. It is stored because a compaction erases the evidence.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disputed: Option<u64>,
     /// How far this cluster has copied the log of a primary, see `node::replication::source_log`.
@@ -60,12 +64,14 @@ pub(crate) struct ClusterConfig {
 /// A committed entry in the log of a standby's source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CopiedPosition {
-    /// The source's [`ClusterConfig::incarnation`]. The entry means nothing in the log of another cluster.
+    /// The source's [`ClusterConfig::incarnation`]. The entry means nothing in the log of another
+    /// cluster.
     pub incarnation: u64,
     /// The source's [`Lineage::promotions`].
     pub promotions: u64,
     pub entry: LogEnd,
-    /// Whether the source was seen without the entry. It is stored because the source forgets old terms.
+    /// Whether the source was seen without the entry. It is stored because the source forgets old
+    /// terms.
     pub is_lost: bool,
 }
 
@@ -85,12 +91,15 @@ impl ClusterConfig {
     pub(crate) fn decode(bytes: &[u8]) -> Result<ClusterConfig, FormatError> {
         match bytes {
             [] => Ok(ClusterConfig::default()),
-            json => serde_json::from_slice(json).map_err(|error| FormatError::Value(error.to_string())),
+            json => {
+                serde_json::from_slice(json).map_err(|error| FormatError::Value(error.to_string()))
+            }
         }
     }
 }
 
-/// A cluster configuration as it was applied. An amendment names the bytes, which may have fields of a later release.
+/// A cluster configuration as it was applied. An amendment names the bytes, which may have fields
+/// of a later release.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct AppliedClusterConfig {
     pub bytes: Bytes,

@@ -1,24 +1,29 @@
 //! A short description of a log, from which two members can tell whether their logs agree. No I/O.
 //!
-//! Raft takes two entries with the same term and index for the same entry. That holds only while no member forgets its vote: after
-//! disks were lost or restored, a term can have a second leader. So each leader draws a random ID for its term, and an entry is
-//! identified by its term, that ID and its index. A leader writes each index once, so equal entries again imply equal logs before them.
+//! Raft takes two entries with the same term and index for the same entry. That holds only while no
+//! member forgets its vote: after disks were lost or restored, a term can have a second leader. So
+//! each leader draws a random ID for its term, and an entry is identified by its term, that ID and
+//! its index. A leader writes each index once, so equal entries again imply equal logs before them.
 //!
-//! A chain of checksums would prove the same, but only for entries that both members still have. The list of terms is short enough to
-//! outlive the log, and it shows where two histories have forked.
+//! A chain of checksums would prove the same, but only for entries that both members still have.
+//! The list of terms is short enough to outlive the log, and it shows where two histories have
+//! forked.
 //!
 //! A summary does not know every entry. An unknown entry counts neither as different nor as equal.
 
 use serde::{Deserialize, Serialize};
 
-/// The number of terms in a short summary, which must fit into a header of HTTP/2. Release 0.1.4 remembers no others.
+/// The number of terms in a short summary, which must fit into a header of HTTP/2. Release 0.1.4
+/// remembers no others.
 pub(crate) const TERMS_MAX: usize = 64;
 /// The number of terms that a member remembers. Each takes about 100 bytes in `identity.json`.
 const REMEMBERED_TERMS_MAX: usize = 4096;
-/// The index at which the first leader of a cluster begins, after the entry with the initial members.
+/// The index at which the first leader of a cluster begins, after the entry with the initial
+/// members.
 const FIRST_LEADER_INDEX: u64 = 1;
 
-/// A term that has entries in a log. It is stored and sent as an array of its fields, with 0 for an unknown value.
+/// A term that has entries in a log. It is stored and sent as an array of its fields, with 0 for an
+/// unknown value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "TermFields", into = "TermFields")]
 pub(crate) struct TermRecord {
@@ -81,17 +86,21 @@ pub(crate) struct LogSummary {
     pub lineage: Option<u64>,
     /// The latest terms in ascending order, without a gap. Empty for an empty log.
     pub terms: Vec<TermRecord>,
-    /// The index of the last entry; [`LogSummary::OPEN_ENDED`] if the last term may get further entries.
+    /// The index of the last entry; [`LogSummary::OPEN_ENDED`] if the last term may get further
+    /// entries.
     pub last: u64,
     /// The index of the last entry that is known to be committed.
     pub committed: Option<u64>,
-    /// Whether the cluster is known to have had no other lineage ID, because it has never been a standby. Release 0.1.4 does not say.
+    /// Whether the cluster is known to have had no other lineage ID, because it has never been a
+    /// standby. Release 0.1.4 does not say.
     pub has_original_lineage: bool,
-    /// The first index of the oldest term that the member remembers, if this summary omits that term.
+    /// The first index of the oldest term that the member remembers, if this summary omits that
+    /// term.
     pub omitted_from: Option<u64>,
 }
 
-/// The encoding of a [`LogSummary`]. Release 0.1.4 puts all of `terms` into headers, so the earlier ones have a field that it ignores.
+/// The encoding of a [`LogSummary`]. Release 0.1.4 puts all of `terms` into headers, so the earlier
+/// ones have a field that it ignores.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct SummaryFields {
@@ -136,7 +145,8 @@ impl From<LogSummary> for SummaryFields {
 }
 
 impl LogSummary {
-    /// The value of [`LogSummary::last`] for a leader, whose summary describes its log for the rest of its term.
+    /// The value of [`LogSummary::last`] for a leader, whose summary describes its log for the rest
+    /// of its term.
     pub(crate) const OPEN_ENDED: u64 = u64::MAX;
 
     /// A log of which only the last entry is known.
@@ -161,7 +171,8 @@ impl LogSummary {
 
     /// Whether the log has, or had, an entry with this term and index.
     pub(crate) fn has(&self, term: u64, index: u64) -> bool {
-        self.record_at(index).is_some_and(|record| record.term == term)
+        self.record_at(index)
+            .is_some_and(|record| record.term == term)
     }
 
     /// Whether an entry can be one of those before the oldest remembered term.
@@ -173,8 +184,9 @@ impl LogSummary {
 
     /// Like [`LogSummary::record_at`], but only if the result is reliable enough for a comparison.
     ///
-    /// If the store was [`TERMS_MAX`] terms behind the log at a start, release 0.1.4 dropped the terms in between. Such summaries are
-    /// stored and passed on with snapshots, so the end of a term before a jump of that size is unknown.
+    /// If the store was [`TERMS_MAX`] terms behind the log at a start, release 0.1.4 dropped the
+    /// terms in between. Such summaries are stored and passed on with snapshots, so the end of a
+    /// term before a jump of that size is unknown.
     fn certain_record_at(&self, index: u64) -> Option<&TermRecord> {
         let record = self.record_at(index)?;
         planted!("unknown-terms-differ" => return Some(record));
@@ -199,7 +211,8 @@ impl LogSummary {
     }
 
     fn earlier_and_recent_terms(&self) -> (&[TermRecord], &[TermRecord]) {
-        self.terms.split_at(self.terms.len().saturating_sub(TERMS_MAX))
+        self.terms
+            .split_at(self.terms.len().saturating_sub(TERMS_MAX))
     }
 
     /// The short form of this summary, with the latest [`TERMS_MAX`] terms.
@@ -207,7 +220,9 @@ impl LogSummary {
         let (earlier, recent) = self.earlier_and_recent_terms();
         LogSummary {
             terms: recent.to_vec(),
-            omitted_from: self.omitted_from.or(earlier.first().map(|record| record.first)),
+            omitted_from: self
+                .omitted_from
+                .or(earlier.first().map(|record| record.first)),
             ..*self
         }
     }
@@ -217,15 +232,18 @@ impl LogSummary {
         self.omitted_from.is_some_and(|from| from <= index) && self.terms_up_to(index) == 0
     }
 
-    /// Whether another member needs the omitted terms, either to compare its last committed entry or because it has none.
+    /// Whether another member needs the omitted terms, either to compare its last committed entry
+    /// or because it has none.
     pub(crate) fn is_too_short_for(&self, other: &LogSummary) -> bool {
         self.omitted_from.is_some() && other.committed.is_none_or(|index| self.omits(index))
     }
 
-    /// Adds the earlier terms of another log if the two share a term ID, which proves that they agree before that term.
+    /// Adds the earlier terms of another log if the two share a term ID, which proves that they
+    /// agree before that term.
     pub(crate) fn extend_back(&mut self, other: &LogSummary) {
-        let is_shared =
-            |own: &TermRecord| own.id.is_some() && other.record_of(own.term).and_then(|it| it.id) == own.id;
+        let is_shared = |own: &TermRecord| {
+            own.id.is_some() && other.record_of(own.term).and_then(|it| it.id) == own.id
+        };
         if !self.terms.iter().any(is_shared) {
             return;
         }
@@ -261,7 +279,10 @@ impl LogSummary {
     /// Takes the IDs and revisions that are unknown here from a log that agrees with this one.
     pub(crate) fn complete_from(&mut self, other: &LogSummary) {
         for own in &mut self.terms {
-            let Some(theirs) = other.record_of(own.term).filter(|theirs| theirs.matches(own)) else {
+            let Some(theirs) = other
+                .record_of(own.term)
+                .filter(|theirs| theirs.matches(own))
+            else {
                 continue;
             };
             own.id = own.id.or(theirs.id);
@@ -273,20 +294,27 @@ impl LogSummary {
 
     /// Whether this log certainly lacks an entry that the other one knows to be committed.
     pub(crate) fn lacks_committed(&self, other: &LogSummary) -> bool {
-        other.committed.is_some_and(|index| self.lacks(other, index))
+        other
+            .committed
+            .is_some_and(|index| self.lacks(other, index))
     }
 
-    /// Whether this log is known to have committed everything that the other one has. Only that justifies discarding the other one.
+    /// Whether this log is known to have committed everything that the other one has. Only that
+    /// justifies discarding the other one.
     pub(crate) fn has_committed(&self, other: &LogSummary) -> bool {
         let Some(index) = other.committed else {
             return true;
         };
-        let records = self.certain_record_at(index).zip(other.certain_record_at(index));
-        self.committed >= other.committed && records.is_some_and(|(own, theirs)| own.matches(theirs))
+        let records = self
+            .certain_record_at(index)
+            .zip(other.certain_record_at(index));
+        self.committed >= other.committed
+            && records.is_some_and(|(own, theirs)| own.matches(theirs))
     }
 
-    /// Whether the two cannot belong to one history: they have committed different entries at one index, or one term had two leaders.
-    /// Neither can happen while all disks are intact, however old the summaries are.
+    /// Whether the two cannot belong to one history: they have committed different entries at one
+    /// index, or one term had two leaders. Neither can happen while all disks are intact, however
+    /// old the summaries are.
     pub(crate) fn conflicts_with(&self, other: &LogSummary) -> bool {
         planted!("terms-trusted" => return false);
         let is_reused = |own: &TermRecord| {
@@ -315,24 +343,31 @@ impl LogSummary {
         match self.record_after(index) {
             Some(next) if theirs.term >= next.term => !next.matches(theirs),
             Some(_) => self.has_other_origin(other),
-            // The log is empty, unless release 0.1.4 has truncated all the terms that it remembered.
+            // The log is empty, unless release 0.1.4 has truncated all the terms that it
+            // remembered.
             None => self.last == 0,
         }
     }
 
-    /// Whether the two logs began with different first leaders. Different lineage IDs alone do not show that: a member may have been down
-    /// while its cluster was promoted, or may have the ID of a leader that never committed anything.
+    /// Whether the two logs began with different first leaders. Different lineage IDs alone do not
+    /// show that: a member may have been down while its cluster was promoted, or may have the ID of
+    /// a leader that never committed anything.
     fn has_other_origin(&self, other: &LogSummary) -> bool {
         planted!("unknown-terms-differ" => return differ(self.lineage, other.lineage));
-        let first_leader = other.record_at(FIRST_LEADER_INDEX).and_then(|record| record.id);
-        let is_proven = first_leader == other.lineage && other.committed >= Some(FIRST_LEADER_INDEX);
+        let first_leader = other
+            .record_at(FIRST_LEADER_INDEX)
+            .and_then(|record| record.id);
+        let is_proven =
+            first_leader == other.lineage && other.committed >= Some(FIRST_LEADER_INDEX);
         self.has_original_lineage && is_proven && differ(self.lineage, other.lineage)
     }
 
     /// The last revision that two conflicting logs have in common, if one of them still knows it.
     pub(crate) fn last_common_revision(&self, other: &LogSummary) -> Option<i64> {
         let agree_at = |index| {
-            let records = self.certain_record_at(index).zip(other.certain_record_at(index));
+            let records = self
+                .certain_record_at(index)
+                .zip(other.certain_record_at(index));
             records.map(|(own, theirs)| own.matches(theirs))
         };
         // Two logs begin to differ where one of them begins a term.
@@ -352,7 +387,8 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// The summary of a log, from the term and the term's ID of each entry. The revision before an entry is 100 plus its index.
+    /// The summary of a log, from the term and the term's ID of each entry. The revision before an
+    /// entry is 100 plus its index.
     pub(crate) fn summary(entries: &[(u64, u64)], committed: u64) -> LogSummary {
         let mut log = LogSummary {
             committed: Some(committed),

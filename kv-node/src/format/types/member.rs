@@ -1,12 +1,13 @@
 //! The data of a member in the cluster's membership.
 //!
-//! A member has up to three sets of peer URLs: those that clients see, those that its node advertises, and those at which
-//! it ran before a `member update`. The last two are empty unless a client has updated the member. The advertised ones tell
-//! a stale flag from a changed one. Calls go only from the caller to a member's address, so the former ones are used until
-//! the node has been found at the new ones (`cluster::membership::moves`).
+//! A member has up to three sets of peer URLs: those that clients see, those that its node
+//! advertises, and those at which it ran before a `member update`. The last two are empty unless a
+//! client has updated the member. The advertised ones tell a stale flag from a changed one. Calls
+//! go only from the caller to a member's address, so the former ones are used until the node has
+//! been found at the new ones (`cluster::membership::moves`).
 //!
-//! A member is written in version 2 (JSON) only if it uses a field that version 1 lacks, so a cluster that uses no new field can still be
-//! downgraded.
+//! A member is written in version 2 (JSON) only if it uses a field that version 1 lacks, so a
+//! cluster that uses no new field can still be downgraded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,8 +18,8 @@ const FORMER_URLS_MAX: usize = 8;
 
 /// A member, as stored in the cluster's membership.
 ///
-/// A new field needs `#[serde(default)]`, and `skip_serializing_if` for its most common value: see "Formats and
-/// compatibility" in ARCHITECTURE.md.
+/// A new field needs `#[serde(default)]`, and `skip_serializing_if` for its most common value: see
+/// "Formats and compatibility" in ARCHITECTURE.md.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// The human-readable name; the host name unless `--name` says otherwise.
@@ -30,18 +31,20 @@ pub struct Member {
     /// How it joined, and whether it may become a voter.
     #[serde(default, rename = "standing")]
     pub role: MemberRole,
-    /// The random ID of the data directory with which a node claimed a member that a client had added; 0 for all
-    /// other members. A node that lost its data directory cannot claim the member again.
+    /// The random ID of the data directory with which a node claimed a member that a client had
+    /// added; 0 for all other members. A node that lost its data directory cannot claim the member
+    /// again.
     #[serde(default)]
     pub claim: u64,
     /// The member's failure domain, `--zone`; empty if not configured.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub zone: String,
-    /// The peer URLs that its node advertises, if a client has replaced them (`member update`). The update stays as long
-    /// as the node advertises these.
+    /// The peer URLs that its node advertises, if a client has replaced them (`member update`). The
+    /// update stays as long as the node advertises these.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub advertised_peer_urls: Vec<String>,
-    /// Where its node ran when a client replaced its peer URLs, until the node has been found at the new ones.
+    /// Where its node ran when a client replaced its peer URLs, until the node has been found at
+    /// the new ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_peer_urls: Vec<String>,
     /// Whether a leader has found that its history has forked from the cluster's.
@@ -102,7 +105,8 @@ impl Member {
             .iter()
             .filter(|url| !self.former_peer_urls.contains(url));
         former.extend(left.cloned());
-        // Evict from the middle: the node is at the first URL, unless it has just moved to one of the last.
+        // Evict from the middle: the node is at the first URL, unless it has just moved to one of
+        // the last.
         while former.len() > FORMER_URLS_MAX {
             former.remove(FORMER_URLS_MAX / 2);
         }
@@ -121,10 +125,12 @@ impl Member {
         }
     }
 
-    /// This member, after its node has described itself as `said`. Its peer URLs only change if the node advertises
-    /// others than before, so that a flag which is older than an update does not undo it.
+    /// This member, after its node has described itself as `said`. Its peer URLs only change if the
+    /// node advertises others than before, so that a flag which is older than an update does not
+    /// undo it.
     pub(crate) fn announced(&self, said: Member) -> Member {
-        let is_stale = BTreeSet::from_iter(said.advertised()) == BTreeSet::from_iter(self.advertised());
+        let is_stale =
+            BTreeSet::from_iter(said.advertised()) == BTreeSet::from_iter(self.advertised());
         let is_updated = self.is_moving() || !self.advertised_peer_urls.is_empty();
         let addresses = if is_updated && is_stale {
             self.clone()
@@ -146,10 +152,12 @@ impl Member {
 /// How a member joined, and whether it may become a voter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberRole {
-    /// The member founded the cluster or joined through `--join`, and becomes a voter if there is room.
+    /// The member founded the cluster or joined through `--join`, and becomes a voter if there is
+    /// room.
     #[default]
     Joined,
-    /// A client added it as a voter, or promoted it: it has a vote, or gets one as soon as it has caught up.
+    /// A client added it as a voter, or promoted it: it has a vote, or gets one as soon as it has
+    /// caught up.
     Voter,
     /// A client added it as a learner: it stays one until a client promotes it.
     Learner,
@@ -160,7 +168,10 @@ mod tests {
     use super::*;
 
     fn urls(hosts: &str) -> Vec<String> {
-        hosts.chars().map(|host| format!("http://{host}:2380")).collect()
+        hosts
+            .chars()
+            .map(|host| format!("http://{host}:2380"))
+            .collect()
     }
 
     fn at(hosts: &str) -> Member {

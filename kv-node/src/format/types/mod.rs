@@ -1,5 +1,6 @@
-//! The values that are stored or sent, as the rest of the node uses them: openraft's types with this node's parameters,
-//! and the types that they contain. The other modules of `format` encode them.
+//! The values that are stored or sent, as the rest of the node uses them: openraft's types with
+//! this node's parameters, and the types that they contain. The other modules of `format` encode
+//! them.
 
 use std::fmt;
 
@@ -23,7 +24,8 @@ pub(crate) use member::MemberRole;
 pub(crate) use point::{Admission, RaftPoint};
 
 openraft::declare_raft_types!(
-    /// At most one leader per term, as in the Raft paper, so a log ID consists of a term and an index.
+    /// At most one leader per term, as in the Raft paper, so a log ID consists of a term and an
+    /// index.
     pub TypeConfig:
         D = Proposal,
         R = EntryOutcome,
@@ -45,8 +47,8 @@ pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 /// Identity of a snapshot.
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 
-/// A command as stored in the log. The node that receives the request encodes it once; each node decodes it to
-/// apply it. The log, the network and the followers carry the bytes unchanged.
+/// A command as stored in the log. The node that receives the request encodes it once; each node
+/// decodes it to apply it. The log, the network and the followers carry the bytes unchanged.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Proposal {
     /// A frame of [`crate::format`] around a [`Command`].
@@ -64,8 +66,8 @@ impl Proposal {
         })
     }
 
-    /// Whether the proposal fits into a log entry, which adds one byte. Raft stops if the log refuses an
-    /// entry.
+    /// Whether the proposal fits into a log entry, which adds one byte. Raft stops if the log
+    /// refuses an entry.
     pub(crate) fn fits_log(&self) -> bool {
         self.encoded.len() < format::MAX_ENTRY_BYTES
     }
@@ -73,8 +75,8 @@ impl Proposal {
     /// Decodes the command.
     ///
     /// # Errors
-    /// If the bytes are not a command that this release knows. That is a bug, because only valid commands are
-    /// proposed.
+    /// If the bytes are not a command that this release knows. That is a bug, because only valid
+    /// commands are proposed.
     pub fn command(&self) -> Result<Command, FormatError> {
         format::decode_whole_command(&self.encoded)
     }

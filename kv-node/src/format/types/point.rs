@@ -14,7 +14,8 @@ pub(crate) struct RaftPoint {
     pub last_applied: Option<LogId>,
     /// The last applied membership.
     pub membership: StoredMembership,
-    /// The encoded [`super::ClusterConfig`]; empty if there is none. It is written with every batch, and rarely changes.
+    /// The encoded [`super::ClusterConfig`]; empty if there is none. It is written with every
+    /// batch, and rarely changes.
     pub cluster_config: Bytes,
 }
 

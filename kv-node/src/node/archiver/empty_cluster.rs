@@ -1,8 +1,9 @@
 //! Keeps clients away from an empty cluster whose archive has data.
 //!
-//! Such a cluster has lost all its disks, or has the wrong URL. Its clients would conclude that their keys are deleted and their locks
-//! free. Only the archive tells it from a new cluster, so both wait until they can read it: one disaster can destroy the disks and cut
-//! off the object store. A cluster that has data never waits for its archive.
+//! Such a cluster has lost all its disks, or has the wrong URL. Its clients would conclude that
+//! their keys are deleted and their locks free. Only the archive tells it from a new cluster, so
+//! both wait until they can read it: one disaster can destroy the disks and cut off the object
+//! store. A cluster that has data never waits for its archive.
 
 use std::time::Duration;
 
@@ -36,7 +37,8 @@ fn fail_check(node: &Node, name: &'static str, why: &str) {
 
 /// Returns once the archive is no reason to refuse clients. The node must have caught up.
 pub(crate) async fn wait_until_allowed(node: &Node, archive: &Archive) {
-    // Another member may accept a write: it has read the archive, lacks --archive, or runs an earlier release.
+    // Another member may accept a write: it has read the archive, lacks --archive, or runs an
+    // earlier release.
     let first_write = async {
         while is_new_and_empty(node) {
             sleep(POLL_INTERVAL).await;
@@ -101,7 +103,10 @@ async fn has_data(archive: &Archive) -> Result<bool, ArchiveError> {
     for number in archive.timeline_numbers().await? {
         let timeline = archive.timeline(number).await?;
         let of_segments = timeline.head.map(|head| head.to.revision);
-        let of_backups = timeline.backups.last().map(|backup| backup.position.revision);
+        let of_backups = timeline
+            .backups
+            .last()
+            .map(|backup| backup.position.revision);
         if of_segments.max(of_backups) > Some(State::FIRST_REVISION) {
             return Ok(true);
         }

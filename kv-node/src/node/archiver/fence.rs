@@ -1,5 +1,5 @@
-//! Fencing through the archive. Stops this cluster's writes when the archive names a successor, and marks the timelines that this cluster
-//! has replaced.
+//! Fencing through the archive. Stops this cluster's writes when the archive names a successor, and
+//! marks the timelines that this cluster has replaced.
 
 use std::time::Duration;
 
@@ -14,17 +14,20 @@ use crate::node::change_stream::POLL_INTERVAL;
 const FENCE_INTERVAL: Duration = Duration::from_secs(1);
 const SECOND_READ_AFTER: Duration = Duration::from_secs(5);
 
-/// Whether a fence is addressed to this cluster in its current epoch and primary term. `head` is the end of the timeline that the cluster writes.
+/// Whether a fence is addressed to this cluster in its current epoch and primary term. `head` is
+/// the end of the timeline that the cluster writes.
 fn applies(fence: Fence, history: Option<&Lineage>, head: Option<&Head>, revision: i64) -> bool {
     planted!("stale-fence-obeyed" => return true);
-    let is_same_epoch = head.is_some_and(|head| Epoch::of(head.header.to.revision) == Epoch::of(revision));
+    let is_same_epoch =
+        head.is_some_and(|head| Epoch::of(head.header.to.revision) == Epoch::of(revision));
     match fence.successor {
-        // The cluster acknowledges the fence through its timeline, so it must have one in this epoch.
+        // The cluster acknowledges the fence through its timeline, so it must have one in this
+        // epoch.
         Successor::Waiting { .. } => {
             is_same_epoch
-                && fence
-                    .primary_term
-                    .is_none_or(|primary_term| history.map(Lineage::primary_term) == Some(primary_term))
+                && fence.primary_term.is_none_or(|primary_term| {
+                    history.map(Lineage::primary_term) == Some(primary_term)
+                })
         }
         _ => true,
     }
@@ -49,8 +52,9 @@ impl Archiver<'_> {
         }
     }
 
-    /// Reads the fence with a hedged request, because a request can hang for longer than a successor waits. The first request is not
-    /// cancelled, because the object store may only be slow.
+    /// Reads the fence with a hedged request, because a request can hang for longer than a
+    /// successor waits. The first request is not cancelled, because the object store may only be
+    /// slow.
     async fn read_fence(&self, timeline: u32) -> Result<Option<Fence>, ArchiveError> {
         let second = async {
             sleep(SECOND_READ_AFTER).await;
@@ -63,8 +67,8 @@ impl Archiver<'_> {
         }
     }
 
-    /// Obeys a fence in the archive. Without one, a primary marks its ancestors as replaced. `replaced` records the timeline and epoch for
-    /// which they were last marked.
+    /// Obeys a fence in the archive. Without one, a primary marks its ancestors as replaced.
+    /// `replaced` records the timeline and epoch for which they were last marked.
     async fn check_fence(
         &self,
         timeline: u32,
@@ -77,8 +81,14 @@ impl Archiver<'_> {
             .store()
             .with_state(|state| (state.revision(), state.source().copied()));
         let head = self.head().filter(|head| head.timeline == timeline);
-        let fence =
-            fence.filter(|fence| applies(*fence, cluster_config.history.as_ref(), head.as_ref(), revision));
+        let fence = fence.filter(|fence| {
+            applies(
+                *fence,
+                cluster_config.history.as_ref(),
+                head.as_ref(),
+                revision,
+            )
+        });
         let epoch = Epoch::of(revision);
         // Without a lineage, a large --bump-revision looks like a forced promotion.
         let may_be_practice = cluster_config.history.is_none() && node.inner.restored.is_some();
@@ -90,7 +100,11 @@ impl Archiver<'_> {
             );
         } else if source.is_none() && !may_be_practice && *replaced != Some((timeline, epoch)) {
             self.archive
-                .replace_ancestors(node.identity().cluster_id, cluster_config.history.as_ref(), epoch)
+                .replace_ancestors(
+                    node.identity().cluster_id,
+                    cluster_config.history.as_ref(),
+                    epoch,
+                )
                 .await?;
             *replaced = Some((timeline, epoch));
         }

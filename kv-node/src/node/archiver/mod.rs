@@ -1,7 +1,7 @@
 //! Keeps the archive up to date while this node leads.
 //!
-//! The archiver reads committed changes from the store on its own thread, so that no write waits for it. Each job has its own
-//! loop, so that a slow one does not delay the others.
+//! The archiver reads committed changes from the store on its own thread, so that no write waits
+//! for it. Each job has its own loop, so that a slow one does not delay the others.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -113,7 +113,8 @@ struct Shared {
     newest_timeline: u32,
     /// When the archive last contained all applied changes.
     complete_at: Option<Instant>,
-    /// The span whose newest point the last audit found restorable, and the time of its full backup.
+    /// The span whose newest point the last audit found restorable, and the time of its full
+    /// backup.
     backup: Option<((u32, u64), u64)>,
     /// The damage that the last audit found. Cleared once the archive is restorable again.
     loss: Option<String>,
@@ -135,7 +136,12 @@ impl Archiver<'_> {
         let state = self.state.lock().clone();
         let mut report = copies::Archive::default();
         report.url = self.archive.to_string();
-        let failures = [&self.shipping, &self.backing_up, &self.tidying, &self.fencing];
+        let failures = [
+            &self.shipping,
+            &self.backing_up,
+            &self.tidying,
+            &self.fencing,
+        ];
         report.error = failures.into_iter().find_map(LastFailure::get);
         report.is_refused = state.is_refused && report.error.is_some();
         report.timeline = state.head.as_ref().map(|head| head.timeline);
@@ -185,13 +191,15 @@ impl Archiver<'_> {
                 shipper.forget_head();
                 state.head = None;
             }
-            // A standby without a timeline never creates one, so it need not query the archive again.
+            // A standby without a timeline never creates one, so it need not query the archive
+            // again.
             state.is_idle && node.is_standby()
         };
         if is_idle || node.awaits_source() || node.is_seeding() {
             return Ok(Shipped::Nothing);
         }
-        let not_applied = |error: super::cluster_config::NotApplied| ArchiveError::Cluster(error.to_string());
+        let not_applied =
+            |error: super::cluster_config::NotApplied| ArchiveError::Cluster(error.to_string());
         node.found_history().await.map_err(not_applied)?;
         let shipped = shipper.step(&Source::leading(node, self.options)).await?;
         if let Shipped::RolledBack(shared) = shipped {
@@ -203,13 +211,16 @@ impl Archiver<'_> {
     fn note_refusal(&self, error: Option<&ArchiveError>) {
         let is_foreign = matches!(error, Some(ArchiveError::Foreign));
         let reports = &self.node.inner.copies;
-        reports.is_archive_foreign.store(is_foreign, Ordering::Relaxed);
+        reports
+            .is_archive_foreign
+            .store(is_foreign, Ordering::Relaxed);
         self.state.lock().is_refused = is_foreign || matches!(error, Some(ArchiveError::Key(_)));
     }
 
     fn learn(&self, shipper: &Shipper, shipped: Option<Shipped>, began: Instant) {
         let mut state = self.state.lock();
-        // After a failed upload, the previous head stays valid unless the cluster has moved to another lineage.
+        // After a failed upload, the previous head stays valid unless the cluster has moved to
+        // another lineage.
         let history = self
             .node
             .cluster_config()

@@ -1,5 +1,6 @@
-//! Archiving and encryption are cluster-wide settings. A leader that has the flags records them in the cluster configuration. A leader that lacks them
-//! refuses to upload and warns, instead of silently archiving less. Only the flag value `none` removes a setting.
+//! Archiving and encryption are cluster-wide settings. A leader that has the flags records them in
+//! the cluster configuration. A leader that lacks them refuses to upload and warns, instead of
+//! silently archiving less. Only the flag value `none` removes a setting.
 
 use std::time::Duration;
 
@@ -49,7 +50,8 @@ fn neglected(options: &CopyOptions, cluster_config: &ClusterConfig) -> Option<St
         .filter(|_| options.archive.is_none() && !options.stops_archiving)
 }
 
-/// Keeps the cluster configuration in line with the flags while this node leads, or reports that it lacks one.
+/// Keeps the cluster configuration in line with the flags while this node leads, or reports that it
+/// lacks one.
 pub(crate) async fn run(node: Node, options: CopyOptions) {
     let differs = |cluster_config: &ClusterConfig| {
         let mut wanted = cluster_config.clone();
@@ -58,7 +60,9 @@ pub(crate) async fn run(node: Node, options: CopyOptions) {
     };
     let mut cluster_configs = node.inner.cluster_config.clone();
     while cluster_configs
-        .wait_for(|cluster_config| differs(cluster_config) || neglected(&options, cluster_config).is_some())
+        .wait_for(|cluster_config| {
+            differs(cluster_config) || neglected(&options, cluster_config).is_some()
+        })
         .await
         .is_ok()
     {
@@ -68,8 +72,9 @@ pub(crate) async fn run(node: Node, options: CopyOptions) {
         };
         let seen = node.cluster_config();
         if differs(&seen) && node.may_amend() {
-            let amendment =
-                LogCommand::Amend(seen.amended(None, |cluster_config| apply(&options, cluster_config)));
+            let amendment = LogCommand::Amend(
+                seen.amended(None, |cluster_config| apply(&options, cluster_config)),
+            );
             if let Err(error) = node.apply_in_term(term, &amendment).await {
                 tracing::debug!(%error, "cannot record the archive and encryption settings yet");
             }
@@ -83,7 +88,8 @@ async fn warn_while_leading(node: &Node, term: u64, url: String) {
     tracing::warn!(archive = url, "{NOT_ARCHIVING}");
     let began = Instant::now();
     let report = || {
-        // Read the cluster configuration each time: a new leader may not have applied the amendment that disabled archiving yet.
+        // Read the cluster configuration each time: a new leader may not have applied the amendment
+        // that disabled archiving yet.
         let report = node.cluster_config().archive.clone().map(|url| {
             let mut report = copies::Archive::default();
             report.url = url;
@@ -98,9 +104,13 @@ async fn warn_while_leading(node: &Node, term: u64, url: String) {
     publish(node, None);
 }
 
-/// Waits briefly until the cluster can have a configuration, so that even its first segment names its history.
+/// Waits briefly until the cluster can have a configuration, so that even its first segment names
+/// its history.
 pub(super) async fn await_history(node: &Node) {
-    while !node.may_amend() && node.uptime() < RELEASES_KNOWN_WITHIN && node.inner.compatible_with.is_none() {
+    while !node.may_amend()
+        && node.uptime() < RELEASES_KNOWN_WITHIN
+        && node.inner.compatible_with.is_none()
+    {
         sleep(POLL_INTERVAL / 4).await;
     }
 }

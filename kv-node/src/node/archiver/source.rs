@@ -1,4 +1,5 @@
-//! Supplies a node's committed changes to the archive's shipper, including the final upload at shutdown.
+//! Supplies a node's committed changes to the archive's shipper, including the final upload at
+//! shutdown.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use crate::node::{Node, change_stream::CopyOptions};
 
 /// Timeout for the final upload at shutdown.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
-/// The next leader may be stopping as well, so a node that has led this recently uploads what it has.
+/// The next leader may be stopping as well, so a node that has led this recently uploads what it
+/// has.
 const LED_RECENTLY: Duration = Duration::from_secs(30);
 
 pub(super) struct Source<'a> {
@@ -72,10 +74,10 @@ impl Cluster for Source<'_> {
     fn writer(&self) -> Option<Writer> {
         let cluster_config = self.node.cluster_config();
         let incarnation = cluster_config.incarnation;
-        cluster_config
-            .history
-            .clone()
-            .map(|lineage| Writer { incarnation, lineage })
+        cluster_config.history.clone().map(|lineage| Writer {
+            incarnation,
+            lineage,
+        })
     }
 
     fn terms(&self) -> Option<Terms> {
@@ -88,8 +90,8 @@ impl Cluster for Source<'_> {
     }
 }
 
-/// Uploads the changes since the last segment, once the node accepts no more writes. They are all committed, so a new leader can safely
-/// upload at the same time.
+/// Uploads the changes since the last segment, once the node accepts no more writes. They are all
+/// committed, so a new leader can safely upload at the same time.
 pub(crate) async fn upload_last_changes(node: &Node, options: &CopyOptions) {
     planted!("stop-without-last-upload" => return);
     let has_led = node
@@ -97,7 +99,11 @@ pub(crate) async fn upload_last_changes(node: &Node, options: &CopyOptions) {
         .led_at
         .lock()
         .is_some_and(|at| at.elapsed() < LED_RECENTLY);
-    let Some(archive) = options.archive.clone().filter(|_| has_led && !node.is_seeding()) else {
+    let Some(archive) = options
+        .archive
+        .clone()
+        .filter(|_| has_led && !node.is_seeding())
+    else {
         return;
     };
     let source = Source {

@@ -1,7 +1,8 @@
 //! Keeps compacted revisions on disk until the archive has them.
 //!
-//! Compactions succeed as usual, and only their sweep waits. Every member does this, because any of them may be the leader when the
-//! object store returns. The revisions are given up before they could cause a write to be rejected.
+//! Compactions succeed as usual, and only their sweep waits. Every member does this, because any of
+//! them may be the leader when the object store returns. The revisions are given up before they
+//! could cause a write to be rejected.
 
 use std::{
     fs, io,
@@ -36,10 +37,12 @@ const CALL: &str = "archived-revision";
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The answer if the archive needs no revision.
 const NOTHING_NEEDED: i64 = i64::MAX;
-/// The file in the data directory with the [`Checkpoint`]. Earlier releases expect any name that begins with `revisions.`.
+/// The file in the data directory with the [`Checkpoint`]. Earlier releases expect any name that
+/// begins with `revisions.`.
 const FILE: &str = "revisions.unarchived";
 
-/// The share of the quota at which the revisions are given up. It is below that of the quota warning.
+/// The share of the quota at which the revisions are given up. It is below that of the quota
+/// warning.
 const UNARCHIVED_QUOTA_PERCENT: u64 = 75;
 const UNARCHIVED_FREE_BYTES_MIN: u64 = 2 * FREE_BYTES_MIN;
 const UNARCHIVED_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
@@ -54,14 +57,18 @@ struct Question {
 /// Lets peers ask how far the archive has got.
 pub(crate) fn add_to(calls: Calls, node: &Node, options: &CopyOptions) -> Calls {
     let state = (node.clone(), options.clone());
-    calls.with(CALL, &state, |(node, options), asked: Question| async move {
-        let is_member = asked.cluster_id == node.identity().cluster_id;
-        Ok(archived_revision(&node, &options).filter(|_| is_member))
-    })
+    calls.with(
+        CALL,
+        &state,
+        |(node, options), asked: Question| async move {
+            let is_member = asked.cluster_id == node.identity().cluster_id;
+            Ok(archived_revision(&node, &options).filter(|_| is_member))
+        },
+    )
 }
 
-/// Holds back sweeps, and returns the task that releases them; `None` without an archive. Must be called before the tasks start that
-/// sweep or archive.
+/// Holds back sweeps, and returns the task that releases them; `None` without an archive. Must be
+/// called before the tasks start that sweep or archive.
 pub(crate) fn start(
     node: Node,
     options: CopyOptions,
@@ -88,7 +95,8 @@ pub(crate) fn start(
     )
 }
 
-/// Gives a healthy archive time for its next upload. For requests that remove compacted revisions regardless of the archive.
+/// Gives a healthy archive time for its next upload. For requests that remove compacted revisions
+/// regardless of the archive.
 pub(crate) async fn wait_for_upload(store: &Store) {
     let deadline = Instant::now() + UPLOAD_WAIT_MAX;
     while retained::revisions(store).is_some() && Instant::now() < deadline {
@@ -98,14 +106,17 @@ pub(crate) async fn wait_for_upload(store: &Store) {
 
 /// A member that merely lacks the flag also keeps the revisions, until it is restarted with it.
 fn has_archive(node: &Node, options: &CopyOptions) -> bool {
-    options.archive.is_some() || (node.cluster_config().archive.is_some() && !options.stops_archiving)
+    options.archive.is_some()
+        || (node.cluster_config().archive.is_some() && !options.stops_archiving)
 }
 
 /// The last revision in the archive, if this node leads and knows it.
 fn archived_revision(node: &Node, options: &CopyOptions) -> Option<i64> {
     node.inner.leadership.own_term()?;
     match node.copies().archive {
-        Some(_) if node.inner.copies.is_archive_foreign.load(Ordering::Relaxed) => Some(NOTHING_NEEDED),
+        Some(_) if node.inner.copies.is_archive_foreign.load(Ordering::Relaxed) => {
+            Some(NOTHING_NEEDED)
+        }
         Some(report) => report.revision,
         None => (!has_archive(node, options)).then_some(NOTHING_NEEDED),
     }
@@ -151,7 +162,8 @@ impl Keeper {
         }
     }
 
-    /// Whether the archive may continue with one of these revisions. If it ends before them, this node cannot close the gap anyway.
+    /// Whether the archive may continue with one of these revisions. If it ends before them, this
+    /// node cannot close the gap anyway.
     async fn are_needed(&self, kept: &Range<i64>) -> bool {
         let archived = self.ask_leader().await;
         archived.is_none_or(|archived| (kept.start - 1..kept.end).contains(&archived))
@@ -191,7 +203,9 @@ impl Keeper {
                 Ok(revision) => return revision,
                 // A leader of an earlier release skips what is compacted.
                 Err(ControlError::Unsupported { .. }) => return Some(NOTHING_NEEDED),
-                Err(error) => tracing::debug!(%error, "cannot ask the leader for the archived revision"),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot ask the leader for the archived revision")
+                }
             }
         }
         None
@@ -214,7 +228,10 @@ fn save(store: &Store, file: &Path) -> io::Result<()> {
     } = retained::checkpoint(store).map_err(io::Error::other)?;
     // After a crash, the store must have all records that were counted.
     store.sync().map_err(io::Error::other)?;
-    private::replace(file, &serde_json::to_vec(&(revisions, records, first_author))?)
+    private::replace(
+        file,
+        &serde_json::to_vec(&(revisions, records, first_author))?,
+    )
 }
 
 /// An outdated file does no harm, because the store verifies the checkpoint.

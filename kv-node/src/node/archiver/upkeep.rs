@@ -23,7 +23,8 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval at which expired objects are deleted.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
-/// Longest pause in reading a backup. It can be generous, because each part of an upload has its own timeout.
+/// Longest pause in reading a backup. It can be generous, because each part of an upload has its
+/// own timeout.
 const UPLOAD_PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 impl Archiver<'_> {
@@ -48,7 +49,11 @@ impl Archiver<'_> {
             };
             if audited.as_ref().is_none_or(is_due) {
                 let done = self.back_up_if_due(&mut auditor, &head).await;
-                note(&self.backing_up, "upload a full backup to the archive", done);
+                note(
+                    &self.backing_up,
+                    "upload a full backup to the archive",
+                    done,
+                );
                 audited = Some((head, Instant::now()));
             }
         }
@@ -56,9 +61,18 @@ impl Archiver<'_> {
 
     async fn back_up_if_due(&self, auditor: &mut Auditor, head: &Head) -> Result<(), ArchiveError> {
         let (timeline, intact_from) = self.state.lock().intact_from;
-        auditor.intact_from = if timeline == head.timeline { intact_from } else { 0 };
+        auditor.intact_from = if timeline == head.timeline {
+            intact_from
+        } else {
+            0
+        };
         let audit = auditor
-            .audit(self.archive, head, self.node.unix_ms(), self.options.retention)
+            .audit(
+                self.archive,
+                head,
+                self.node.unix_ms(),
+                self.options.retention,
+            )
             .await?;
         match audit {
             Audit::Restorable { backup, is_due } => {
@@ -100,10 +114,13 @@ impl Archiver<'_> {
         let was_seeding = node.is_seeding();
         let (position, pieces) = backup::stream_at(node.store().clone(), UPLOAD_PAUSE_MAX).await;
         let unix_ms = node.unix_ms();
-        let is_of_timeline = |at: &Position| Epoch::of(at.revision) == Epoch::of(head.header.to.revision);
-        let position = position.filter(|at| is_of_timeline(at) && !was_seeding && !node.is_seeding());
-        let position = position
-            .ok_or_else(|| ArchiveError::Cluster("the store has no complete state now".to_owned()))?;
+        let is_of_timeline =
+            |at: &Position| Epoch::of(at.revision) == Epoch::of(head.header.to.revision);
+        let position =
+            position.filter(|at| is_of_timeline(at) && !was_seeding && !node.is_seeding());
+        let position = position.ok_or_else(|| {
+            ArchiveError::Cluster("the store has no complete state now".to_owned())
+        })?;
         let start = Some((Box::pin(pieces), Pace::new(self.writes.clone())));
         let pieces = stream::try_unfold(start, |left| async move {
             let Some((mut pieces, mut pace)) = left else {
@@ -157,7 +174,8 @@ impl Archiver<'_> {
                 if number != newest.0 {
                     newest = (number, Instant::now());
                 }
-                // After a new timeline appears, list them more often, to see whether the cluster of an older one is still writing.
+                // After a new timeline appears, list them more often, to see whether the cluster of
+                // an older one is still writing.
                 let is_contested = number > 1 && newest.1.elapsed() < IDLE_INTERVAL;
                 if is_contested || refreshed_at.is_none_or(|at| at.elapsed() >= IDLE_INTERVAL) {
                     self.refresh_timelines().await?;
@@ -167,8 +185,9 @@ impl Archiver<'_> {
                     self.merge(head.timeline).await?;
                     merged = Some(head.clone());
                 }
-                if expired_at.is_none_or(|at| at.elapsed() >= EXPIRY_INTERVAL.min(self.options.retention / 8))
-                {
+                if expired_at.is_none_or(|at| {
+                    at.elapsed() >= EXPIRY_INTERVAL.min(self.options.retention / 8)
+                }) {
                     self.archive
                         .expire(&head, self.node.unix_ms(), self.options.retention)
                         .await?;
@@ -195,7 +214,9 @@ impl Archiver<'_> {
         for timeline in &timelines {
             let mut report = copies::Timeline::default();
             report.number = timeline.number;
-            report.history = timeline.lineage().map(|lineage| format!("{:x}", lineage.id));
+            report.history = timeline
+                .lineage()
+                .map(|lineage| format!("{:x}", lineage.id));
             report.bytes = timeline.bytes();
             report.is_replaced = timeline.replaced_by.is_some();
             report.rivals = timeline.rivals().to_vec();
@@ -209,8 +230,8 @@ impl Archiver<'_> {
             reports.push(report);
         }
         if let Some((report, latest)) = reports.last_mut().zip(timelines.last()) {
-            report.is_default =
-                report.rivals.is_empty() && alternatives(&timelines, latest, Point::Newest).is_empty();
+            report.is_default = report.rivals.is_empty()
+                && alternatives(&timelines, latest, Point::Newest).is_empty();
         }
         reports.sort_by_key(|report| report.number);
         self.state.lock().timelines = reports;

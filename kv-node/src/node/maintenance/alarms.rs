@@ -31,7 +31,8 @@ fn due(alarms: &[Alarm], own: u64, leads: bool, is_full: bool) -> Option<AlarmCh
             raise: true,
         }),
         Some(alarm) if alarm.by_itself && !(leads && is_full) => Some(end(alarm)),
-        // Only the leader raises alarms automatically. An earlier leader may have stopped before it could clear its own.
+        // Only the leader raises alarms automatically. An earlier leader may have stopped before it
+        // could clear its own.
         _ if leads => {
             let mut left = alarms.iter();
             let orphan = left.find(|alarm| alarm.by_itself && alarm.member_id != own);

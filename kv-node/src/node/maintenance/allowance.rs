@@ -1,4 +1,5 @@
-//! Distributes the leader's quota allowance to all members, and persists it. `data_dir::allowance` defines the allowance.
+//! Distributes the leader's quota allowance to all members, and persists it. `data_dir::allowance`
+//! defines the allowance.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,7 +21,8 @@ use crate::{
 const CALL: &str = "quota-allowance";
 /// Pause between two reviews, as long as there is an allowance.
 const REVIEW_PAUSE: Duration = Duration::from_secs(1);
-/// Poll interval while no leader is known. It is short, because a new leader admits any amount of memory while its allowance is open.
+/// Poll interval while no leader is known. It is short, because a new leader admits any amount of
+/// memory while its allowance is open.
 const LEADER_PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Serialize, Deserialize)]
@@ -39,7 +41,11 @@ pub(crate) fn add_to(calls: Calls, cluster_id: u64, space: &Space) -> Calls {
 }
 
 /// Puts the saved allowance into effect, and returns the task that keeps it current.
-pub(crate) fn start(node: Node, client: ControlClient, local: Arc<Mutex<Local>>) -> impl Future<Output = ()> {
+pub(crate) fn start(
+    node: Node,
+    client: ControlClient,
+    local: Arc<Mutex<Local>>,
+) -> impl Future<Output = ()> {
     let saved = Allowance::of(local.lock().identity().quota_allowance);
     node.inner.space.set_allowance(saved);
     follow(node, client, local, saved)
@@ -91,7 +97,10 @@ async fn ask(node: &Node, client: &ControlClient, leader: &Member) -> Option<All
     };
     let limit = node.limits().request_timeout;
     for url in leader.peer_urls.iter().chain(&leader.former_peer_urls) {
-        match client.call::<Option<u64>>(url, CALL, &question, limit).await {
+        match client
+            .call::<Option<u64>>(url, CALL, &question, limit)
+            .await
+        {
             Ok(bytes) => return bytes.map(Allowance::Fixed),
             Err(ControlError::Unsupported { .. }) => return Some(Allowance::Open),
             Err(error) => tracing::debug!(%error, "cannot ask the leader for the quota exemption"),

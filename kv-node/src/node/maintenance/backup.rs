@@ -2,10 +2,11 @@
 //!
 //! A backup is the state of the store at a single revision, as a database of etcd ([`kv_backup`]).
 //!
-//! To restore it, it is copied into the data directory of every founder of a new cluster. Its hash is part of the IDs
-//! of the cluster and its members, so founders without the backup, or with a different one, belong to another cluster
-//! and are rejected. Each founder loads the data before it takes part, as if the first entry of the log had contained
-//! it. The founders are those of the node's flags, unless the restore has named them ([`Founder`]).
+//! To restore it, it is copied into the data directory of every founder of a new cluster. Its hash
+//! is part of the IDs of the cluster and its members, so founders without the backup, or with a
+//! different one, belong to another cluster and are rejected. Each founder loads the data before it
+//! takes part, as if the first entry of the log had contained it. The founders are those of the
+//! node's flags, unless the restore has named them ([`Founder`]).
 
 use std::{
     collections::BTreeMap,
@@ -48,8 +49,8 @@ use crate::{
 
 /// Number of pieces buffered for a slow client.
 const QUEUE_PIECES: usize = 2;
-/// A client that reads nothing for this long gets no more. Until a backup ends, nothing that it contains can be compacted, so
-/// the store would grow up to its quota.
+/// A client that reads nothing for this long gets no more. Until a backup ends, nothing that it
+/// contains can be compacted, so the store would grow up to its quota.
 const UNREAD_MAX: Duration = Duration::from_secs(120);
 /// How often a restore logs its progress.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -63,13 +64,15 @@ pub(crate) struct Piece {
     pub remaining_bytes: u64,
 }
 
-/// Streams a backup of the current state of a store. A separate thread reads the store, no faster than the client
-/// receives it.
+/// Streams a backup of the current state of a store. A separate thread reads the store, no faster
+/// than the client receives it.
 ///
-/// Returns as soon as the contents of the backup are fixed. The first piece comes only after all of them have been counted,
-/// which for a large store takes longer than clients wait for a response to begin.
+/// Returns as soon as the contents of the backup are fixed. The first piece comes only after all of
+/// them have been counted, which for a large store takes longer than clients wait for a response to
+/// begin.
 ///
-/// The position is that of the contents, unless the stream has nothing but an error. The stream ends if nothing is read for `unread_max`.
+/// The position is that of the contents, unless the stream has nothing but an error. The stream
+/// ends if nothing is read for `unread_max`.
 pub(crate) async fn stream_at(
     store: Store,
     unread_max: Duration,
@@ -80,8 +83,8 @@ pub(crate) async fn stream_at(
     stream_with(store, None, unread_max).await
 }
 
-/// Like [`stream_at`] for the store of a node. The backup has the terms of the log, and the lineage ID even if the cluster has no
-/// configuration.
+/// Like [`stream_at`] for the store of a node. The backup has the terms of the log, and the lineage
+/// ID even if the cluster has no configuration.
 pub(crate) async fn stream_of(
     node: &Node,
 ) -> (
@@ -114,7 +117,8 @@ async fn stream_with(
     Option<Position>,
     impl Stream<Item = Result<Piece, StoreFault>> + Send + 'static,
 ) {
-    // A simulation has only one thread, and its stores are small. So the queue takes the whole backup there.
+    // A simulation has only one thread, and its stores are small. So the queue takes the whole
+    // backup there.
     let is_inline = kv_store::internals::is_driven_by_caller(&store);
     let (sender, receiver) = mpsc::channel(if is_inline {
         Semaphore::MAX_PERMITS
@@ -124,11 +128,12 @@ async fn stream_with(
     let (fix, fixed) = oneshot::channel();
     let runtime = Handle::current();
     let read = move || {
-        // Sending fails once the client has disconnected or stopped reading, which leaves the backup truncated.
+        // Sending fails once the client has disconnected or stopped reading, which leaves the
+        // backup truncated.
         let send = |piece| match sender.try_send(piece) {
-            Err(TrySendError::Full(piece)) => {
-                runtime.block_on(sender.send_timeout(piece, unread_max)).is_ok()
-            }
+            Err(TrySendError::Full(piece)) => runtime
+                .block_on(sender.send_timeout(piece, unread_max))
+                .is_ok(),
             sent => sent.is_ok(),
         };
         let started = Instant::now();
@@ -140,7 +145,9 @@ async fn stream_with(
             index: header.index,
         }));
         let is_wanted = || !sender.is_closed();
-        match view.and_then(|view| write_view(&view, log.as_ref(), is_wanted, &mut |piece| send(Ok(piece)))) {
+        match view.and_then(|view| {
+            write_view(&view, log.as_ref(), is_wanted, &mut |piece| send(Ok(piece)))
+        }) {
             Ok(()) => metrics::backup_took(started.elapsed()),
             Err(fault) => {
                 send(Err(fault));
@@ -167,7 +174,8 @@ fn write_view(
     send: &mut impl FnMut(Piece) -> bool,
 ) -> Result<(), StoreFault> {
     let header = view.header();
-    let point = RaftPoint::decode(&header.raft).map_err(|error| StoreFault::Damaged(error.to_string()))?;
+    let point =
+        RaftPoint::decode(&header.raft).map_err(|error| StoreFault::Damaged(error.to_string()))?;
     let applied = point
         .last_applied
         .map_or((0, 0), |id| (id.index, **id.committed_leader_id()));
@@ -185,7 +193,9 @@ fn write_view(
     });
     let lineage_id = history.map(|history| history.id).or_else(|| log?.lineage());
     let origin = Origin {
-        terms: log.and_then(terms_of).and_then(|terms| terms.up_to(header.index)),
+        terms: log
+            .and_then(terms_of)
+            .and_then(|terms| terms.up_to(header.index)),
         ..origin(lineage_id, Role::of(source, header.revision))
     };
     // An error without a fault ends the backup early.
@@ -270,8 +280,8 @@ pub(crate) struct Backup {
 #[derive(Debug, Clone)]
 struct Scan {
     summary: Summary,
-    /// The keys whose last write names a lease that does not exist. Some bugs of etcd have left such keys behind, which it
-    /// then keeps forever.
+    /// The keys whose last write names a lease that does not exist. Some bugs of etcd have left
+    /// such keys behind, which it then keeps forever.
     orphans: BTreeMap<Vec<u8>, Revision>,
 }
 
@@ -306,7 +316,8 @@ impl Backup {
         {
             return Ok(None);
         }
-        let changes = Changes::load(dir).map_err(|error| RestoreError::File(Changes::file(dir), error))?;
+        let changes =
+            Changes::load(dir).map_err(|error| RestoreError::File(Changes::file(dir), error))?;
         Ok(Some(Backup {
             dir: dir.to_owned(),
             changes,
@@ -348,11 +359,16 @@ impl Backup {
         Ok(hash.to_string())
     }
 
-    /// Restores the backup durably into an empty store, as the initial state of a cluster with these founders.
+    /// Restores the backup durably into an empty store, as the initial state of a cluster with
+    /// these founders.
     ///
     /// # Errors
     /// When the store cannot be written, or a newer release created the backup.
-    pub(crate) fn restore(&self, store: &Store, founders: BTreeMap<u64, Member>) -> Result<(), RestoreError> {
+    pub(crate) fn restore(
+        &self,
+        store: &Store,
+        founders: BTreeMap<u64, Member>,
+    ) -> Result<(), RestoreError> {
         let first = LogId::new_term_index(0, 0);
         let membership = Membership::new(vec![founders.keys().copied().collect()], founders)?;
         let point = RaftPoint {
@@ -426,15 +442,17 @@ impl Backup {
     /// When the file cannot be removed.
     pub(crate) fn remove(&self) -> Result<(), RestoreError> {
         let backup = self.dir.join(RESTORE_FILE);
-        // Make this removal durable first. If a crash brought the backup back without its companion files, it would count as a different
-        // backup.
+        // Make this removal durable first. If a crash brought the backup back without its companion
+        // files, it would count as a different backup.
         let removed = fs::remove_file(&backup).and_then(|()| File::open(&self.dir)?.sync_all());
         removed.map_err(|error| RestoreError::File(backup, error))?;
         let beside = [Changes::file(&self.dir), Founder::file(&self.dir)];
         beside
             .into_iter()
             .try_for_each(|file| match fs::remove_file(&file) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(RestoreError::File(file, error)),
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    Err(RestoreError::File(file, error))
+                }
                 _ => Ok(()),
             })
     }
@@ -454,8 +472,8 @@ fn install_legacy(
     Ok(install)
 }
 
-/// The token from which the IDs of a static cluster are derived. If the cluster is restored from a backup, it
-/// includes the hash of the backup.
+/// The token from which the IDs of a static cluster are derived. If the cluster is restored from a
+/// backup, it includes the hash of the backup.
 pub(crate) fn founding_token(token: &str, restored: Option<&str>) -> String {
     match restored {
         Some(hash) => format!("{token} restored from {hash}"),

@@ -1,7 +1,8 @@
-//! Auto-compaction: every node records revisions, and the leader proposes a compaction when one is due.
+//! Auto-compaction: every node records revisions, and the leader proposes a compaction when one is
+//! due.
 //!
-//! The records are kept in the data directory. Otherwise, nothing would ever be compacted in a cluster that restarts more
-//! often than its retention period, such as every night.
+//! The records are kept in the data directory. Otherwise, nothing would ever be compacted in a
+//! cluster that restarts more often than its retention period, such as every night.
 
 use std::{
     collections::VecDeque,
@@ -40,9 +41,16 @@ struct Compactor {
 }
 
 impl Compactor {
-    /// Continues with revisions that were recorded before a restart. `now` and `revision` are the current ones.
-    fn new(retention: Retention, mut seen: RecordedRevisions, now: Duration, revision: i64) -> Compactor {
-        // If the clock was set back, the records are treated as new, so nothing is compacted too early.
+    /// Continues with revisions that were recorded before a restart. `now` and `revision` are the
+    /// current ones.
+    fn new(
+        retention: Retention,
+        mut seen: RecordedRevisions,
+        now: Duration,
+        revision: i64,
+    ) -> Compactor {
+        // If the clock was set back, the records are treated as new, so nothing is compacted too
+        // early.
         seen.iter_mut().for_each(|(at, _)| *at = now.min(*at));
         seen.retain(|(_, recorded)| *recorded <= revision);
         Compactor {
@@ -52,7 +60,8 @@ impl Compactor {
         }
     }
 
-    /// The recorded revisions by the wall clock. It differs from `now` if it was set, or if the machine was suspended.
+    /// The recorded revisions by the wall clock. It differs from `now` if it was set, or if the
+    /// machine was suspended.
     fn seen_at(&self, now: Duration, unix_time: Duration) -> RecordedRevisions {
         let at = |at| unix_time.saturating_sub(now.saturating_sub(at));
         self.seen
@@ -61,8 +70,8 @@ impl Compactor {
             .collect()
     }
 
-    /// Records the current revision, and returns the revision to compact to if a compaction is due. `now` must not
-    /// decrease between calls.
+    /// Records the current revision, and returns the revision to compact to if a compaction is due.
+    /// `now` must not decrease between calls.
     fn see(&mut self, now: Duration, revision: i64) -> Option<i64> {
         let due = now.saturating_sub(self.last) >= self.retention.interval();
         let keep_from = match self.retention {
@@ -86,8 +95,8 @@ impl Compactor {
     }
 }
 
-/// Proposes compactions while this node leads. Every node records revisions, so that a new leader knows the earlier
-/// ones.
+/// Proposes compactions while this node leads. Every node records revisions, so that a new leader
+/// knows the earlier ones.
 pub(crate) async fn run(node: Node, retention: Retention, dir: PathBuf, unix_time: UnixClock) {
     let file = dir.join(FILE);
     let began = unix_time();
@@ -105,12 +114,15 @@ pub(crate) async fn run(node: Node, retention: Retention, dir: PathBuf, unix_tim
             save(&file, compactor.seen_at(now, unix_time())).await;
             saved = Some(now);
         }
-        // A standby compacts when its source does, and the successor of a fenced cluster may still need its history.
+        // A standby compacts when its source does, and the successor of a fenced cluster may still
+        // need its history.
         let is_copy = node.is_superseded() || (node.inner.is_to_follow && node.is_standby());
         let Some(target) = target.filter(|_| !is_copy) else {
             continue;
         };
-        if target <= last.max(node.store().compacted()) || node.inner.leadership.current() != Leader::Here {
+        if target <= last.max(node.store().compacted())
+            || node.inner.leadership.current() != Leader::Here
+        {
             continue;
         }
         let command = Command::Compact(Compact { revision: target });
@@ -206,7 +218,10 @@ mod tests {
             compacted.extend(compactor.see(now, revision));
             seen = compactor.seen;
         }
-        assert_eq!((compacted.first(), compacted.last()), (Some(&1), Some(&219)));
+        assert_eq!(
+            (compacted.first(), compacted.last()),
+            (Some(&1), Some(&219))
+        );
     }
 
     #[test]

@@ -1,12 +1,13 @@
 //! Detects members whose data differs from that of the others.
 //!
-//! Members compare a hash of all data up to a revision: each node once after it has started, and the leader at regular
-//! intervals. A member that differs from the majority gets the alarm CORRUPT, and the cluster rejects all changes until
-//! an administrator disarms it. Hashes are comparable only if the same history is kept, so a compaction during a
-//! comparison makes it start over.
+//! Members compare a hash of all data up to a revision: each node once after it has started, and
+//! the leader at regular intervals. A member that differs from the majority gets the alarm CORRUPT,
+//! and the cluster rejects all changes until an administrator disarms it. Hashes are comparable
+//! only if the same history is kept, so a compaction during a comparison makes it start over.
 //!
-//! Comparisons run in the background, and never delay a start. A large store is compared in slices of revisions, with pauses: a
-//! hash of all of it would take minutes, hold up sweeps, and often be overtaken by a compaction.
+//! Comparisons run in the background, and never delay a start. A large store is compared in slices
+//! of revisions, with pauses: a hash of all of it would take minutes, hold up sweeps, and often be
+//! overtaken by a compaction.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -29,15 +30,18 @@ use crate::{
 
 /// The call with which peers request the hash of the whole store.
 const CALL: &str = "hash";
-/// The call for the hash of a slice. It has its own name, because earlier releases would ignore where the slice begins.
+/// The call for the hash of a slice. It has its own name, because earlier releases would ignore
+/// where the slice begins.
 const SLICE_CALL: &str = "hash-slice";
 /// Bytes of records in a slice.
 const SLICE_BYTES: u64 = 16 << 20;
-/// The pause after a slice is this many times as long as hashing it took, so a node reads for a twentieth of the time.
+/// The pause after a slice is this many times as long as hashing it took, so a node reads for a
+/// twentieth of the time.
 const PAUSE_FACTOR: u32 = 19;
 /// Timeout for a hash request. Hashing a whole store can take long.
 const HASH_TIMEOUT: Duration = Duration::from_secs(120);
-/// Attempts at one comparison. An attempt fails if a compaction interferes or other members are behind.
+/// Attempts at one comparison. An attempt fails if a compaction interferes or other members are
+/// behind.
 const TRIES: usize = 5;
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -81,7 +85,11 @@ struct Hash {
 }
 
 impl From<HashKv> for Hash {
-    fn from(HashKv { hash, compacted, .. }: HashKv) -> Hash {
+    fn from(
+        HashKv {
+            hash, compacted, ..
+        }: HashKv,
+    ) -> Hash {
         Hash { hash, compacted }
     }
 }
@@ -96,7 +104,8 @@ struct Hashes {
     one: Semaphore,
 }
 
-/// Lets peers ask for hashes. A member whose history has forked gets none, because the alarm would stop the majority.
+/// Lets peers ask for hashes. A member whose history has forked gets none, because the alarm would
+/// stop the majority.
 pub(crate) fn add_to(calls: Calls, cluster_id: u64, store: Store, history: &TermHistory) -> Calls {
     let hashes = Arc::new(Hashes {
         cluster_id,
@@ -126,7 +135,8 @@ async fn hash_for_peer(hashes: Arc<Hashes>, request: HashRequest) -> Result<Hash
     Ok(hashed.await.map(Hash::from))
 }
 
-/// `None` if the revision is compacted or not applied yet, or if the store cannot be read, which is logged.
+/// `None` if the revision is compacted or not applied yet, or if the store cannot be read, which is
+/// logged.
 async fn hash(
     store: &Store,
     work: impl FnOnce(&Store) -> Result<HashKv, ReadError> + Send + 'static,
@@ -148,7 +158,9 @@ pub(crate) async fn run(node: Node, client: ControlClient, checks: CorruptionChe
         caught_up(&node).await;
         check(&node, &client).await;
     }
-    let Some(interval) = checks.interval else { return };
+    let Some(interval) = checks.interval else {
+        return;
+    };
     loop {
         tokio::time::sleep(interval).await;
         if node.inner.leadership.current() == Leader::Here {
@@ -181,7 +193,9 @@ async fn check(node: &Node, client: &ControlClient) {
         let Some(compared) = comparison.next_slice().await else {
             return tracing::debug!("could not compare this member with any other member");
         };
-        let Compared { revision, hashes, .. } = &compared;
+        let Compared {
+            revision, hashes, ..
+        } = &compared;
         assert!(hashes.len() > 1, "a comparison includes another member");
         assert_eq!(
             hashes[0].0,
@@ -196,7 +210,11 @@ async fn check(node: &Node, client: &ControlClient) {
             return;
         }
         if *revision >= comparison.last {
-            return tracing::debug!(revision, members = hashes.len(), "the members have the same data");
+            return tracing::debug!(
+                revision,
+                members = hashes.len(),
+                "the members have the same data"
+            );
         }
         comparison.from = revision + 1;
         comparison.silent.extend(compared.silent);
@@ -242,13 +260,15 @@ impl Comparison<'_> {
         others
     }
 
-    /// Hashes the next slice on all members. Returns `None` if no other member has supplied a comparable hash.
+    /// Hashes the next slice on all members. Returns `None` if no other member has supplied a
+    /// comparable hash.
     async fn next_slice(&mut self) -> Option<Compared> {
         for attempt in 1..=TRIES {
             if let Some(compared) = self.attempt().await {
                 let hashes = &compared.hashes;
-                // Without a majority, retry: a member that did not answer may break the tie. Members compute one hash at a time, and after
-                // a power failure all of them start a comparison at once.
+                // Without a majority, retry: a member that did not answer may break the tie.
+                // Members compute one hash at a time, and after a power failure all of them start a
+                // comparison at once.
                 let is_decided = majority(hashes).is_some() || hashes.len() > self.others().len();
                 if hashes.len() > 1 && (is_decided || attempt == TRIES) {
                     return Some(compared);
@@ -325,7 +345,11 @@ async fn ask_all(
         .await
 }
 
-async fn ask(client: &ControlClient, member: MemberInfo, request: &WithLog<HashRequest>) -> (u64, Asked) {
+async fn ask(
+    client: &ControlClient,
+    member: MemberInfo,
+    request: &WithLog<HashRequest>,
+) -> (u64, Asked) {
     let call = if request.request.from.is_some() {
         SLICE_CALL
     } else {
@@ -334,7 +358,9 @@ async fn ask(client: &ControlClient, member: MemberInfo, request: &WithLog<HashR
     for url in &member.peer_urls {
         match client.call(url, call, request, HASH_TIMEOUT).await {
             Ok(answer) => return (member.id, Asked::Answered(answer)),
-            Err(ControlError::Unsupported { name: SLICE_CALL, .. }) => {
+            Err(ControlError::Unsupported {
+                name: SLICE_CALL, ..
+            }) => {
                 return (member.id, Asked::KnowsNoSlices);
             }
             Err(error) => tracing::debug!(%error, "a member did not return its hash"),
@@ -350,7 +376,8 @@ fn majority(hashes: &[(u64, u32)]) -> Option<u32> {
     all.find(|hash| held(*hash) * 2 > hashes.len())
 }
 
-/// The members that differ from the majority of those compared, or from the first one if there is no majority.
+/// The members that differ from the majority of those compared, or from the first one if there is
+/// no majority.
 fn differing(hashes: &[(u64, u32)]) -> Vec<u64> {
     let Some(right) = majority(hashes).or(hashes.first().map(|(_, hash)| *hash)) else {
         return Vec::new();

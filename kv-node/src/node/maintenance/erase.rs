@@ -11,11 +11,13 @@ use tokio::time::Instant;
 use super::sweep::pause_after;
 use crate::runtime::{blocking::spawn_blocking, wall_clock::UnixClock};
 
-/// Time from a compaction until erasing begins. It can rewrite the whole store, and Kubernetes compacts every five minutes.
+/// Time from a compaction until erasing begins. It can rewrite the whole store, and Kubernetes
+/// compacts every five minutes.
 const ERASE_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Poll interval while waiting for a compaction.
 const IDLE_PAUSE: Duration = Duration::from_secs(60);
-/// Poll interval while waiting for a snapshot to end, or for the engine to finish its part of the work.
+/// Poll interval while waiting for a snapshot to end, or for the engine to finish its part of the
+/// work.
 const WAITING_PAUSE: Duration = Duration::from_secs(1);
 
 /// Runs until the node stops.

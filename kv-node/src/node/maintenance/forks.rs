@@ -1,5 +1,5 @@
-//! Compares this node's log with those of the others while it starts, and whenever a call has shown a fork. A node that is outvoted
-//! stops serving.
+//! Compares this node's log with those of the others while it starts, and whenever a call has shown
+//! a fork. A node that is outvoted stops serving.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -42,7 +42,8 @@ pub(crate) async fn run(node: Node, survey: LogSurvey, heartbeat: Duration) {
         peers.judge(&node.log_report().voters, is_led(&node));
         update_marks(&survey, &mut stored);
         if history.is_outvoted() && !peers.is_starting() {
-            // A restart ends all watches and streams, and the node then admits no client until it has caught up with a leader.
+            // A restart ends all watches and streams, and the node then admits no client until it
+            // has caught up with a leader.
             let why = "the history of this member has forked from that of the cluster";
             node.inner.restart.get_or_init(|| why.to_owned());
             return;
@@ -66,12 +67,14 @@ impl Marks {
     }
 }
 
-/// Stores the verdict, and marks the directory of an outvoted node as a possible last copy until the node has caught up with a leader
-/// again. The other side may be unreachable at the next start, or when the directory is about to be discarded.
+/// Stores the verdict, and marks the directory of an outvoted node as a possible last copy until
+/// the node has caught up with a leader again. The other side may be unreachable at the next start,
+/// or when the directory is about to be discarded.
 fn update_marks(survey: &LogSurvey, stored: &mut Marks) {
     let peers = &survey.peers;
     let needed = Marks {
-        may_be_last_copy: peers.history().is_outvoted() || (stored.may_be_last_copy && peers.is_starting()),
+        may_be_last_copy: peers.history().is_outvoted()
+            || (stored.may_be_last_copy && peers.is_starting()),
         outvoted_by: peers.outvoted_by(),
     };
     if needed == *stored {
@@ -91,7 +94,11 @@ fn update_marks(survey: &LogSurvey, stored: &mut Marks) {
 /// Whether the node leads a quorum, or is connected to its leader.
 fn is_led(node: &Node) -> bool {
     let leadership = &node.inner.leadership;
-    leadership.has_quorum() || node.inner.heard.is_alive(node.term(), leadership.election())
+    leadership.has_quorum()
+        || node
+            .inner
+            .heard
+            .is_alive(node.term(), leadership.election())
 }
 
 /// Saves the terms of the log in the identity, so that they outlive their entries.
@@ -106,15 +113,19 @@ pub(crate) async fn save_terms(history: TermHistory, local: Arc<Mutex<Local>>) {
         let local = local.clone();
         let saved = spawn_blocking(move || local.lock().update(|identity| identity.terms = terms));
         if let Ok(Err(error)) = saved.await {
-            tracing::warn!(error = with_causes(&error), "cannot save the terms of the log");
+            tracing::warn!(
+                error = with_causes(&error),
+                "cannot save the terms of the log"
+            );
         }
         history.unsaved().await;
     }
 }
 
 impl Node {
-    /// The ID of the cluster's history, which its archive and its backups carry as well. The first leader draws it, so it is `None`
-    /// only until this node has had a leader that runs release 0.1.4 or later.
+    /// The ID of the cluster's history, which its archive and its backups carry as well. The first
+    /// leader draws it, so it is `None` only until this node has had a leader that runs release
+    /// 0.1.4 or later.
     pub(crate) fn lineage_id(&self) -> Option<u64> {
         self.inner.peer_logs.history().lineage()
     }

@@ -1,5 +1,5 @@
-//! Changes the store to format 4 once all members can open it, and `--compatible-with` holds none of them back. Until then, every
-//! member can go back to release 0.1.1.
+//! Changes the store to format 4 once all members can open it, and `--compatible-with` holds none
+//! of them back. Until then, every member can go back to release 0.1.1.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
 //! Limits the size of the log on disk.
 //!
-//! Entries that the store contains are kept only to spare a follower a snapshot. The larger the store, the more a
-//! snapshot costs, and the more entries are worth their space and the time to read them at a start.
+//! Entries that the store contains are kept only to spare a follower a snapshot. The larger the
+//! store, the more a snapshot costs, and the more entries are worth their space and the time to
+//! read them at a start.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,23 +18,27 @@ use crate::{
 
 /// How often the size of the log is checked.
 const LOG_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Time allowed for a snapshot, which only syncs the store. If the snapshot takes longer, the next check purges the log.
+/// Time allowed for a snapshot, which only syncs the store. If the snapshot takes longer, the next
+/// check purges the log.
 const SNAPSHOT_PAUSE: Duration = Duration::from_millis(100);
-/// The log retains 1/N of the store's size on disk, or of the space available to the log if that is less.
+/// The log retains 1/N of the store's size on disk, or of the space available to the log if that is
+/// less.
 const STORE_PART_KEPT: u64 = 4;
-/// What the log keeps even if the store is small, so that a follower that was briefly away needs no snapshot.
+/// What the log keeps even if the store is small, so that a follower that was briefly away needs no
+/// snapshot.
 const LOG_KEPT_BYTES_MIN: u64 = 32 << 20;
 /// The log is purged when it has grown by this much, or by a sixteenth of what it keeps.
 const PURGE_STEP_BYTES: u64 = 4 << 20;
 /// A follower counts as catching up for this long after it last confirmed an entry.
 const CATCHING_UP_FOR: Duration = Duration::from_secs(5);
 
-/// Purges the log by its size: `--snapshot-count` only limits the number of its entries. It purges a little at a time,
-/// so that the segments can be recycled.
+/// Purges the log by its size: `--snapshot-count` only limits the number of its entries. It purges
+/// a little at a time, so that the segments can be recycled.
 ///
-/// openraft only purges entries that a snapshot contains and that are not being sent to a follower. It builds no new
-/// snapshot while one is being transferred. If the disk is nearly full, `network` no longer delays that, and stops sending
-/// the purged entries: a follower that is slower than the clients would otherwise need them forever.
+/// openraft only purges entries that a snapshot contains and that are not being sent to a follower.
+/// It builds no new snapshot while one is being transferred. If the disk is nearly full, `network`
+/// no longer delays that, and stops sending the purged entries: a follower that is slower than the
+/// clients would otherwise need them forever.
 pub(crate) async fn bound_log(
     raft: Raft,
     wal: Wal,
@@ -50,7 +55,11 @@ pub(crate) async fn bound_log(
         network.snapshot_transfers().note_disk(is_disk_low);
         followers.note(matched(&raft), Instant::now());
         let store_bytes = store.size().map_or(0, |size| size.disk_bytes);
-        let room_bytes = if is_disk_low { 0 } else { space.log_room_bytes() };
+        let room_bytes = if is_disk_low {
+            0
+        } else {
+            space.log_room_bytes()
+        };
         let kept_bytes = kept_bytes(store_bytes, room_bytes, bytes_max);
         let Some(mut upto) = surplus.last(&wal, kept_bytes) else {
             continue;
@@ -76,12 +85,15 @@ pub(crate) async fn bound_log(
             return;
         }
         if is_disk_low {
-            network.extent().send_modify(|extent| extent.unwanted = upto);
+            network
+                .extent()
+                .send_modify(|extent| extent.unwanted = upto);
         }
     }
 }
 
-/// How many bytes of entries are kept. Half of `bytes_max` is left for headers, and for what arrives until a purge.
+/// How many bytes of entries are kept. Half of `bytes_max` is left for headers, and for what
+/// arrives until a purge.
 fn kept_bytes(store_bytes: u64, room_bytes: u64, bytes_max: u64) -> u64 {
     (store_bytes.min(room_bytes) / STORE_PART_KEPT)
         .max(LOG_KEPT_BYTES_MIN)
@@ -104,8 +116,8 @@ fn matched(raft: &Raft) -> Vec<(u64, u64)> {
     matched.collect()
 }
 
-/// Caches the range of entries that can be purged. Finding it locks the log and visits all retained entries, so it is recomputed only when
-/// a size has changed by a step.
+/// Caches the range of entries that can be purged. Finding it locks the log and visits all retained
+/// entries, so it is recomputed only when a size has changed by a step.
 #[derive(Default)]
 struct Surplus {
     /// The bytes written to the log and those to keep, in steps, when `last` was found.
@@ -116,7 +128,9 @@ struct Surplus {
 impl Surplus {
     /// Index of the last entry that can be purged.
     fn last(&mut self, wal: &Wal, kept_bytes: u64) -> Option<u64> {
-        let step = (kept_bytes / 16).clamp(1, PURGE_STEP_BYTES).next_power_of_two();
+        let step = (kept_bytes / 16)
+            .clamp(1, PURGE_STEP_BYTES)
+            .next_power_of_two();
         let now = Some((wal.stats().written_bytes / step, kept_bytes / step));
         if std::mem::replace(&mut self.found_at, now) != now {
             self.last = wal.last_before(kept_bytes);
@@ -125,8 +139,8 @@ impl Surplus {
     }
 }
 
-/// Each follower's match index, and when it last changed. A follower that has spent minutes receiving a snapshot needs all later entries,
-/// even at moments when none are being sent to it.
+/// Each follower's match index, and when it last changed. A follower that has spent minutes
+/// receiving a snapshot needs all later entries, even at moments when none are being sent to it.
 #[derive(Default)]
 struct Followers(BTreeMap<u64, (u64, Instant)>);
 
@@ -135,15 +149,17 @@ impl Followers {
         let before = std::mem::take(&mut self.0);
         for (member, index) in matched {
             let unchanged = before.get(&member).filter(|(known, _)| *known == index);
-            self.0.insert(member, unchanged.copied().unwrap_or((index, now)));
+            self.0
+                .insert(member, unchanged.copied().unwrap_or((index, now)));
         }
     }
 
-    /// The last entry of the slowest follower that is catching up from a log that is purged up to `purged`.
+    /// The last entry of the slowest follower that is catching up from a log that is purged up to
+    /// `purged`.
     fn slowest(&self, purged: Option<u64>, now: Instant) -> Option<u64> {
         let followers = self.0.values();
-        let catching_up =
-            followers.filter(|(index, since)| Some(*index) >= purged && now < *since + CATCHING_UP_FOR);
+        let catching_up = followers
+            .filter(|(index, since)| Some(*index) >= purged && now < *since + CATCHING_UP_FOR);
         catching_up.map(|(index, _)| *index).min()
     }
 }
@@ -154,11 +170,24 @@ mod tests {
 
     #[test]
     fn the_log_follows_the_store_between_a_floor_and_a_ceiling() {
-        for (store_mib, kept_mib) in [(0, 32), (100, 32), (1000, 250), (4096, 1024), (30_000, 1024)] {
-            assert_eq!(kept_bytes(store_mib << 20, u64::MAX, 2 << 30), kept_mib << 20);
+        for (store_mib, kept_mib) in [
+            (0, 32),
+            (100, 32),
+            (1000, 250),
+            (4096, 1024),
+            (30_000, 1024),
+        ] {
+            assert_eq!(
+                kept_bytes(store_mib << 20, u64::MAX, 2 << 30),
+                kept_mib << 20
+            );
         }
         assert_eq!(kept_bytes(0, 0, 8 << 20), 4 << 20, "the ceiling wins");
-        assert_eq!(kept_bytes(8 << 30, 1 << 30, 2 << 30), 256 << 20, "a small disk");
+        assert_eq!(
+            kept_bytes(8 << 30, 1 << 30, 2 << 30),
+            256 << 20,
+            "a small disk"
+        );
     }
 
     #[test]

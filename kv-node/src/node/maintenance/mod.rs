@@ -1,5 +1,5 @@
-//! What a node does besides serving requests: it limits its disk usage, compacts old revisions, verifies its store,
-//! compares itself with the other members, raises alarms, and streams backups.
+//! What a node does besides serving requests: it limits its disk usage, compacts old revisions,
+//! verifies its store, compares itself with the other members, raises alarms, and streams backups.
 
 pub(crate) mod alarms;
 pub(crate) mod allowance;

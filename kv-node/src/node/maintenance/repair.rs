@@ -1,15 +1,18 @@
 //! Repairs a damaged store with records from other members, while the node keeps serving.
 //!
-//! A *piece* is one checksummed value on disk, usually a block of records. `crates/store/src/repair` describes how it is rewritten.
+//! A *piece* is one checksummed value on disk, usually a block of records.
+//! `crates/store/src/repair` describes how it is rewritten.
 //!
-//! The store registers each damaged piece that it finds. [`Repairer`] polls for such pieces, and runs a [`Round`]: the store lists the
-//! records that it needs, one peer after another is asked for them, and the store repairs the pieces with the copies. Meanwhile, the rest
-//! of the store is searched for more damage.
+//! The store registers each damaged piece that it finds. [`Repairer`] polls for such pieces, and
+//! runs a [`Round`]: the store lists the records that it needs, one peer after another is asked for
+//! them, and the store repairs the pieces with the copies. Meanwhile, the rest of the store is
+//! searched for more damage.
 //!
-//! If no peer supplies the records, the node restarts to replace its store (`startup::running::store`), but only if its own log or a peer's
-//! snapshot can rebuild all of it. Otherwise it keeps serving and retrying, because it may have the last copy of the remaining data.
-//! Only missing records that are not compacted lead to this restart, after `repair_timeout` without progress. The repair of any other
-//! damage is retried indefinitely.
+//! If no peer supplies the records, the node restarts to replace its store
+//! (`startup::running::store`), but only if its own log or a peer's snapshot can rebuild all of it.
+//! Otherwise it keeps serving and retrying, because it may have the last copy of the remaining
+//! data. Only missing records that are not compacted lead to this restart, after `repair_timeout`
+//! without progress. The repair of any other damage is retried indefinitely.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -39,7 +42,8 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest pause between two attempts at the same damage.
 const RETRY_MAX: Duration = Duration::from_secs(10);
-/// Bytes verified in one step of a search for damage. Each step is followed by a pause as long as the step took.
+/// Bytes verified in one step of a search for damage. Each step is followed by a pause as long as
+/// the step took.
 const SEARCH_SLICE_BYTES: u64 = 4 << 20;
 
 /// How to handle a store that cannot be repaired piece by piece.
@@ -86,7 +90,11 @@ impl Round {
             while !progress.wanted.is_empty()
                 && let Some((id, member, offer)) = offers.next().await
             {
-                if offer.has_records() && peers.fetch(&member, &progress.wanted, true, &mut copies).await {
+                if offer.has_records()
+                    && peers
+                        .fetch(&member, &progress.wanted, true, &mut copies)
+                        .await
+                {
                     progress = round.step(store, from, &copies).await?;
                 }
                 donors.extend(offer.has_snapshot(applied).then_some((id, member)));
@@ -141,8 +149,8 @@ pub(crate) struct Repairer {
     pub(crate) node: Node,
     pub(crate) client: ControlClient,
     pub(crate) local: Arc<Mutex<Local>>,
-    /// How long a repair may make no progress before the store is replaced. In the meantime, a peer may return, or a compaction may discard
-    /// the damaged records.
+    /// How long a repair may make no progress before the store is replaced. In the meantime, a peer
+    /// may return, or a compaction may discard the damaged records.
     pub(crate) repair_timeout: Duration,
 }
 
@@ -198,7 +206,8 @@ impl Repairer {
                 .note_disk_error(format!("{why}; pieces repaired: {repaired}"));
             if round.repaired > 0 {
                 progress_at = Instant::now();
-            } else if !round.missing_keys.is_empty() && progress_at.elapsed() >= self.repair_timeout {
+            } else if !round.missing_keys.is_empty() && progress_at.elapsed() >= self.repair_timeout
+            {
                 let is_whole = block_in_place(|| has_whole_log(self.node.wal(), store, &identity));
                 if Remedy::choose(is_whole, !round.donors.is_empty()) != Remedy::Keep {
                     return Outcome::MustReplace;
@@ -248,8 +257,9 @@ async fn search(store: &Store) -> Result<(), StoreFault> {
     let mut next = Some(Scrub::default());
     while let Some(mut scrub) = next {
         let began = Instant::now();
-        let slice =
-            move |store: &Store| Ok(repair::search(store, &mut scrub, SEARCH_SLICE_BYTES)?.then_some(scrub));
+        let slice = move |store: &Store| {
+            Ok(repair::search(store, &mut scrub, SEARCH_SLICE_BYTES)?.then_some(scrub))
+        };
         next = on_disk(store, slice).await?;
         sleep(began.elapsed()).await;
     }
@@ -257,8 +267,9 @@ async fn search(store: &Store) -> Result<(), StoreFault> {
 }
 
 impl Node {
-    /// Rejects a command that needs a damaged value. Once such a command is in the log, no later entry can be applied until the value is
-    /// repaired, which may never happen. If there are other voters, the check is skipped unless damage is known, to save time.
+    /// Rejects a command that needs a damaged value. Once such a command is in the log, no later
+    /// entry can be applied until the value is repaired, which may never happen. If there are other
+    /// voters, the check is skipped unless damage is known, to save time.
     pub(crate) fn check_values(&self, command: &Command) -> Result<(), StoreFault> {
         let store = self.store();
         if self.voters() > 1 && repair::pieces(store) == 0 {

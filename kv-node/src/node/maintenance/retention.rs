@@ -1,4 +1,5 @@
-//! Which revisions auto-compaction keeps, as etcd's `--auto-compaction-mode` and `--auto-compaction-retention` specify it.
+//! Which revisions auto-compaction keeps, as etcd's `--auto-compaction-mode` and
+//! `--auto-compaction-retention` specify it.
 
 use std::time::Duration;
 

@@ -1,13 +1,15 @@
 //! Scheduled backups: the leader regularly saves one to a directory.
 //!
-//! The files in the directory tell when the next one is due. So the schedule continues after a restart, and, if the
-//! members share the directory, after a change of the leader. Otherwise a new leader may save one earlier.
+//! The files in the directory tell when the next one is due. So the schedule continues after a
+//! restart, and, if the members share the directory, after a change of the leader. Otherwise a new
+//! leader may save one earlier.
 //!
-//! Only backups of the cluster's own history count, and are ever deleted. [`files`] keeps lineages apart. A cluster whose disks were put
-//! back keeps its lineage, so every member also compares the backups with its store, and preserves those whose writes it lacks.
+//! Only backups of the cluster's own history count, and are ever deleted. [`files`] keeps lineages
+//! apart. A cluster whose disks were put back keeps its lineage, so every member also compares the
+//! backups with its store, and preserves those whose writes it lacks.
 //!
-//! The directory can be on another machine. A hung one must not block the node, so no file in it is accessed on a worker
-//! thread.
+//! The directory can be on another machine. A hung one must not block the node, so no file in it is
+//! accessed on a worker thread.
 
 mod files;
 
@@ -52,7 +54,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const FILE_VARIABLE: &str = "QUORATE_BACKUP";
 /// How much is written before it is synced. The log waits behind a larger sync.
 const SYNC_BYTES: usize = 8 << 20;
-/// A backup is given up if nothing could be written for this long. Until then, nothing that it contains can be compacted.
+/// A backup is given up if nothing could be written for this long. Until then, nothing that it
+/// contains can be compacted.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
 const LAST: &str = "quorate_backup_last_success_timestamp_seconds";
@@ -163,7 +166,8 @@ impl Scheduled {
         if self.node.inner.leadership.current() == Leader::Here {
             return self.back_up_if_due().await;
         }
-        // A follower may have a directory of its own. By the time it leads, a compaction may have erased the evidence.
+        // A follower may have a directory of its own. By the time it leads, a compaction may have
+        // erased the evidence.
         if let Some(files) = self.files().filter(|_| self.node.is_current())
             && let Err(error) = self.preserve_diverged(&files).await
         {
@@ -214,7 +218,11 @@ impl Scheduled {
             return Ok(());
         };
         let file = files.dir.join(&entry.name);
-        let command = self.schedule.command.as_ref().filter(|_| !entry.is_passed_on);
+        let command = self
+            .schedule
+            .command
+            .as_ref()
+            .filter(|_| !entry.is_passed_on);
         if let Some(command) = command {
             self.pass_on(command, &file).await?;
             self.in_dir(files, move |files| Ok(files.mark_passed_on(&entry)?))
@@ -224,12 +232,13 @@ impl Scheduled {
             tracing::info!(file = %file.display(), "a scheduled backup is complete");
         }
         let since = at.duration_since(UNIX_EPOCH);
-        self.last.set(since.map_or(0.0, |since| since.as_secs_f64()));
+        self.last
+            .set(since.map_or(0.0, |since| since.as_secs_f64()));
         Ok(())
     }
 
-    /// Takes the backups out of the rotation that contain writes which the cluster no longer has. Returns `false` if this member cannot
-    /// tell now, because it may be behind.
+    /// Takes the backups out of the rotation that contain writes which the cluster no longer has.
+    /// Returns `false` if this member cannot tell now, because it may be behind.
     async fn preserve_diverged(&self, files: &Files) -> Result<bool, ScheduleError> {
         let own = self.in_dir(files, |files| files.own().map_err(unreadable(files)));
         let suspects = self.diverged(own.await?)?;
@@ -300,11 +309,14 @@ impl Scheduled {
     /// Deletes the backups beyond the retained number, and returns the latest one.
     async fn rotate(&self, files: &Files) -> Result<Option<Saved>, ScheduleError> {
         let kept = self.schedule.kept;
-        self.in_dir(files, move |files| files.rotate(kept).map_err(unreadable(files)))
-            .await
+        self.in_dir(files, move |files| {
+            files.rotate(kept).map_err(unreadable(files))
+        })
+        .await
     }
 
-    /// Runs `work` on a blocking thread. If the directory's file server hangs, this keeps waiting and reports the stall periodically.
+    /// Runs `work` on a blocking thread. If the directory's file server hangs, this keeps waiting
+    /// and reports the stall periodically.
     async fn in_dir<T: Send + 'static>(
         &self,
         files: &Files,
@@ -316,7 +328,10 @@ impl Scheduled {
             if let Ok(done) = timeout(STALLED_AFTER, &mut done).await {
                 return done?;
             }
-            let why = format!("--backup-dir {} does not respond", self.schedule.dir.display());
+            let why = format!(
+                "--backup-dir {} does not respond",
+                self.schedule.dir.display()
+            );
             tracing::error!("{why}");
             self.failures.increment(1);
             self.node.instruments().set_backup_failure(Some(why));
@@ -336,14 +351,17 @@ impl Scheduled {
         let point = match self.write(out).await {
             Ok(point) => point,
             Err(error) => {
-                // Remove the partial file, which would take space until the next attempt. The timeout keeps a hung disk from suppressing
-                // the error report.
+                // Remove the partial file, which would take space until the next attempt. The
+                // timeout keeps a hung disk from suppressing the error report.
                 let _ = timeout(STALLED_AFTER, spawn_blocking(move || files.remove_part())).await;
                 return Err(error);
             }
         };
         spawn_blocking(move || finish(&files, point)).await??;
-        let text = format!("A scheduled backup of revision {} was saved", point.revision);
+        let text = format!(
+            "A scheduled backup of revision {} was saved",
+            point.revision
+        );
         self.node.instruments().timeline().note(Kind::Backup, text);
         Ok(())
     }
@@ -359,7 +377,8 @@ impl Scheduled {
         loop {
             let piece = pieces.next().await.ok_or(ScheduleError::Interrupted)??;
             if std::mem::take(&mut is_first) {
-                // The first piece reveals the size of the backup. With small values, it is several times the size of the data.
+                // The first piece reveals the size of the backup. With small values, it is several
+                // times the size of the data.
                 let dir = self.schedule.dir.clone();
                 let bytes = piece.remaining_bytes;
                 let checked = spawn_blocking(move || check_space(&dir, bytes));
@@ -450,9 +469,11 @@ fn check_space(dir: &Path, backup_bytes: u64) -> Result<(), ScheduleError> {
 
 /// Checks a complete backup, and gives it its name.
 fn finish(files: &Files, point: Point) -> Result<(), ScheduleError> {
-    // Verify the backup unless it is encrypted: a backup that cannot be restored is worse than none.
+    // Verify the backup unless it is encrypted: a backup that cannot be restored is worse than
+    // none.
     if !files.is_encrypted {
-        Backup::hash_of(&files.part()).map_err(|error| ScheduleError::Unusable(files.part(), error))?;
+        Backup::hash_of(&files.part())
+            .map_err(|error| ScheduleError::Unusable(files.part(), error))?;
     }
     Ok(files.finish(point)?)
 }

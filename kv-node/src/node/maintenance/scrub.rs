@@ -39,8 +39,8 @@ pub(crate) async fn run(store: Store, unix_time: UnixClock) {
     }
 }
 
-/// Verifies every value, and returns the number of bytes verified, or the first damage. Continues after damage, so that the store
-/// records all of it.
+/// Verifies every value, and returns the number of bytes verified, or the first damage. Continues
+/// after damage, so that the store records all of it.
 async fn pass(store: &Store) -> Result<Result<u64, StoreFault>, JoinError> {
     let mut scrub = Scrub::default();
     let mut damage = None;
@@ -50,7 +50,8 @@ async fn pass(store: &Store) -> Result<Result<u64, StoreFault>, JoinError> {
         let before = scrub.bytes();
         let step;
         (step, scrub) =
-            spawn_blocking(move || (store.scrub_step(&mut scrub, SCRUB_SLICE_BYTES), scrub)).await?;
+            spawn_blocking(move || (store.scrub_step(&mut scrub, SCRUB_SLICE_BYTES), scrub))
+                .await?;
         metrics::verified(scrub.bytes() - before);
         match step {
             Ok(true) => {}

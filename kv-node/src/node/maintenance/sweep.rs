@@ -10,7 +10,8 @@ use tokio::time::Instant;
 
 use crate::runtime::blocking::spawn_blocking;
 
-/// The pause after a slice is this many times as long as the slice, which leaves most of the time to requests.
+/// The pause after a slice is this many times as long as the slice, which leaves most of the time
+/// to requests.
 const PAUSE_FACTOR: u32 = 4;
 /// Bounds for the pause after a slice.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
@@ -40,8 +41,9 @@ pub(super) fn pause_after(slice: Duration) -> Duration {
     (slice * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
-/// Returns whether there may be more to do. If not, and the store's files are nearly as large as the quota although much less is in
-/// use, the rest is freed. Otherwise its size would suggest that writes will soon be rejected.
+/// Returns whether there may be more to do. If not, and the store's files are nearly as large as
+/// the quota although much less is in use, the rest is freed. Otherwise its size would suggest that
+/// writes will soon be rejected.
 fn step(store: &Store, quota_bytes: u64) -> Result<bool, StoreFault> {
     if store.save_index_step()? || retained::sweep_step(store)? == SweepStep::Removed {
         return Ok(true);

@@ -7,7 +7,8 @@ use kv_wal::Wal;
 
 use crate::consensus::{peer::network::Network, raft::Raft};
 
-/// How often the log is asked for such entries. Waiting for a change would wake this task at every write.
+/// How often the log is asked for such entries. Waiting for a change would wake this task at every
+/// write.
 const UNREADABLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs until Raft stops.
@@ -23,11 +24,14 @@ pub(crate) async fn run(raft: Raft, wal: Wal, store: Store, network: Network) {
         let purged = wal.purged().map(|purged| purged.index);
         let unreadable = extent.borrow().unreadable;
         // A damaged store yields no snapshot, and may need the other entries.
-        let Some(upto) = unreadable.filter(|upto| Some(*upto) > purged && store.damage().is_none()) else {
+        let Some(upto) = unreadable.filter(|upto| Some(*upto) > purged && store.damage().is_none())
+        else {
             continue;
         };
-        // The snapshot syncs the store. openraft purges no further than the last one, so this can take two rounds.
-        if raft.trigger().snapshot().await.is_err() || raft.trigger().purge_log(upto).await.is_err() {
+        // The snapshot syncs the store. openraft purges no further than the last one, so this can
+        // take two rounds.
+        if raft.trigger().snapshot().await.is_err() || raft.trigger().purge_log(upto).await.is_err()
+        {
             return;
         }
         extent.send_modify(|extent| extent.unwanted = extent.unwanted.max(upto));

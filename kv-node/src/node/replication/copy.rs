@@ -36,7 +36,8 @@ fn bytes_of(records: &Records) -> usize {
     records.iter().map(bytes).sum::<usize>() + RECORD_OVERHEAD_BYTES * records.len()
 }
 
-/// Splits records at revision boundaries. A part exceeds `bytes_max` only if it is a single revision.
+/// Splits records at revision boundaries. A part exceeds `bytes_max` only if it is a single
+/// revision.
 fn divide(records: &Records, bytes_max: usize) -> Vec<&Records> {
     let mut parts = Vec::new();
     let mut start = 0;
@@ -61,7 +62,11 @@ impl Leader<'_> {
         self.log(change, &[]).await
     }
 
-    async fn log(self, change: StandbyChange, authors: &[Authorship]) -> Result<(), ReplicationError> {
+    async fn log(
+        self,
+        change: StandbyChange,
+        authors: &[Authorship],
+    ) -> Result<(), ReplicationError> {
         let copy = LogCommand::Copy {
             command: own(change),
             authors: authors.to_vec(),
@@ -69,7 +74,8 @@ impl Leader<'_> {
         Ok(self.node.apply_in_term(self.term, &copy).await?)
     }
 
-    /// Applies a copy of any size. Revisions up to `compacted` may delete keys that this cluster never had.
+    /// Applies a copy of any size. Revisions up to `compacted` may delete keys that this cluster
+    /// never had.
     pub(super) async fn copy(
         self,
         mut copied: Copied,
@@ -80,7 +86,8 @@ impl Leader<'_> {
             return self.log(StandbyChange::Copy(copied), authors).await;
         }
         let records = std::mem::take(&mut copied.records);
-        // Apply the metadata first: after an interruption, the source does not resend anything before the standby's revision.
+        // Apply the metadata first: after an interruption, the source does not resend anything
+        // before the standby's revision.
         if copied.leases.is_some() || copied.auth.is_some() {
             let metadata = Copied {
                 revision: 0,
@@ -97,10 +104,14 @@ impl Leader<'_> {
             let is_large = bytes_of(part) > self.entry_bytes_max && self.node.may_amend();
             planted!("large-revision-stops-standby" if is_large => return Err(ReplicationError::Unreadable));
             if is_large {
-                assert_eq!(first, last, "only a single revision may exceed the entry size");
+                assert_eq!(
+                    first, last,
+                    "only a single revision may exceed the entry size"
+                );
                 self.copy_large(part, authors, last <= compacted).await?;
             } else if self.is_beyond_any_entry(part) {
-                // The cause may only be an unresponsive member whose release is unknown, so the caller retries.
+                // The cause may only be an unresponsive member whose release is unknown, so the
+                // caller retries.
                 return Err(NotApplied::NotUpgraded.into());
             } else {
                 let part = Copied {
@@ -114,7 +125,8 @@ impl Leader<'_> {
         self.change(StandbyChange::Copy(copied)).await
     }
 
-    /// Whether keys and values alone exceed the limit of the log, of which `entry_bytes_max` is half.
+    /// Whether keys and values alone exceed the limit of the log, of which `entry_bytes_max` is
+    /// half.
     fn is_beyond_any_entry(self, records: &Records) -> bool {
         bytes_of(records) - RECORD_OVERHEAD_BYTES * records.len() > 2 * self.entry_bytes_max
     }
@@ -128,13 +140,17 @@ impl Leader<'_> {
         let packed = block_in_place(|| {
             self.node.store().with_state(|state| {
                 let matters = |(_, record): &&(_, Record)| {
-                    !is_compacted || matches!(record, Record::Put(_)) || state.created(record.key()).is_some()
+                    !is_compacted
+                        || matches!(record, Record::Put(_))
+                        || state.created(record.key()).is_some()
                 };
                 let records: Vec<_> = records.iter().filter(matters).cloned().collect();
                 (!records.is_empty()).then(|| LargeRevision::pack(state, &records))
             })
         });
-        let Some(revision) = packed else { return Ok(()) };
+        let Some(revision) = packed else {
+            return Ok(());
+        };
         let large = LogCommand::CopyLarge {
             revision,
             authors: authors.to_vec(),

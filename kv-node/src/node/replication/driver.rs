@@ -27,12 +27,14 @@ use crate::{
 
 /// Pause after a failure, and between two checks of a former primary.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Minimum stall timeout during a backup download. A source counts its keys before it sends the first byte.
+/// Minimum stall timeout during a backup download. A source counts its keys before it sends the
+/// first byte.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 const NOT_FOLLOWING: &str = "its leader lacks --standby-of: give all members the flag";
 
-/// Follows the source while this node leads. Without a source, only executes forced promotions. Full backups are downloaded to `dir`.
+/// Follows the source while this node leads. Without a source, only executes forced promotions.
+/// Full backups are downloaded to `dir`.
 pub(crate) async fn run(node: Node, options: CopyOptions, dir: PathBuf) {
     loop {
         if options.upstream.is_none() {
@@ -51,7 +53,8 @@ pub(crate) async fn run(node: Node, options: CopyOptions, dir: PathBuf) {
             status: Mutex::default(),
             failure: LastFailure::default(),
         };
-        let replicator = |upstream| Replicator::new(driver.leader, upstream, &dir, &driver.transfer);
+        let replicator =
+            |upstream| Replicator::new(driver.leader, upstream, &dir, &driver.transfer);
         let lead = || driver.lead(driver.upstream.map(replicator));
         tokio::select! {
             () = node.while_leading(term, || driver.report()) => {}
@@ -143,20 +146,27 @@ impl Driver<'_> {
                 .or(self.upstream.is_none().then(|| NOT_FOLLOWING.to_owned()));
         }
         metrics::standby(&report);
-        // Keep reporting after a forced promotion, because the command that requested it still needs the reason.
+        // Keep reporting after a forced promotion, because the command that requested it still
+        // needs the reason.
         let shown = (state.is_some() || report.forced_because.is_some()).then_some(report);
         let before = std::mem::replace(&mut self.leader.node.inner.copies.lock().standby, shown);
-        if let Some(state) = state.filter(|state| before.is_none_or(|before| before.state() != Some(*state)))
+        if let Some(state) =
+            state.filter(|state| before.is_none_or(|before| before.state() != Some(*state)))
         {
-            tracing::info!(state = state.name(), "the primary or standby role has changed");
+            tracing::info!(
+                state = state.name(),
+                "the primary or standby role has changed"
+            );
         }
     }
 
-    /// The warning that this standby may have the only copy. It stays while the source is unreachable.
+    /// The warning that this standby may have the only copy. It stays while the source is
+    /// unreachable.
     fn stored_dispute(&self, view: &View) -> Option<String> {
         let cluster_config = self.leader.node.cluster_config();
         let is_disputed = cluster_config.disputed? == cluster_config.history.as_ref()?.id;
-        (is_disputed && view.role != Role::Primary).then(|| ReplicationError::OtherHistory.to_string())
+        (is_disputed && view.role != Role::Primary)
+            .then(|| ReplicationError::OtherHistory.to_string())
     }
 
     async fn lead(&self, mut replicator: Option<Replicator<'_>>) {
@@ -248,9 +258,12 @@ impl Driver<'_> {
             }
             (Action::Promote, _) => leader.promote().await?,
             (Action::Force(_), _)
-                if view.has_fallback && leader.node.is_seeding() && leader.node.is_out_of_space() =>
+                if view.has_fallback
+                    && leader.node.is_seeding()
+                    && leader.node.is_out_of_space() =>
             {
-                self.abandon(view, ReplicationError::NoSpace.to_string()).await?;
+                self.abandon(view, ReplicationError::NoSpace.to_string())
+                    .await?;
             }
             (Action::Force(why), _) => {
                 tracing::warn!(
@@ -279,8 +292,12 @@ impl Driver<'_> {
         let mut status = self.status.lock();
         status.source_revision = heard.revision.or(status.source_revision);
         status.forced_because = None;
-        // Until the successor takes over, no cluster accepts writes. The lag grows, so that the alert fires.
-        if heard.is_complete && heard.left_behind.is_none() && !matches!(node.role(), Role::Fenced { .. }) {
+        // Until the successor takes over, no cluster accepts writes. The lag grows, so that the
+        // alert fires.
+        if heard.is_complete
+            && heard.left_behind.is_none()
+            && !matches!(node.role(), Role::Fenced { .. })
+        {
             status.complete = Some(began);
         }
         Ok(heard)
@@ -294,8 +311,8 @@ impl Driver<'_> {
         self.leader.change(StandbyChange::Abandon { id }).await
     }
 
-    /// Resolves once an action that depends on the source has made no progress within its timeout. The source
-    /// may never answer.
+    /// Resolves once an action that depends on the source has made no progress within its timeout.
+    /// The source may never answer.
     async fn stall(&self, action: &Action, failover: &Failover) {
         let Some(upstream) = self.upstream.filter(|_| {
             matches!(
@@ -353,7 +370,11 @@ impl Driver<'_> {
         event
     }
 
-    fn pause(&self, action: &Action, performed: &Result<Option<Event>, ReplicationError>) -> Duration {
+    fn pause(
+        &self,
+        action: &Action,
+        performed: &Result<Option<Event>, ReplicationError>,
+    ) -> Duration {
         match (action, performed) {
             (Action::Guard, _) | (_, Err(_)) => RETRY_PAUSE,
             (Action::Wait, _) => POLL_INTERVAL,

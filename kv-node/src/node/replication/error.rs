@@ -26,7 +26,9 @@ pub(super) enum ReplicationError {
     OtherHistory,
     #[error("the source has restarted with an older log, so its history is compared again")]
     LogChanged,
-    #[error("the source has the same ID as this cluster: give the standby another --initial-cluster-token")]
+    #[error(
+        "the source has the same ID as this cluster: give the standby another --initial-cluster-token"
+    )]
     SameId,
     #[error("the source is at revision {0}, which is behind this cluster")]
     SourceBehind(i64),

@@ -1,4 +1,5 @@
-//! Standby replication: following another cluster, and taking over from it. Runs only on the leader.
+//! Standby replication: following another cluster, and taking over from it. Runs only on the
+//! leader.
 //!
 //! | module | contents |
 //! | --- | --- |

@@ -1,9 +1,11 @@
-//! Applies the stream of changes of a source, with the same revisions, and only if it continues this cluster's history.
+//! Applies the stream of changes of a source, with the same revisions, and only if it continues
+//! this cluster's history.
 //!
-//! A source whose disks were rolled back keeps its lineage ID, and its next compaction erases the evidence. The standby therefore stores
-//! the dispute in its replicated configuration. It then copies nothing until the source shows the standby's last revision with the same
-//! timestamp, which means that the right disks are back. A full backup cannot prove that. `source_log` finds the rollbacks that
-//! revisions do not show.
+//! A source whose disks were rolled back keeps its lineage ID, and its next compaction erases the
+//! evidence. The standby therefore stores the dispute in its replicated configuration. It then
+//! copies nothing until the source shows the standby's last revision with the same timestamp, which
+//! means that the right disks are back. A full backup cannot prove that. `source_log` finds the
+//! rollbacks that revisions do not show.
 
 use std::{path::Path, time::Duration};
 
@@ -26,7 +28,8 @@ use crate::{
     runtime::blocking::block_in_place,
 };
 
-/// After a full backup could not be applied, such as for lack of space, it is tried again after this pause.
+/// After a full backup could not be applied, such as for lack of space, it is tried again after
+/// this pause.
 const SEED_PAUSE: Duration = Duration::from_secs(10);
 
 /// Follows the source during one term as the leader.
@@ -76,8 +79,12 @@ impl<'a> Replicator<'a> {
     }
 
     /// Copies the next changes.
-    pub(super) async fn step(&mut self, recheck_timeline: bool) -> Result<SourceStatus, ReplicationError> {
-        // Only a successful step puts the cursor back. A cancelled one may have read changes without applying them.
+    pub(super) async fn step(
+        &mut self,
+        recheck_timeline: bool,
+    ) -> Result<SourceStatus, ReplicationError> {
+        // Only a successful step puts the cursor back. A cancelled one may have read changes
+        // without applying them.
         let mut cursor = std::mem::take(&mut self.cursor);
         self.has_replaced = false;
         let node = self.leader.node;
@@ -101,7 +108,8 @@ impl<'a> Replicator<'a> {
             cluster_id,
             history: own.as_ref(),
         };
-        // Interrupted seeding must finish from a backup. The stream may reach back far enough, but lacks the leases that are copied last.
+        // Interrupted seeding must finish from a backup. The stream may reach back far enough, but
+        // lacks the leases that are copied last.
         let next = match role {
             Role::Seeding { .. } => {
                 self.check_source_while_seeding(wanted, revision).await?;
@@ -133,8 +141,13 @@ impl<'a> Replicator<'a> {
                     cursor.held = Some(changes);
                 } else {
                     let evidence = self.evidence(&changes, revision)?;
-                    if evidence == Evidence::Lacking && self.needs_comparison(&changes, wanted, revision) {
-                        return self.seed(wanted, &cursor).await.map(|()| SourceStatus::default());
+                    if evidence == Evidence::Lacking
+                        && self.needs_comparison(&changes, wanted, revision)
+                    {
+                        return self
+                            .seed(wanted, &cursor)
+                            .await
+                            .map(|()| SourceStatus::default());
                     }
                     self.record_dispute(evidence, theirs).await?;
                     self.check(&changes, wanted, theirs, evidence)?;
@@ -145,7 +158,12 @@ impl<'a> Replicator<'a> {
                 }
             }
             Next::Nothing => {}
-            Next::Backup => return self.seed(wanted, &cursor).await.map(|()| SourceStatus::default()),
+            Next::Backup => {
+                return self
+                    .seed(wanted, &cursor)
+                    .await
+                    .map(|()| SourceStatus::default());
+            }
         }
         if heard.is_complete && !matches!(node.role(), Role::Fenced { .. }) {
             heard.left_behind = left_behind(&cursor, self.own_id());
@@ -174,12 +192,18 @@ impl<'a> Replicator<'a> {
 
         let own = self.leader.node.store().authors(revision..=revision, 1)?;
         // A source that is behind gives the time of its own last revision.
-        let their_ms = changes.from_ms.filter(|_| changes.from.revision == revision);
-        Ok(Evidence::of_times(own.first().map(|own| own.unix_ms), their_ms))
+        let their_ms = changes
+            .from_ms
+            .filter(|_| changes.from.revision == revision);
+        Ok(Evidence::of_times(
+            own.first().map(|own| own.unix_ms),
+            their_ms,
+        ))
     }
 
-    /// Whether the source is a primary that lacks `revision`. Its members answer after a read barrier, so lag cannot explain that. An
-    /// archive, or a source that is a standby itself, may only be behind.
+    /// Whether the source is a primary that lacks `revision`. Its members answer after a read
+    /// barrier, so lag cannot explain that. An archive, or a source that is a standby itself, may
+    /// only be behind.
     fn has_lost_revision(&self, changes: &Changes, revision: i64) -> bool {
         planted!("source-rollback-forgotten" => return false);
         matches!(self.upstream, Upstream::Cluster(..))
@@ -188,7 +212,8 @@ impl<'a> Replicator<'a> {
             && changes.newest < revision
     }
 
-    /// Records a rollback of the source during interrupted seeding. An older backup is no evidence, because its sender may be behind.
+    /// Records a rollback of the source during interrupted seeding. An older backup is no evidence,
+    /// because its sender may be behind.
     async fn check_source_while_seeding(
         &self,
         wanted: Wanted<'_>,
@@ -214,19 +239,22 @@ impl<'a> Replicator<'a> {
             .await
     }
 
-    /// Whether the source has compacted this cluster's last revision, so that only a full backup can show whether it had the same one.
+    /// Whether the source has compacted this cluster's last revision, so that only a full backup
+    /// can show whether it had the same one.
     fn needs_comparison(&self, changes: &Changes, wanted: Wanted<'_>, revision: i64) -> bool {
         matches!(self.upstream, Upstream::Cluster(..))
             && wanted.history.is_some()
             && changes.compacted > revision
     }
 
-    /// Whether a source with this lineage is known to have different writes than this cluster under the same lineage ID.
+    /// Whether a source with this lineage is known to have different writes than this cluster under
+    /// the same lineage ID.
     fn is_disputed(&self, theirs: Option<&Lineage>) -> bool {
         theirs.is_some_and(|theirs| self.leader.node.cluster_config().disputed == Some(theirs.id))
     }
 
-    /// Remembers that a source contradicts this cluster under the same ID, and fails until the source proves the opposite.
+    /// Remembers that a source contradicts this cluster under the same ID, and fails until the
+    /// source proves the opposite.
     async fn record_dispute(
         &self,
         evidence: Evidence,
@@ -244,7 +272,8 @@ impl<'a> Replicator<'a> {
         };
         if disputed != seen.disputed {
             let amendment = seen.amended(None, |cluster_config| cluster_config.disputed = disputed);
-            node.apply_in_term(term, &LogCommand::Amend(amendment)).await?;
+            node.apply_in_term(term, &LogCommand::Amend(amendment))
+                .await?;
         }
         if self.is_disputed(theirs) {
             Err(ReplicationError::OtherHistory)
@@ -278,8 +307,8 @@ impl<'a> Replicator<'a> {
         }
     }
 
-    /// Adopts the lineage of a source that is known to continue this cluster's history. A fenced cluster also records that its successor
-    /// has taken over.
+    /// Adopts the lineage of a source that is known to continue this cluster's history. A fenced
+    /// cluster also records that its successor has taken over.
     async fn join(&self, role: Role, theirs: Option<&Lineage>) -> Result<(), ReplicationError> {
         let Leader { node, term, .. } = self.leader;
         let seen = node.cluster_config();
@@ -296,21 +325,29 @@ impl<'a> Replicator<'a> {
         if let Role::Fenced { by, .. } = role {
             node.change_role(term, StandbyChange::redirect(Source::succeeded(by)), adopt)
                 .await?;
-        } else if (news.is_some() || (seen.history.is_some() && !seen.has_followed)) && node.may_amend() {
+        } else if (news.is_some() || (seen.history.is_some() && !seen.has_followed))
+            && node.may_amend()
+        {
             node.apply_in_term(term, &LogCommand::Amend(seen.amended(None, adopt)))
                 .await?;
         }
         Ok(())
     }
 
-    async fn apply(&self, changes: Changes, source: Option<&SourceHistory>) -> Result<(), ReplicationError> {
+    async fn apply(
+        &self,
+        changes: Changes,
+        source: Option<&SourceHistory>,
+    ) -> Result<(), ReplicationError> {
         let store = self.leader.node.store();
-        let is_compacted = (store.compacted() + 1..=changes.to.revision).contains(&changes.compacted);
+        let is_compacted =
+            (store.compacted() + 1..=changes.to.revision).contains(&changes.compacted);
         if changes.is_empty() && !is_compacted {
             return Ok(());
         }
         // Most changes concern neither leases nor users, of which there can be many.
-        let has_lease = |(_, record): &(_, Record)| matches!(record, Record::Put(kv) if kv.lease != 0);
+        let has_lease =
+            |(_, record): &(_, Record)| matches!(record, Record::Put(kv) if kv.lease != 0);
         let needs_metadata = !changes.metadata.is_empty() || changes.records.iter().any(has_lease);
         let (own, secret) = store.with_state(|state| {
             (
@@ -322,9 +359,13 @@ impl<'a> Replicator<'a> {
             .into_copy(own.unwrap_or_default(), secret)
             .map_err(|_| ReplicationError::Unreadable)?;
 
-        // Entries without data, such as those of an election, are no loss. A standby that was upgraded has data but no position yet.
-        let has_data = !copied.records.is_empty() || copied.leases.is_some() || copied.auth.is_some();
-        if has_data || (self.leader.node.cluster_config().copied_position.is_none() && !self.is_unused()) {
+        // Entries without data, such as those of an election, are no loss. A standby that was
+        // upgraded has data but no position yet.
+        let has_data =
+            !copied.records.is_empty() || copied.leases.is_some() || copied.auth.is_some();
+        if has_data
+            || (self.leader.node.cluster_config().copied_position.is_none() && !self.is_unused())
+        {
             self.leader.store_position(source).await?;
         }
         self.leader.copy(copied, &authors, 0).await
@@ -377,7 +418,8 @@ impl<'a> Replicator<'a> {
             _ => own,
         };
         let evidence = block_in_place(|| seed::evidence(node, database, &summary))?;
-        // A source in a later epoch was promoted by force, and may lack writes that this cluster has.
+        // A source in a later epoch was promoted by force, and may lack writes that this cluster
+        // has.
         let is_same = Epoch::of(summary.revision) <= Epoch::of(until)
             && !are_different(wanted.history, history.as_ref())
             && is_same_history(wanted.history, history.as_ref(), evidence);
@@ -394,10 +436,18 @@ impl<'a> Replicator<'a> {
         }
         self.join(node.role(), history.as_ref()).await?;
         self.leader.store_position(source.as_ref()).await?;
-        seed::copy(self.leader, wanted.cluster_id, database, &summary, self.transfer).await
+        seed::copy(
+            self.leader,
+            wanted.cluster_id,
+            database,
+            &summary,
+            self.transfer,
+        )
+        .await
     }
 
-    /// Asks the source to stop its writes. Returns whether the fence is conditional on the source's primary term.
+    /// Asks the source to stop its writes. Returns whether the fence is conditional on the source's
+    /// primary term.
     pub(super) async fn fence(&self, token: u32) -> Result<bool, ReplicationError> {
         let primary_term = self.source_history.as_ref().map(Lineage::primary_term);
         self.upstream
@@ -424,7 +474,9 @@ impl<'a> Replicator<'a> {
         self.fetched = None;
 
         match self.upstream {
-            Upstream::Cluster(client, _) => rivals::fence_loser(self.leader, self.upstream, client).await,
+            Upstream::Cluster(client, _) => {
+                rivals::fence_loser(self.leader, self.upstream, client).await
+            }
             Upstream::Archive(_) if self.has_replaced => Ok(()),
             Upstream::Archive(archive) => {
                 let node = self.leader.node;
@@ -440,19 +492,21 @@ impl<'a> Replicator<'a> {
     }
 }
 
-/// Whether both lineages are known, and differ. Matching keys in a full backup do not outweigh that: a source that was restored from an
-/// older backup has them too, and the keys that it has lost look like compacted deletions.
+/// Whether both lineages are known, and differ. Matching keys in a full backup do not outweigh
+/// that: a source that was restored from an older backup has them too, and the keys that it has
+/// lost look like compacted deletions.
 fn are_different(own: Option<&Lineage>, theirs: Option<&Lineage>) -> bool {
     own.zip(theirs)
         .is_some_and(|(own, theirs)| (own.id, own.since) != (theirs.id, theirs.since))
 }
 
-/// Whether a source has the history of this cluster. If either ran release 0.1.2, the comparison of their
-/// data decides.
+/// Whether a source has the history of this cluster. If either ran release 0.1.2, the comparison of
+/// their data decides.
 fn is_same_history(own: Option<&Lineage>, theirs: Option<&Lineage>, evidence: Evidence) -> bool {
     match (own, theirs, evidence) {
         (_, _, Evidence::Contradicts) => false,
-        // A cluster whose disks were put back to before its configuration records the same ID again, at another revision.
+        // A cluster whose disks were put back to before its configuration records the same ID
+        // again, at another revision.
         (Some(own), Some(theirs), _) if own.id == theirs.id => own.since == theirs.since,
         (Some(_), Some(theirs), _) if !theirs.may_be_renamed() => false,
         (None, None, _) => true,
@@ -462,16 +516,24 @@ fn is_same_history(own: Option<&Lineage>, theirs: Option<&Lineage>, evidence: Ev
 
 /// Whether changes may lead to an older state than this cluster has, and must wait for later ones.
 ///
-/// Leases, users and roles have no revision that would tell. An archive repeats all their changes since the last revision, and the successor
-/// of a fenced primary lacks the last ones until it is promoted. It would then copy their loss from here.
+/// Leases, users and roles have no revision that would tell. An archive repeats all their changes
+/// since the last revision, and the successor of a fenced primary lacks the last ones until it is
+/// promoted. It would then copy their loss from here.
 fn may_be_outdated(changes: &Changes, role: Role, revision: i64, has_taken_over: bool) -> bool {
     planted!("fenced-primary-copies-from-successor" => let has_taken_over = true);
-    let is_nothing_new = Some(changes.cluster_id) == role.other() && changes.to.revision <= revision;
-    is_nothing_new && (!changes.are_current() || (matches!(role, Role::Fenced { .. }) && !has_taken_over))
+    let is_nothing_new =
+        Some(changes.cluster_id) == role.other() && changes.to.revision <= revision;
+    is_nothing_new
+        && (!changes.are_current() || (matches!(role, Role::Fenced { .. }) && !has_taken_over))
 }
 
 /// Whether changes come from a cluster that has been the primary since this one was.
-fn has_taken_over(changes: &Changes, own_id: u64, own: Option<&Lineage>, theirs: Option<&Lineage>) -> bool {
+fn has_taken_over(
+    changes: &Changes,
+    own_id: u64,
+    own: Option<&Lineage>,
+    theirs: Option<&Lineage>,
+) -> bool {
     // An archive may still end with what the other cluster wrote in an earlier primary term.
     let is_later = own
         .zip(theirs)
@@ -481,7 +543,9 @@ fn has_taken_over(changes: &Changes, own_id: u64, own: Option<&Lineage>, theirs:
 
 /// Whether the changes come from a standby of this cluster.
 fn follows(changes: &Changes, own_id: u64) -> bool {
-    changes.source.is_some_and(|theirs| theirs.cluster_id == own_id)
+    changes
+        .source
+        .is_some_and(|theirs| theirs.cluster_id == own_id)
 }
 
 /// Why a standby is outdated although it has caught up with its source.
@@ -491,11 +555,15 @@ fn left_behind(cursor: &Cursor, own_id: u64) -> Option<String> {
         (Some(Role::Fenced { by, .. }), _) if by != own_id => {
             format!("its source has handed over to cluster {by:x}")
         }
-        (Some(Role::Diverged { by }), _) => format!("cluster {by:x} has replaced its source by force"),
+        (Some(Role::Diverged { by }), _) => {
+            format!("cluster {by:x} has replaced its source by force")
+        }
         // The source is a standby itself, and relays the changes of its successor.
         (Some(Role::Succeeded { .. } | Role::Following { .. }), _) => return None,
         (_, Some(number)) => {
-            format!("another cluster writes timeline {number} of the archive in place of its source")
+            format!(
+                "another cluster writes timeline {number} of the archive in place of its source"
+            )
         }
         _ => return None,
     };

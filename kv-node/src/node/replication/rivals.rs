@@ -1,6 +1,7 @@
 //! Decides which cluster stops when a primary finds another primary at its `--standby-of` URLs.
 //!
-//! Only a successor may stop a cluster. The flag outlives a failover, so its URLs may belong to an unrelated cluster by now.
+//! Only a successor may stop a cluster. The flag outlives a failover, so its URLs may belong to an
+//! unrelated cluster by now.
 
 use kv_client::Client;
 use kv_core::{
@@ -67,7 +68,9 @@ async fn other_primary(
 ) -> Result<Option<Primary>, ReplicationError> {
     match client.standby_and_history().await {
         // An empty cluster is no rival, because it may be about to become the standby.
-        Ok((history, other)) if other.source.is_none() && other.revision > State::FIRST_REVISION => {
+        Ok((history, other))
+            if other.source.is_none() && other.revision > State::FIRST_REVISION =>
+        {
             let history = SourceHistory::parse(history.as_deref())?;
             let evidence = history
                 .as_ref()
@@ -98,18 +101,22 @@ impl Primary {
         let by_handover = self.epoch == other.epoch
             && (own.id, own.since) == (theirs.id, theirs.since)
             && own.promotions > theirs.promotions;
-        // A rolled-back primary begins a new lineage if its archive shows the rollback, but not the takeover.
-        let has_new_lineage = other.is_rolled_back && self.epoch >= other.epoch && own.id != theirs.id;
+        // A rolled-back primary begins a new lineage if its archive shows the rollback, but not the
+        // takeover.
+        let has_new_lineage =
+            other.is_rolled_back && self.epoch >= other.epoch && own.id != theirs.id;
         by_force || by_handover || has_new_lineage
     }
 
-    /// Whether it may have taken over by force under release 0.1.2, which left no evidence but the epoch.
+    /// Whether it may have taken over by force under release 0.1.2, which left no evidence but the
+    /// epoch.
     fn may_succeed_without_lineage(&self, other: &Primary) -> bool {
         self.epoch > other.epoch && self.lineage.as_ref().is_none_or(Lineage::may_be_renamed)
     }
 
-    /// Whether the other cluster is the former primary although its lineage does not show that, as after a start with empty disks.
-    /// `replaced_cluster` is `None` after a promotion by release 0.1.4 or earlier.
+    /// Whether the other cluster is the former primary although its lineage does not show that, as
+    /// after a start with empty disks. `replaced_cluster` is `None` after a promotion by release
+    /// 0.1.4 or earlier.
     fn has_forced_out(&self, other: &Primary, replaced_cluster: Option<u64>) -> bool {
         let last_fork = self.lineage.as_ref().and_then(|own| own.ancestors.first());
         last_fork.is_some_and(|fork| fork.is_forced)

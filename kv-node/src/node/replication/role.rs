@@ -17,7 +17,8 @@ impl Node {
         self.role() != Role::Primary
     }
 
-    /// Whether the cluster is new, and is about to become a standby. A write would make it a second primary instead.
+    /// Whether the cluster is new, and is about to become a standby. A write would make it a second
+    /// primary instead.
     pub(crate) fn awaits_source(&self) -> bool {
         let is_new = |state: &State| role(state) == Role::Primary && state.is_unused();
         self.inner.is_to_follow && self.inner.store.with_state(is_new)
@@ -38,14 +39,16 @@ impl Node {
         self.until_source(is_fenced).await;
     }
 
-    /// Whether this cluster was the primary, and does not follow its successor. Its watches would never see another write.
+    /// Whether this cluster was the primary, and does not follow its successor. Its watches would
+    /// never see another write.
     pub(crate) fn is_retired(&self) -> bool {
         self.is_retired_with(*self.inner.source.borrow())
     }
 
     /// Resolves once [`Node::is_retired`].
     pub(crate) async fn retired(&self) {
-        self.until_source(|source| self.is_retired_with(source)).await;
+        self.until_source(|source| self.is_retired_with(source))
+            .await;
     }
 
     fn is_retired_with(&self, source: Option<Source>) -> bool {

@@ -1,10 +1,13 @@
-//! Copies a full backup into a standby: at its start, or after the source has compacted changes that it had not copied yet.
+//! Copies a full backup into a standby: at its start, or after the source has compacted changes
+//! that it had not copied yet.
 //!
-//! Records that the standby has are skipped, as with `migrate`. A deletion that was compacted has left no record, so the standby deletes
-//! those of its keys that the backup does not know. It is safe to interrupt this, and to continue with a later backup.
+//! Records that the standby has are skipped, as with `migrate`. A deletion that was compacted has
+//! left no record, so the standby deletes those of its keys that the backup does not know. It is
+//! safe to interrupt this, and to continue with a later backup.
 //!
-//! A standby that had a complete state keeps it until the last entry: it compacts nothing, and changes no user. So if the source is lost
-//! meanwhile, a forced promotion can go back to that state, see `takeover`.
+//! A standby that had a complete state keeps it until the last entry: it compacts nothing, and
+//! changes no user. So if the source is lost meanwhile, a forced promotion can go back to that
+//! state, see `takeover`.
 
 use std::{collections::HashSet, fs::File, iter::Peekable, ops::Range};
 
@@ -35,7 +38,8 @@ pub(super) fn secret_of(state: &State) -> Secret {
         .unwrap_or_else(|| Secret(rand::random()))
 }
 
-/// Compares the standby with what a backup still has of the same revisions. The copy skips those, so each must be right.
+/// Compares the standby with what a backup still has of the same revisions. The copy skips those,
+/// so each must be right.
 pub(super) fn evidence(
     node: &Node,
     backup: &Database<File>,
@@ -65,7 +69,8 @@ pub(super) fn evidence(
     }
     let has_lost_deletions = own + 1 < summary.compacted;
     let differs = !differing.is_empty()
-        || (!has_lost_deletions && !unknown_keys(node, backup, summary.compacted.max(own))?.is_empty());
+        || (!has_lost_deletions
+            && !unknown_keys(node, backup, summary.compacted.max(own))?.is_empty());
     Ok(match (differs, has_match) {
         (true, _) => Evidence::Contradicts,
         (false, true) => Evidence::Confirms,
@@ -77,7 +82,9 @@ pub(super) fn evidence(
 fn has_last(node: &Node, at: Revision, record: &Record) -> Result<bool, ReplicationError> {
     let store = node.store();
     let Record::Put(theirs) = record else {
-        return Ok(store.with_state(|state| state.created(record.key())).is_none());
+        return Ok(store
+            .with_state(|state| state.created(record.key()))
+            .is_none());
     };
     let key = kv_core::Range {
         key: theirs.key.clone(),
@@ -99,7 +106,11 @@ async fn begin(leader: Leader<'_>, of: u64, until: i64) -> Result<bool, Replicat
         complete
     };
     planted!("seeding-gives-up-old-state" => let fallback = None);
-    let seeding = StandbyChange::redirect(Role::Seeding { of, until }.source().expect("it is a standby"));
+    let seeding = StandbyChange::redirect(
+        Role::Seeding { of, until }
+            .source()
+            .expect("it is a standby"),
+    );
     match fallback {
         None if node.cluster_config().fallback.is_none() => leader.change(seeding).await?,
         _ => {
@@ -128,7 +139,11 @@ pub(super) async fn copy(
     let revision = summary.revision;
     let compacted = summary.compacted;
     let has_fallback = begin(leader, source_id, revision).await?;
-    tracing::info!(revision, has_fallback, "copying a full backup of the source");
+    tracing::info!(
+        revision,
+        has_fallback,
+        "copying a full backup of the source"
+    );
     let auth = Some(metadata.auth(secret));
     if !has_fallback {
         // The users come first, so that the data are protected from the beginning.
@@ -154,8 +169,12 @@ pub(super) async fn copy(
         .flat_map(|group| group.unwrap_or_default())
         .peekable();
     loop {
-        let turn: Vec<_> =
-            block_in_place(|| records.by_ref().take(RECORDS_PER_TURN).collect::<Result<_, _>>())?;
+        let turn: Vec<_> = block_in_place(|| {
+            records
+                .by_ref()
+                .take(RECORDS_PER_TURN)
+                .collect::<Result<_, _>>()
+        })?;
         transfer.add(1);
         if turn.is_empty() {
             break;
@@ -186,7 +205,11 @@ pub(super) async fn copy(
         auth,
     };
     leader
-        .copy(rest, &authors_through(&mut authors, own, revision), compacted)
+        .copy(
+            rest,
+            &authors_through(&mut authors, own, revision),
+            compacted,
+        )
         .await
 }
 
@@ -207,7 +230,11 @@ fn digest(key: &[u8]) -> [u8; 16] {
 }
 
 /// The keys of the standby of which a backup has no record up to a revision.
-fn unknown_keys(node: &Node, backup: &Database<File>, through: i64) -> Result<Vec<Bytes>, BackupError> {
+fn unknown_keys(
+    node: &Node,
+    backup: &Database<File>,
+    through: i64,
+) -> Result<Vec<Bytes>, BackupError> {
     if node.store().keys() == 0 {
         return Ok(Vec::new());
     }
@@ -230,7 +257,8 @@ fn unknown_keys(node: &Node, backup: &Database<File>, through: i64) -> Result<Ve
     Ok(stale)
 }
 
-/// The records, with deletions of these keys spread over these revisions. A single one could not hold many.
+/// The records, with deletions of these keys spread over these revisions. A single one could not
+/// hold many.
 fn with_deletions(
     records: impl Iterator<Item = Result<(Revision, Record), BackupError>>,
     keys: Vec<Bytes>,

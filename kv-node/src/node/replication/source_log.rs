@@ -1,10 +1,12 @@
 //! Detects a rollback of a standby's source by the terms of its Raft log.
 //!
-//! Revisions do not show every rollback: a compaction erases them, and leases, users and roles have none. So a primary describes its log
-//! in each answer. The standby stores the last entry before it copies anything, and expects that entry in all later answers.
+//! Revisions do not show every rollback: a compaction erases them, and leases, users and roles have
+//! none. So a primary describes its log in each answer. The standby stores the last entry before it
+//! copies anything, and expects that entry in all later answers.
 //!
-//! Members answer after a read barrier, so lag cannot explain a missing entry. A source that is a standby describes no log, because it
-//! recovers from a rollback by copying again. Neither do releases up to 0.1.4.
+//! Members answer after a read barrier, so lag cannot explain a missing entry. A source that is a
+//! standby describes no log, because it recovers from a rollback by copying again. Neither do
+//! releases up to 0.1.4.
 
 use kv_backup::internals::{Term, Terms};
 use kv_core::{
@@ -29,14 +31,18 @@ pub(crate) struct SourceHistory {
 #[derive(Clone, Serialize, Deserialize)]
 struct SourceLog {
     incarnation: u64,
-    /// The number, first index and ID of each term. Field names would make the header too large for common proxies.
+    /// The number, first index and ID of each term. Field names would make the header too large for
+    /// common proxies.
     terms: Vec<(u64, u64, Option<u64>)>,
     last_index: u64,
 }
 
 impl SourceLog {
     fn new(incarnation: u64, log: &Terms, from_index: u64) -> SourceLog {
-        let first = log.terms.iter().rposition(|term| term.first_index <= from_index);
+        let first = log
+            .terms
+            .iter()
+            .rposition(|term| term.first_index <= from_index);
         let terms = log.terms.iter().skip(first.unwrap_or(0));
         SourceLog {
             incarnation,
@@ -61,7 +67,8 @@ impl SourceLog {
 }
 
 impl SourceHistory {
-    /// Describes this node's cluster, without the terms that end before `from_index`. `None` until it has a lineage.
+    /// Describes this node's cluster, without the terms that end before `from_index`. `None` until
+    /// it has a lineage.
     pub(crate) fn of(node: &Node, from_index: u64) -> Option<SourceHistory> {
         let terms = node.applied_terms().filter(|_| !node.is_standby());
         let cluster_config = node.cluster_config();
@@ -90,25 +97,31 @@ impl SourceHistory {
     /// Whether the source still has the entry at an earlier position.
     pub(super) fn evidence_of(&self, position: CopiedPosition) -> Evidence {
         planted!("source-rollback-forgotten" => return Evidence::Lacking);
-        // A cluster that was rolled back as a standby has copied everything again before its promotion.
+        // A cluster that was rolled back as a standby has copied everything again before its
+        // promotion.
         if self.lineage.promotions > position.promotions {
             return Evidence::Lacking;
         }
         match &self.log {
-            Some(log) if log.incarnation == position.incarnation => log.terms().evidence_of(position.entry),
+            Some(log) if log.incarnation == position.incarnation => {
+                log.terms().evidence_of(position.entry)
+            }
             _ => Evidence::Lacking,
         }
     }
 }
 
 impl Leader<'_> {
-    /// Fails if the source has lost the stored position, and keeps failing until the source shows it again.
+    /// Fails if the source has lost the stored position, and keeps failing until the source shows
+    /// it again.
     pub(super) async fn check_source_log(
         self,
         source: Option<&SourceHistory>,
     ) -> Result<(), ReplicationError> {
         let seen = self.node.cluster_config();
-        let (Some(position), Some(own), Some(source)) = (seen.copied_position, &seen.history, source) else {
+        let (Some(position), Some(own), Some(source)) =
+            (seen.copied_position, &seen.history, source)
+        else {
             return Ok(());
         };
         // Another lineage is rejected anyway, and an empty standby has nothing to lose.
@@ -124,8 +137,12 @@ impl Leader<'_> {
         };
         if is_lost != was_lost {
             let amendment = seen.amended(None, |cluster_config| {
-                cluster_config.copied_position = Some(CopiedPosition { is_lost, ..position });
-                // Only the last revision ends the dispute: an earlier release may have copied more without storing its position.
+                cluster_config.copied_position = Some(CopiedPosition {
+                    is_lost,
+                    ..position
+                });
+                // Only the last revision ends the dispute: an earlier release may have copied more
+                // without storing its position.
                 cluster_config.disputed = Some(own.id);
             });
             self.node
@@ -139,16 +156,21 @@ impl Leader<'_> {
         }
     }
 
-    /// Stores the position of a source that has passed [`Leader::check_source_log`]. Call it before the copy, so that no crash leaves
-    /// data beyond the stored position.
-    pub(super) async fn store_position(self, source: Option<&SourceHistory>) -> Result<(), ReplicationError> {
+    /// Stores the position of a source that has passed [`Leader::check_source_log`]. Call it before
+    /// the copy, so that no crash leaves data beyond the stored position.
+    pub(super) async fn store_position(
+        self,
+        source: Option<&SourceHistory>,
+    ) -> Result<(), ReplicationError> {
         let position = source.and_then(SourceHistory::position);
         let seen = self.node.cluster_config();
         if position.is_none() || position == seen.copied_position || !self.node.may_amend() {
             return Ok(());
         }
 
-        let amendment = seen.amended(None, |cluster_config| cluster_config.copied_position = position);
+        let amendment = seen.amended(None, |cluster_config| {
+            cluster_config.copied_position = position
+        });
         Ok(self
             .node
             .apply_in_term(self.term, &LogCommand::Amend(amendment))

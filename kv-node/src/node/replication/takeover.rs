@@ -15,11 +15,17 @@ use crate::runtime::blocking::block_in_place;
 const PAGE_KEYS: i64 = 256;
 
 impl Leader<'_> {
-    /// Waits for a copy that was cancelled and is still on its way through the log. Returns the ID of the promotion.
+    /// Waits for a copy that was cancelled and is still on its way through the log. Returns the ID
+    /// of the promotion.
     async fn settle(self) -> Result<u64, ReplicationError> {
-        let source = self.node.store().with_state(|state| state.source().copied());
+        let source = self
+            .node
+            .store()
+            .with_state(|state| state.source().copied());
         let id = Promotion::of(source).unwrap_or(Promotion::Forced).id();
-        self.change(StandbyChange::Cutover { id }).await.map(|()| id)
+        self.change(StandbyChange::Cutover { id })
+            .await
+            .map(|()| id)
     }
 
     /// Continues the history of the primary, which has stopped.
@@ -109,7 +115,8 @@ impl Leader<'_> {
         for listed_at in [0, revision] {
             let mut from = Bytes::from_static(&[0]);
             loop {
-                let (records, next) = block_in_place(|| self.differences(from, listed_at, revision))?;
+                let (records, next) =
+                    block_in_place(|| self.differences(from, listed_at, revision))?;
                 if let Some((last, _)) = records.last() {
                     let revision = last.main;
                     self.copy(
@@ -123,15 +130,23 @@ impl Leader<'_> {
                     )
                     .await?;
                 }
-                let ControlFlow::Continue(next) = next else { break };
+                let ControlFlow::Continue(next) = next else {
+                    break;
+                };
                 from = next;
             }
         }
         Ok(())
     }
 
-    /// The records that make a page of keys what they were at `wanted_at`, one to a revision, and the key of the next page.
-    fn differences(self, from: Bytes, listed_at: i64, wanted_at: i64) -> Result<Page, ReplicationError> {
+    /// The records that make a page of keys what they were at `wanted_at`, one to a revision, and
+    /// the key of the next page.
+    fn differences(
+        self,
+        from: Bytes,
+        listed_at: i64,
+        wanted_at: i64,
+    ) -> Result<Page, ReplicationError> {
         let store = self.node.store();
         let page = Range {
             key: from,

@@ -1,4 +1,5 @@
-//! The source of a standby: another cluster, or an archive. Both deliver the same stream of changes.
+//! The source of a standby: another cluster, or an archive. Both deliver the same stream of
+//! changes.
 
 use std::{
     fmt,
@@ -27,13 +28,16 @@ use tokio::time::Instant;
 use super::{error::ReplicationError, source_log::SourceHistory};
 use crate::{node::change_stream::Upstream, runtime::blocking::block_in_place};
 
-/// How often a standby checks whether its source has begun a new timeline. The old timeline would only appear idle.
+/// How often a standby checks whether its source has begun a new timeline. The old timeline would
+/// only appear idle.
 const TIMELINE_INTERVAL: Duration = Duration::from_secs(10);
 
 impl fmt::Display for Upstream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Upstream::Cluster(_, endpoints) => f.write_str(&kv_tls::secrets::hide(&endpoints.join(","))),
+            Upstream::Cluster(_, endpoints) => {
+                f.write_str(&kv_tls::secrets::hide(&endpoints.join(",")))
+            }
             Upstream::Archive(archive) => archive.fmt(f),
         }
     }
@@ -77,7 +81,8 @@ pub(super) struct Cursor {
     index: u64,
     /// If the source is a cluster: how it has described itself in its last answer.
     pub source: Option<SourceHistory>,
-    /// If the source is an archive: the timeline's number and reader. `refreshed_at` is when it was last known to be the source's latest.
+    /// If the source is an archive: the timeline's number and reader. `refreshed_at` is when it was
+    /// last known to be the source's latest.
     log: Option<(u32, LogReader)>,
     refreshed_at: Option<Instant>,
     /// The last revision of the timeline at `refreshed_at`.
@@ -99,12 +104,14 @@ impl Cursor {
     }
 }
 
-/// The progress of transfers from the source. Timeouts depend on progress, not on the size of a transfer.
+/// The progress of transfers from the source. Timeouts depend on progress, not on the size of a
+/// transfer.
 #[derive(Default)]
 pub(super) struct Transfer {
     /// Bytes from a cluster, and one for each piece of local work.
     moved: AtomicU64,
-    /// While a full backup arrives: the bytes that had moved before it, and its size if that is known.
+    /// While a full backup arrives: the bytes that had moved before it, and its size if that is
+    /// known.
     backup: Mutex<Option<(u64, Option<u64>)>>,
 }
 
@@ -155,7 +162,8 @@ impl Upstream {
     /// Timeout for another cluster's answer to begin, and for each part of it.
     pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-    /// The pause after the standby has caught up. It is short for a cluster, which holds the request until there are changes.
+    /// The pause after the standby has caught up. It is short for a cluster, which holds the
+    /// request until there are changes.
     pub(super) fn pause(&self) -> Duration {
         match self {
             Upstream::Cluster(..) => Duration::from_millis(20),
@@ -173,7 +181,8 @@ impl Upstream {
                 .map_or(0, |header| header.cluster_id)),
             Upstream::Archive(archive) => {
                 let timelines = archive.timelines().await?;
-                // Prefer an upcoming timeline: a standby that followed its predecessor would be left behind.
+                // Prefer an upcoming timeline: a standby that followed its predecessor would be
+                // left behind.
                 let default = upcoming(&timelines).or(timelines.last());
                 let default = default.ok_or(ReplicationError::NoTimeline)?;
                 match default.rivals().first() {
@@ -196,8 +205,12 @@ impl Upstream {
         transfer: &Transfer,
     ) -> Result<Next, ReplicationError> {
         let next = match self {
-            Upstream::Archive(archive) => next_in_archive(archive, cursor, wanted, revision).await?,
-            Upstream::Cluster(client, _) => next_in_cluster(client, cursor, revision, transfer).await?,
+            Upstream::Archive(archive) => {
+                next_in_archive(archive, cursor, wanted, revision).await?
+            }
+            Upstream::Cluster(client, _) => {
+                next_in_cluster(client, cursor, revision, transfer).await?
+            }
         };
         if let Next::Changes(changes) = &next {
             cursor.role = changes
@@ -218,7 +231,8 @@ impl Upstream {
         match self {
             Upstream::Archive(archive) => {
                 let timeline = own_timeline(archive.timelines().await?, wanted)?;
-                let newest = newest_backup(&timeline, after).ok_or(ReplicationError::AwaitsBackup)?;
+                let newest =
+                    newest_backup(&timeline, after).ok_or(ReplicationError::AwaitsBackup)?;
                 let _running = transfer.begin(self, Some(newest.bytes));
                 let database = archive.get_backup(newest, dir, &|_| {}).await?;
                 Ok(Fetched {
@@ -250,7 +264,9 @@ impl Upstream {
         primary_term: Option<PrimaryTerm>,
     ) -> Result<(), ReplicationError> {
         match self {
-            Upstream::Cluster(client, _) => fence(client, Source::fenced(by, token), primary_term).await,
+            Upstream::Cluster(client, _) => {
+                fence(client, Source::fenced(by, token), primary_term).await
+            }
             Upstream::Archive(archive) => {
                 let successor = Successor::Waiting {
                     cluster_id: by,
@@ -289,7 +305,8 @@ async fn next_in_cluster(
         .await?;
     let source = SourceHistory::parse(header.as_deref())?;
 
-    // The client's retries can hide a restart. The answer omits the terms before the cursor, so only a new cursor shows what is lost.
+    // The client's retries can hide a restart. The answer omits the terms before the cursor, so
+    // only a new cursor shows what is lost.
     let previous = cursor.source.as_ref().and_then(SourceHistory::position);
     if let Some((source, previous)) = source.as_ref().zip(previous)
         && source.evidence_of(previous) == Evidence::Contradicts
@@ -302,7 +319,8 @@ async fn next_in_cluster(
     if encoded.is_empty() {
         return Ok(Next::Backup);
     }
-    let changes = block_in_place(|| Changes::from_bytes(&encoded)).ok_or(ReplicationError::Unreadable)?;
+    let changes =
+        block_in_place(|| Changes::from_bytes(&encoded)).ok_or(ReplicationError::Unreadable)?;
     cursor.index = changes.to.index;
     Ok(Next::Changes(changes.into()))
 }
@@ -319,7 +337,10 @@ async fn next_in_archive(
     {
         refresh_timeline(archive, cursor, wanted, revision).await?;
     }
-    let (_, log) = cursor.log.as_mut().expect("it was opened by the first refresh");
+    let (_, log) = cursor
+        .log
+        .as_mut()
+        .expect("it was opened by the first refresh");
     loop {
         let segment = match log.next().await {
             // A later full backup can bridge the damage.
@@ -349,7 +370,8 @@ async fn next_in_archive(
     }
 }
 
-/// Moves the cursor to the latest timeline of the source, and notes whether another cluster has taken its place.
+/// Moves the cursor to the latest timeline of the source, and notes whether another cluster has
+/// taken its place.
 async fn refresh_timeline(
     archive: &Archive,
     cursor: &mut Cursor,
@@ -365,14 +387,18 @@ async fn refresh_timeline(
         )
     });
     let own = own_timeline(timelines, wanted)?;
-    // Neither a former primary that continues its timeline as a standby nor a practice restore is a successor.
-    let is_other = |(number, cluster_id, primary_term): &(u32, Option<u64>, Option<PrimaryTerm>)| {
-        let is_successor = match primary_term.zip(own.lineage().map(Lineage::primary_term)) {
-            Some((theirs, own)) => theirs.history != own.history || theirs.promotions > own.promotions,
-            None => *number > own.number && *cluster_id != own.cluster_id(),
+    // Neither a former primary that continues its timeline as a standby nor a practice restore is a
+    // successor.
+    let is_other =
+        |(number, cluster_id, primary_term): &(u32, Option<u64>, Option<PrimaryTerm>)| {
+            let is_successor = match primary_term.zip(own.lineage().map(Lineage::primary_term)) {
+                Some((theirs, own)) => {
+                    theirs.history != own.history || theirs.promotions > own.promotions
+                }
+                None => *number > own.number && *cluster_id != own.cluster_id(),
+            };
+            is_successor && !own.rivals().contains(number)
         };
-        is_successor && !own.rivals().contains(number)
-    };
     cursor.replaced_by = default.filter(is_other).map(|(number, ..)| number);
     cursor.end = own.head.as_ref().map(|head| head.to.revision);
     if cursor
@@ -387,7 +413,11 @@ async fn refresh_timeline(
     Ok(())
 }
 
-async fn open_log(archive: &Archive, timeline: &Timeline, revision: i64) -> Result<LogReader, ArchiveError> {
+async fn open_log(
+    archive: &Archive,
+    timeline: &Timeline,
+    revision: i64,
+) -> Result<LogReader, ArchiveError> {
     // A backup contains all earlier changes, so damage before it does not matter.
     let passed = timeline
         .backups
@@ -400,7 +430,10 @@ async fn open_log(archive: &Archive, timeline: &Timeline, revision: i64) -> Resu
 }
 
 /// The latest timeline of the wanted cluster, preferring those with the standby's lineage.
-fn own_timeline(timelines: Vec<Timeline>, wanted: Wanted<'_>) -> Result<Timeline, ReplicationError> {
+fn own_timeline(
+    timelines: Vec<Timeline>,
+    wanted: Wanted<'_>,
+) -> Result<Timeline, ReplicationError> {
     let is_wanted = |timeline: &Timeline| {
         timeline
             .lineage()
@@ -440,8 +473,11 @@ pub(super) async fn fence(
     source: Source,
     primary_term: Option<PrimaryTerm>,
 ) -> Result<(), ReplicationError> {
-    let change = StandbyChange::redirect(source).to_bytes().expect("it is small");
-    let primary_term = primary_term.map(|primary_term| (primary_term.history, primary_term.promotions));
+    let change = StandbyChange::redirect(source)
+        .to_bytes()
+        .expect("it is small");
+    let primary_term =
+        primary_term.map(|primary_term| (primary_term.history, primary_term.promotions));
     Ok(client
         .change_standby_in(change.into(), primary_term)
         .await
@@ -452,7 +488,8 @@ async fn history_of(client: &Client) -> Result<Option<SourceHistory>, Replicatio
     SourceHistory::parse(client.standby_and_history().await?.0.as_deref())
 }
 
-/// A backup does not name its history, so the source must have had the same one before and after it.
+/// A backup does not name its history, so the source must have had the same one before and after
+/// it.
 async fn fetched_from(
     client: &Client,
     file: File,

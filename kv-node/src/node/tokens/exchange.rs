@@ -85,7 +85,11 @@ async fn respond(node: Node, request: Request) -> Result<Response, Status> {
 }
 
 fn merge(node: &Node, changes: &str) -> Result<(), base64::DecodeError> {
-    if node.authenticator().extensions().merge(&BASE64.decode(changes)?) {
+    if node
+        .authenticator()
+        .extensions()
+        .merge(&BASE64.decode(changes)?)
+    {
         node.inner.tokens.unsaved.notify_one();
     }
     Ok(())
@@ -149,7 +153,13 @@ fn other_members(node: &Node) -> BTreeMap<u64, Member> {
 }
 
 /// Calls a member and publishes the result. Returns when the member may be called again.
-async fn attempt(node: &Node, client: &ControlClient, id: u64, member: Member, link: Link) -> (u64, Link) {
+async fn attempt(
+    node: &Node,
+    client: &ControlClient,
+    id: u64,
+    member: Member,
+    link: Link,
+) -> (u64, Link) {
     let exchanged = exchange(node, client, id, &member, link).await;
     let is_failing = exchanged.is_none();
     let link = exchanged.unwrap_or(link);
@@ -169,10 +179,19 @@ async fn attempt(node: &Node, client: &ControlClient, id: u64, member: Member, l
 }
 
 /// `None` if the member does not respond.
-async fn exchange(node: &Node, client: &ControlClient, id: u64, member: &Member, link: Link) -> Option<Link> {
+async fn exchange(
+    node: &Node,
+    client: &ControlClient,
+    id: u64,
+    member: &Member,
+    link: Link,
+) -> Option<Link> {
     // The round is read first, so that the changes include everything for which it was begun.
     let round = *node.inner.tokens.round.borrow();
-    let (sent_version, changes) = node.authenticator().extensions().changes_since(link.sent_version);
+    let (sent_version, changes) = node
+        .authenticator()
+        .extensions()
+        .changes_since(link.sent_version);
     let request = Request {
         cluster_id: node.identity().cluster_id,
         member_id: id,

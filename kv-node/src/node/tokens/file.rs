@@ -45,7 +45,11 @@ pub(crate) fn save(node: &Node, data_dir: &Path) -> usize {
     if version != *saved_version {
         let path = data_dir.join(FILE);
         let content = [&blake3::hash(&table).as_bytes()[..], &table].concat();
-        match incidents::noted(&path, "write", kv_process::private::replace(&path, &content)) {
+        match incidents::noted(
+            &path,
+            "write",
+            kv_process::private::replace(&path, &content),
+        ) {
             Ok(()) => *saved_version = version,
             // Disk errors and a full disk have their own reports.
             Err(error) => tracing::debug!(%error, "cannot save which tokens are in use"),
@@ -61,7 +65,9 @@ pub(crate) async fn run(node: Node, data_dir: PathBuf) {
 
         let node = node.clone();
         let data_dir = data_dir.clone();
-        let bytes = spawn_blocking(move || save(&node, &data_dir)).await.unwrap_or(0);
+        let bytes = spawn_blocking(move || save(&node, &data_dir))
+            .await
+            .unwrap_or(0);
         let pause_s = 1 + bytes / SAVED_BYTES_PER_SECOND;
         tokio::time::sleep(Duration::from_secs(pause_s as u64)).await;
     }

@@ -91,7 +91,10 @@ impl Node {
         }
 
         let round = *self.inner.tokens.round.borrow();
-        let shared = self.inner.tokens.until(|peers| self.has_majority(peers, round));
+        let shared = self
+            .inner
+            .tokens
+            .until(|peers| self.has_majority(peers, round));
         // After a timeout, the exchange continues in the background.
         let _ = timeout(OPTIONAL_WAIT, shared).await;
     }
@@ -140,7 +143,9 @@ impl Node {
     /// Whether this node and the members that have completed a round are a majority of the voters.
     fn has_majority(&self, peers: &Peers, round: u64) -> bool {
         let completed = peers.iter().filter(|(_, peer)| peer.round >= round);
-        let ids = completed.map(|(id, _)| *id).chain([self.inner.ids.member_id]);
+        let ids = completed
+            .map(|(id, _)| *id)
+            .chain([self.inner.ids.member_id]);
         ids.filter(|id| self.is_voter(*id)).count() > self.voters() / 2
     }
 }

@@ -18,8 +18,8 @@ pub(in crate::overview) struct Link {
     pub state: LinkState,
     /// The error of the latest probe.
     pub why: String,
-    /// Whether a leader could not use the link: it carries no message of several packets, or its round trip exceeds the election timeout.
-    /// Both can hide behind the fault `slow`.
+    /// Whether a leader could not use the link: it carries no message of several packets, or its
+    /// round trip exceeds the election timeout. Both can hide behind the fault `slow`.
     pub is_blocked: bool,
     /// How long ago the probes began to fail, or ceased to. `None` if none has failed.
     pub changed_ms_ago: Option<u64>,
@@ -53,7 +53,10 @@ mod tests {
     fn states_of_other_releases_are_read() {
         for (state, expected) in [
             (r#""sound""#, LinkState::Healthy),
-            (r#"{"faulty": "thin"}"#, LinkState::Faulty(Fault::LowBandwidth)),
+            (
+                r#"{"faulty": "thin"}"#,
+                LinkState::Faulty(Fault::LowBandwidth),
+            ),
             (r#"{"faulty": "new"}"#, LinkState::Faulty(Fault::Other)),
         ] {
             let link: Link = serde_json::from_str(&format!(r#"{{"state": {state}}}"#)).unwrap();

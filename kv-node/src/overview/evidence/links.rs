@@ -1,4 +1,5 @@
-//! Probes the links to all other members. Links between followers carry no other traffic until the leader fails.
+//! Probes the links to all other members. Links between followers carry no other traffic until the
+//! leader fails.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -45,7 +46,8 @@ struct Inner {
 /// Another member at one address.
 #[derive(Default)]
 struct Peer {
-    /// Whether the member has started, and is called at this address. Members use only one of each other's URLs.
+    /// Whether the member has started, and is called at this address. Members use only one of each
+    /// other's URLs.
     is_used: bool,
     is_probing: bool,
     /// When a probe of that member last arrived here.
@@ -54,7 +56,8 @@ struct Peer {
 }
 
 impl Peer {
-    /// Nothing needs to listen at an address that is not used, so only a wrong response from there is a fault.
+    /// Nothing needs to listen at an address that is not used, so only a wrong response from there
+    /// is a fault.
     fn is_reported(&self) -> bool {
         let is_misaddressed = matches!(
             self.link.state(),

@@ -1,4 +1,5 @@
-//! A member's observations of its links, disks and machine. It draws no conclusions about others: `problems` does that from the evidence of all.
+//! A member's observations of its links, disks and machine. It draws no conclusions about others:
+//! `problems` does that from the evidence of all.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -22,7 +23,8 @@ pub(super) use link::Link;
 pub(super) use links::Links;
 pub(super) use trend::{BUCKET, Growth, Rates, Sample, Trend};
 
-/// One member's observations. They contain no keys, values or secrets, because users attach them to bug reports.
+/// One member's observations. They contain no keys, values or secrets, because users attach them to
+/// bug reports.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Evidence {
@@ -35,7 +37,8 @@ pub(super) struct Evidence {
     /// `None` before release 0.1.4.
     pub(super) storage_faults: Option<StorageFaults>,
     pub(super) free_inodes: Option<u64>,
-    /// Open client connections. `rejected_connections` counts those refused at the limit in the last few seconds.
+    /// Open client connections. `rejected_connections` counts those refused at the limit in the
+    /// last few seconds.
     pub(super) connections: usize,
     pub(super) rejected_connections: u64,
     pub(super) memory_limit_bytes: Option<u64>,

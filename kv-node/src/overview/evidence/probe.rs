@@ -1,7 +1,8 @@
 //! Probes a link for the diagnosis, and finds out why a probe fails.
 //!
-//! The probes use a new connection, because open ones survive a new firewall rule or the expiry of a certificate. A ping of one packet comes
-//! first, then a small probe, and a large one if the small one was slow.
+//! The probes use a new connection, because open ones survive a new firewall rule or the expiry of
+//! a certificate. A ping of one packet comes first, then a small probe, and a large one if the
+//! small one was slow.
 
 use std::{error::Error, io, sync::Arc, time::Duration};
 
@@ -86,13 +87,19 @@ impl Prober {
     async fn take_steps(&self, target: &Target, probed: &mut ProbeResult) -> Result<(), Failure> {
         let deadlines = self.network.deadlines();
         let transport = self.network.transport_to(&target.url, Messages::Any);
-        let transport = transport.map_err(|status| (Fault::Foreign, status.message().to_owned()))?;
+        let transport =
+            transport.map_err(|status| (Fault::Foreign, status.message().to_owned()))?;
         let began = Instant::now();
         probed.clock_offset_ms = self.ping(target, transport.clone()).await?;
         // Connecting is a round trip, too.
         let first = began.elapsed() / 2;
         let second = self
-            .echo(target, transport.clone(), SMALL_PROBE_BYTES, deadlines.call())
+            .echo(
+                target,
+                transport.clone(),
+                SMALL_PROBE_BYTES,
+                deadlines.call(),
+            )
             .await;
         let round_trip = second.map_or(first, |second| second.min(first));
         let usual = target
@@ -104,7 +111,10 @@ impl Prober {
         if round_trip > deadlines.tick() * limits::ROUND_TRIP {
             let mut why = format!("a round trip takes {} ms", round_trip.as_millis());
             if second.is_none() {
-                why += &format!(", and a message of {} KiB does not pass", SMALL_PROBE_BYTES >> 10);
+                why += &format!(
+                    ", and a message of {} KiB does not pass",
+                    SMALL_PROBE_BYTES >> 10
+                );
             }
             return Err((Fault::Slow, why));
         }
@@ -128,7 +138,8 @@ impl Prober {
         transport: Transport,
         round_trip: Duration,
     ) -> Result<(), Failure> {
-        let limit = self.network.deadlines().tick() * limits::PROBE + round_trip * SLOW_START_ROUND_TRIPS;
+        let limit =
+            self.network.deadlines().tick() * limits::PROBE + round_trip * SLOW_START_ROUND_TRIPS;
         let echoed = self.echo(target, transport, LARGE_PROBE_BYTES, limit).await;
         let kib = LARGE_PROBE_BYTES >> 10;
         let ms = limit.as_millis();
@@ -151,7 +162,10 @@ impl Prober {
             cluster_id: self.node.identity().cluster_id,
             member_id: target.id,
         };
-        timeout(limit, receiver.probe(transport, bytes)).await.ok()?.ok()
+        timeout(limit, receiver.probe(transport, bytes))
+            .await
+            .ok()?
+            .ok()
     }
 
     /// Returns the offset of the member's clock, unless it runs an earlier release.
@@ -171,7 +185,9 @@ impl Prober {
                 let theirs = serde_json::from_slice(&json).ok();
                 return Ok(theirs.map(|ms| least_offset(ms, sent_ms, self.node.unix_ms())));
             }
-            Ok(Err(status)) if status.source().is_none() => return self.of_refusal(target, &status).await,
+            Ok(Err(status)) if status.source().is_none() => {
+                return self.of_refusal(target, &status).await;
+            }
             Ok(Err(status)) => of_connection(&status, began.elapsed() < limit / 3),
             Err(_) => unanswered(),
         };
@@ -182,7 +198,9 @@ impl Prober {
     async fn of_refusal(&self, target: &Target, status: &Status) -> Result<Option<i64>, Failure> {
         let foreign = |why: String| Err((Fault::Foreign, why));
         match status.code() {
-            _ if status.message() == CLIENT_PORT => return foreign("that is a port for clients".to_owned()),
+            _ if status.message() == CLIENT_PORT => {
+                return foreign("that is a port for clients".to_owned());
+            }
             Code::Unimplemented => return Ok(None),
             _ => {}
         }
@@ -192,13 +210,16 @@ impl Prober {
         let node = hello.seen.node_id;
         let name = hello.seen.member.name;
         // The node of a new member has an ID of its own until it has joined.
-        let is_joining = target.name.is_empty() && !self.node.membership().listed().contains_key(&node);
+        let is_joining =
+            target.name.is_empty() && !self.node.membership().listed().contains_key(&node);
         match hello.seen.cluster_id {
             Some(other) if other != self.node.identity().cluster_id => Err((
                 Fault::OtherCluster,
                 format!("the node {name:?} of the cluster {other:x} answers"),
             )),
-            _ if node == target.id || is_joining => Err((Fault::Starting, "it is starting".to_owned())),
+            _ if node == target.id || is_joining => {
+                Err((Fault::Starting, "it is starting".to_owned()))
+            }
             _ if name == target.name => Err((
                 Fault::Replaced,
                 format!("a node with its name answers, but with the ID {node:x}"),
@@ -212,7 +233,11 @@ impl Prober {
         let Ok(url) = target.url.parse::<Uri>() else {
             return failure;
         };
-        if let Some(fault) = self.names.fault(host_of(&url)).filter(|it| !it.has_addresses) {
+        if let Some(fault) = self
+            .names
+            .fault(host_of(&url))
+            .filter(|it| !it.has_addresses)
+        {
             return (Fault::NoAddress, fault.why);
         }
         if failure.0 == Fault::Refused || url.scheme_str() != Some("https") {
@@ -221,8 +246,8 @@ impl Prober {
         Box::pin(self.handshake(&url)).await.unwrap_or(failure)
     }
 
-    /// Repeats the steps of TLS one by one. In a call, a handshake that hangs looks like a machine that is down, and a rejected certificate
-    /// like a broken connection.
+    /// Repeats the steps of TLS one by one. In a call, a handshake that hangs looks like a machine
+    /// that is down, and a rejected certificate like a broken connection.
     async fn handshake(&self, url: &Uri) -> Option<Failure> {
         let tls = self.network.tls()?;
         let limit = self.network.deadlines().connect();
@@ -234,7 +259,8 @@ impl Prober {
             TcpStream::connect(&addresses[..]).await
         };
         let stream = timeout(limit, connect).await.ok()?.ok()?;
-        let mut stream = match timeout(limit, tls.connect(stream, host_of(url), Alpn::Http2)).await {
+        let mut stream = match timeout(limit, tls.connect(stream, host_of(url), Alpn::Http2)).await
+        {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => return Some((Fault::Tls, error.to_string())),
             Err(_) => {
@@ -269,7 +295,9 @@ fn of_connection(status: &Status, is_prompt: bool) -> Failure {
     let causes = std::iter::successors(status.source(), |&error| error.source());
     let io_errors = causes.filter_map(|error| error.downcast_ref::<io::Error>());
     match io_errors.last().map(io::Error::kind) {
-        Some(io::ErrorKind::ConnectionRefused) => (Fault::Refused, "the connection is refused".to_owned()),
+        Some(io::ErrorKind::ConnectionRefused) => {
+            (Fault::Refused, "the connection is refused".to_owned())
+        }
         Some(io::ErrorKind::TimedOut) => (Fault::Unreachable, "connecting times out".to_owned()),
         _ => (Fault::Unreachable, why),
     }
@@ -282,7 +310,8 @@ fn unanswered() -> Failure {
     )
 }
 
-/// The other clock was read at some time between `sent_ms` and `received_ms`. Delays must not count as an offset.
+/// The other clock was read at some time between `sent_ms` and `received_ms`. Delays must not count
+/// as an offset.
 fn least_offset(theirs_ms: u64, sent_ms: u64, received_ms: u64) -> i64 {
     let nearest = theirs_ms.clamp(sent_ms.min(received_ms), sent_ms.max(received_ms));
     theirs_ms.wrapping_sub(nearest).cast_signed()
@@ -294,7 +323,8 @@ mod tests {
 
     #[test]
     fn a_delay_is_no_offset_of_the_clock() {
-        let offsets = [1_000, 5_000, 7_000, 9_000, 9_500].map(|theirs| least_offset(theirs, 5_000, 9_000));
+        let offsets =
+            [1_000, 5_000, 7_000, 9_000, 9_500].map(|theirs| least_offset(theirs, 5_000, 9_000));
         assert_eq!(offsets, [-4_000, 0, 0, 0, 500]);
     }
 }

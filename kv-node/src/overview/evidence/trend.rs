@@ -1,4 +1,5 @@
-//! Figures of the last hour: for forecasts, and for the charts of a console that has just been opened. No I/O and no clock.
+//! Figures of the last hour: for forecasts, and for the charts of a console that has just been
+//! opened. No I/O and no clock.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -41,7 +42,8 @@ pub(in crate::overview) struct Growth {
     pub disk_bytes_per_s: f64,
 }
 
-/// Writes and reads per second in each [`BUCKET`], the latest first; `None` where nothing was measured.
+/// Writes and reads per second in each [`BUCKET`], the latest first; `None` where nothing was
+/// measured.
 pub(in crate::overview) type Rates = Vec<Option<(f64, f64)>>;
 
 /// The samples of the last hour, oldest first.
@@ -51,21 +53,31 @@ pub(in crate::overview) struct Trend(VecDeque<Sample>);
 impl Trend {
     pub(in crate::overview) fn record(&mut self, now: Sample) {
         self.0.push_back(now);
-        while self.0.get(1).is_some_and(|second| now.at - second.at >= KEPT) {
+        while self
+            .0
+            .get(1)
+            .is_some_and(|second| now.at - second.at >= KEPT)
+        {
             self.0.pop_front();
         }
     }
 
     fn before(&self, now: &Sample, time: Duration) -> Option<&Sample> {
-        self.0.iter().rev().find(|sample| now.at - sample.at >= time)
+        self.0
+            .iter()
+            .rev()
+            .find(|sample| now.at - sample.at >= time)
     }
 
     pub(in crate::overview) fn growth(&self, now: &Sample) -> Growth {
-        let (Some(oldest), Some(recent)) = (self.0.front(), self.before(now, RECENT_GROWTH_WINDOW)) else {
+        let (Some(oldest), Some(recent)) = (self.0.front(), self.before(now, RECENT_GROWTH_WINDOW))
+        else {
             return Growth::default();
         };
         let per_s = |bytes: fn(&Sample) -> Option<f64>| {
-            let since = |then: &Sample| Some((bytes(now)? - bytes(then)?) / (now.at - then.at).as_secs_f64());
+            let since = |then: &Sample| {
+                Some((bytes(now)? - bytes(then)?) / (now.at - then.at).as_secs_f64())
+            };
             let both = since(oldest).zip(since(recent));
             both.map_or(0.0, |(overall, lately)| overall.min(lately).max(0.0))
         };
@@ -88,7 +100,9 @@ impl Trend {
                 .checked_sub(then.resources.cpu_periods)?;
             (100 * throttled).checked_div(periods)
         };
-        self.before(now, THROTTLING_WINDOW).and_then(percent).unwrap_or(0)
+        self.before(now, THROTTLING_WINDOW)
+            .and_then(percent)
+            .unwrap_or(0)
     }
 
     pub(in crate::overview) fn rejected_connections(&self, now: &Sample) -> u64 {
@@ -127,7 +141,8 @@ impl Trend {
 mod tests {
     use super::*;
 
-    /// A trend with a sample every 5 s, and the sample at its end. `count` gives each of its figures at a second.
+    /// A trend with a sample every 5 s, and the sample at its end. `count` gives each of its
+    /// figures at a second.
     fn trend(seconds: u64, count: impl Fn(u64) -> u64) -> (Trend, Sample) {
         let start = Instant::now();
         let sample = |second| Sample {
@@ -160,7 +175,11 @@ mod tests {
         };
         assert_eq!(growth(600, |second| 3 * second), (3.0, 6.0));
         assert_eq!(growth(30, |second| 3 * second), (0.0, 0.0), "too short");
-        assert_eq!(growth(600, |second| second.min(500)), (0.0, 0.0), "an import");
+        assert_eq!(
+            growth(600, |second| second.min(500)),
+            (0.0, 0.0),
+            "an import"
+        );
         assert!(
             growth(9000, |second| 100 * (second % 3600)).0 < 1.0,
             "hourly compactions"

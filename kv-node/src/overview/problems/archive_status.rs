@@ -29,7 +29,9 @@ pub(super) fn find(case: &Case<'_>, copies: &Copies) -> Vec<Finding> {
     }
 
     let standby = match &copies.standby {
-        Some(standby) => of_standby(standby).map(|(text, fix)| Finding::warning(Code::Standby, text, fix)),
+        Some(standby) => {
+            of_standby(standby).map(|(text, fix)| Finding::warning(Code::Standby, text, fix))
+        }
         None => of_migration(case),
     };
     let archive = copies
@@ -44,7 +46,10 @@ pub(super) fn find(case: &Case<'_>, copies: &Copies) -> Vec<Finding> {
 
 /// The finding for a migration in progress, which the leader's standby status does not cover.
 fn of_migration(case: &Case<'_>) -> Option<Finding> {
-    case.cluster.members.iter().find(|member| is_in_standby(member))?;
+    case.cluster
+        .members
+        .iter()
+        .find(|member| is_in_standby(member))?;
     let finding = Finding::warning(
         Code::Standby,
         "This cluster is a standby: it copies another one, and rejects all other writes. Its copy is incomplete if `quorate migrate` has only just begun, or was interrupted.",
@@ -79,13 +84,18 @@ fn of_archive(archive: &Archive) -> Option<(String, &'static str)> {
         ));
     }
     match (&archive.error, archive.gap) {
-        (Some(error), _) if archive.is_refused || *error == kv_archive::ArchiveError::Foreign.to_string() => {
+        (Some(error), _)
+            if archive.is_refused || *error == kv_archive::ArchiveError::Foreign.to_string() =>
+        {
             Some((
                 format!("The archive is not used: {error}"),
                 "Writes continue, but nothing is uploaded.",
             ))
         }
-        (Some(error), _) => Some((format!("The archive fails, with a lag of {lag}: {error}"), fix)),
+        (Some(error), _) => Some((
+            format!("The archive fails, with a lag of {lag}: {error}"),
+            fix,
+        )),
         (None, _) if archive.lag_ms >= limits::COPY_LAG_MS => {
             Some((format!("The archive is slow: it has a lag of {lag}"), fix))
         }

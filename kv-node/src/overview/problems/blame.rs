@@ -1,5 +1,6 @@
-//! Decides which member is to blame for a faulty link. One link has two ends, so it takes a majority to blame a member: a majority that is connected
-//! within itself, and whose links with that member all fail.
+//! Decides which member is to blame for a faulty link. One link has two ends, so it takes a
+//! majority to blame a member: a majority that is connected within itself, and whose links with
+//! that member all fail.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,10 @@ impl<'a> Blame<'a> {
     /// Assigns blame from the working and the faulty links. A link may be in neither list.
     pub(super) fn of(case: &Case<'a>, good: &[Edge<'a>], bad: &[Edge<'a>]) -> Blame<'a> {
         let is_connected = |id: &&str| {
-            let reached = good.iter().filter(|edge| edge.from == *id).map(|edge| edge.to);
+            let reached = good
+                .iter()
+                .filter(|edge| edge.from == *id)
+                .map(|edge| edge.to);
             case.evidence.contains_key(id) && case.is_majority(reached.chain([*id]))
         };
         let blamed = |ends: fn(&Edge<'a>) -> (&'a str, &'a str)| {
@@ -25,7 +29,10 @@ impl<'a> Blame<'a> {
                 let others = bad.iter().map(ends).filter(|(one, _)| one == id);
                 case.is_majority(others.map(|(_, other)| other).filter(is_connected))
             };
-            bad.iter().map(|edge| ends(edge).0).filter(is_blamed).collect()
+            bad.iter()
+                .map(|edge| ends(edge).0)
+                .filter(is_blamed)
+                .collect()
         };
         Blame {
             unreached: blamed(|edge| (edge.to, edge.from)),
@@ -35,7 +42,10 @@ impl<'a> Blame<'a> {
 
     pub(super) fn culprit(&self, edge: &Edge<'a>) -> Option<&'a str> {
         let is_blamed = |id: &&str| self.unreached.contains(id) || self.unreaching.contains(id);
-        let direct = self.unreached.get(edge.to).or(self.unreaching.get(edge.from));
+        let direct = self
+            .unreached
+            .get(edge.to)
+            .or(self.unreaching.get(edge.from));
         direct
             .copied()
             .or([edge.to, edge.from].into_iter().find(is_blamed))

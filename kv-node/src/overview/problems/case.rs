@@ -64,12 +64,16 @@ impl<'a> Case<'a> {
 
     /// The faults of a member's log and store. `node` is its last report.
     pub(super) fn storage_faults(&self, id: &str, node: &Node) -> StorageFaults {
-        let reported = self.evidence.get(id).and_then(|evidence| evidence.storage_faults);
+        let reported = self
+            .evidence
+            .get(id)
+            .and_then(|evidence| evidence.storage_faults);
         reported.unwrap_or_else(|| StorageFaults::of_earlier_release(&node.failing))
     }
 
     pub(super) fn votes(&self, id: &str) -> bool {
-        self.member(id).is_some_and(|member| member.role != "learner")
+        self.member(id)
+            .is_some_and(|member| member.role != "learner")
     }
 
     /// Whether these different members include a majority of the voters.

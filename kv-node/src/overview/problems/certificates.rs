@@ -32,7 +32,9 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
             }
         }
     }
-    let dates = groups.iter().map(|(state, due)| of_dates(case, *state, due));
+    let dates = groups
+        .iter()
+        .map(|(state, due)| of_dates(case, *state, due));
     dates
         .chain(case.reporters().filter_map(of_failure))
         .chain(expiring_clients(case))
@@ -52,7 +54,9 @@ fn expiring_clients(case: &Case<'_>) -> Option<Finding> {
     let nearest = duration(*left_ms.values().min()?);
     let finding = Finding::warning(
         Code::ClientCertificateExpires,
-        format!("A client's certificate expires in {nearest}. Its new connections fail from then on."),
+        format!(
+            "A client's certificate expires in {nearest}. Its new connections fail from then on."
+        ),
         "Renew it. To find its subject and address, search the member's log for \"client's certificate\".",
     );
     let lines = left_ms
@@ -65,7 +69,11 @@ fn of_dates(case: &Case<'_>, state: DateProblem, due: &[Due<'_>]) -> Finding {
     let when = |seconds: u64| state.describe(&duration(seconds.saturating_mul(1000)));
     let ids: BTreeSet<&str> = due.iter().map(|(reporter, ..)| reporter.id).collect();
     let nearest_s = due.iter().map(|(.., seconds)| *seconds).min().unwrap_or(0);
-    let text = format!("A certificate of {} {}", case.names(ids.clone()), when(nearest_s));
+    let text = format!(
+        "A certificate of {} {}",
+        case.names(ids.clone()),
+        when(nearest_s)
+    );
     let mut flags: BTreeMap<_, Vec<&str>> = BTreeMap::new();
     for (reporter, certificate, seconds) in due {
         flags
@@ -85,8 +93,9 @@ fn of_dates(case: &Case<'_>, state: DateProblem, due: &[Due<'_>]) -> Finding {
             format!("Check the clock. {RENEW}"),
         ),
     };
-    let line =
-        |((name, when), flags): ((&str, String), Vec<&str>)| format!("{name}, {}: {when}", list(&flags));
+    let line = |((name, when), flags): ((&str, String), Vec<&str>)| {
+        format!("{name}, {}: {when}", list(&flags))
+    };
     finding.culprits(ids).evidence(flags.into_iter().map(line))
 }
 

@@ -74,8 +74,8 @@ codes! {
 }
 
 impl Code {
-    /// Whether the finding's culprit must not be called healthy. A forecast is no fault yet, and flags differ
-    /// during any rolling restart that changes them, which waits for healthy members.
+    /// Whether the finding's culprit must not be called healthy. A forecast is no fault yet, and
+    /// flags differ during any rolling restart that changes them, which waits for healthy members.
     pub(in crate::overview) fn impairs(self) -> bool {
         !matches!(
             self,
@@ -168,7 +168,10 @@ impl Finding {
     }
 
     pub(super) fn involves(&self, id: &str) -> bool {
-        self.culprits.iter().chain(&self.suspects).any(|one| one == id)
+        self.culprits
+            .iter()
+            .chain(&self.suspects)
+            .any(|one| one == id)
     }
 
     pub(in crate::overview) fn public(&self) -> diagnosis::Finding {

@@ -1,4 +1,5 @@
-//! Findings about members whose histories have forked, or that withhold their votes to prevent a fork.
+//! Findings about members whose histories have forked, or that withhold their votes to prevent a
+//! fork.
 
 use kv_process::{shell, words::count};
 
@@ -30,7 +31,8 @@ impl<'a> Side<'a> {
         Side::of(case.reporters().filter(|it| conflict(*it, other)))
     }
 
-    /// Divides the members by history. After several restores, those that conflict with one member can also conflict with each other.
+    /// Divides the members by history. After several restores, those that conflict with one member
+    /// can also conflict with each other.
     fn by_history(&self) -> Vec<Side<'a>> {
         let members = || self.members.iter().copied();
         let is_apart = |it: &Reporter<'a>| conflict(*it, self.newest);
@@ -43,12 +45,18 @@ impl<'a> Side<'a> {
         self.members.iter().map(|it| it.id)
     }
 
-    /// Whether this side and `allies` form a quorum, both of the cluster's voters and of the voters that its newest member knows. An older
-    /// disk image may list members that were removed since. Members that have yielded do not vote.
+    /// Whether this side and `allies` form a quorum, both of the cluster's voters and of the voters
+    /// that its newest member knows. An older disk image may list members that were removed since.
+    /// Members that have yielded do not vote.
     fn has_quorum(&self, case: &Case<'_>, allies: &[&'a str]) -> bool {
         let voting = || self.members.iter().filter(|it| !has_yielded(**it));
         let ids = || voting().map(|it| it.id).chain(allies.iter().copied());
-        let voters = self.newest.evidence.log.iter().flat_map(|report| &report.voters);
+        let voters = self
+            .newest
+            .evidence
+            .log
+            .iter()
+            .flat_map(|report| &report.voters);
         let is_here = |id: &&u64| ids().any(|own| own == format!("{id:x}"));
         case.is_majority(ids()) && voters.clone().filter(is_here).count() > voters.count() / 2
     }
@@ -65,7 +73,9 @@ impl<'a> Side<'a> {
             case.names(self.ids()),
             count(keys, "key"),
             since.unwrap_or_default(),
-            lineage.map(|id| format!(", lineage {id:x}")).unwrap_or_default(),
+            lineage
+                .map(|id| format!(", lineage {id:x}"))
+                .unwrap_or_default(),
         )
     }
 }
@@ -113,7 +123,8 @@ fn forked(case: &Case<'_>) -> Option<Finding> {
         .min_by_key(rank)?;
     let apart = Side::against(case, first)?;
     let others = apart.by_history();
-    // A member whose log ends before one of several forks agrees with both of its sides, so it belongs to neither.
+    // A member whose log ends before one of several forks agrees with both of its sides, so it
+    // belongs to neither.
     let is_main = |it: &Reporter<'_>| others.iter().all(|side| conflict(*it, side.newest));
     let main = Side::of(case.reporters().filter(is_main))?;
     let fork_of = |side: &Side<'_>| log_of(main.newest)?.last_common_revision(log_of(side.newest)?);
@@ -140,8 +151,11 @@ fn forked(case: &Case<'_>) -> Option<Finding> {
         format!("To keep the data of {}: {steps}.", case.names(side.ids()))
     };
     let sides = || std::iter::once(&main).chain(&others);
-    let fix = format!("Save this output, choose one side, and do not delete any data directory. {PROCEDURE}");
-    // Clients print the remedy as one paragraph, but each item of the evidence on a line of its own.
+    let fix = format!(
+        "Save this output, choose one side, and do not delete any data directory. {PROCEDURE}"
+    );
+    // Clients print the remedy as one paragraph, but each item of the evidence on a line of its
+    // own.
     let finding = Finding::error(Code::HistoryForked, text, fix)
         .evidence(sides().map(|side| side.evidence(case, common)))
         .evidence(sides().map(choice))
@@ -153,11 +167,14 @@ fn forked(case: &Case<'_>) -> Option<Finding> {
     })
 }
 
-/// Reports that this member was outvoted by nodes outside its membership, such as those that joined a founder before the founder lost its
-/// disk.
+/// Reports that this member was outvoted by nodes outside its membership, such as those that joined
+/// a founder before the founder lost its disk.
 fn outvoted(case: &Case<'_>) -> Option<Finding> {
-    let own = case.reporters().find(|it| it.id == case.cluster.reported_by)?;
-    // Wait for all members, because one that has not responded yet may reveal the whole fork. A stored verdict needs no response.
+    let own = case
+        .reporters()
+        .find(|it| it.id == case.cluster.reported_by)?;
+    // Wait for all members, because one that has not responded yet may reveal the whole fork. A
+    // stored verdict needs no response.
     let have_all_responded = case.reporters().count() == case.cluster.members.len();
     own.evidence
         .log
@@ -217,7 +234,8 @@ fn replacement(case: &Case<'_>, side: &Side<'_>) -> String {
     format!("{} (with --join, skip the commands)", steps.join("; then "))
 }
 
-/// How to keep a side that has no quorum. Members whose logs end before the fork vote for neither side while both are running.
+/// How to keep a side that has no quorum. Members whose logs end before the fork vote for neither
+/// side while both are running.
 fn election(case: &Case<'_>, kept: &Side<'_>) -> String {
     let Some(other) = Side::against(case, kept.newest) else {
         return recovery(case, kept);
@@ -237,7 +255,12 @@ fn election(case: &Case<'_>, kept: &Side<'_>) -> String {
 
 /// How to create a new cluster from one side.
 fn recovery(case: &Case<'_>, side: &Side<'_>) -> String {
-    let voters = side.newest.evidence.log.iter().flat_map(|report| &report.voters);
+    let voters = side
+        .newest
+        .evidence
+        .log
+        .iter()
+        .flat_map(|report| &report.voters);
     let ids = voters.map(|id| format!("{id:x}"));
     let lost: Vec<String> = ids.filter(|id| id != side.newest.id).collect();
     let name = case.name(side.newest.id);
@@ -258,8 +281,9 @@ fn recovery(case: &Case<'_>, side: &Side<'_>) -> String {
     )
 }
 
-/// How to copy the keys that the abandoned side has written since the fork. The backup is made from the files, because nobody can log in
-/// to a member without a leader. It has no authentication, because the spare node cannot verify client certificates.
+/// How to copy the keys that the abandoned side has written since the fork. The backup is made from
+/// the files, because nobody can log in to a member without a leader. It has no authentication,
+/// because the spare node cannot verify client certificates.
 fn copying(common: Option<i64>) -> String {
     let changed = common.map(|at| format!(" --min-mod-rev {}", at + 1));
     format!(
@@ -279,12 +303,15 @@ fn withheld(case: &Case<'_>) -> Option<Finding> {
         .reporters()
         .filter(|it| it.node.uptime_ms >= limits::STARTUP_MS);
     let waiting = settled.filter(|it| it.evidence.awaited.is_some());
-    // A member may wait for one that waits in turn. Only the last in that chain prevents the election.
+    // A member may wait for one that waits in turn. Only the last in that chain prevents the
+    // election.
     let waits = |id: &str| {
         case.reporters()
             .any(|it| it.id == id && it.evidence.awaited.is_some())
     };
-    let mut named = waiting.clone().filter_map(|it| it.evidence.awaited.as_deref());
+    let mut named = waiting
+        .clone()
+        .filter_map(|it| it.evidence.awaited.as_deref());
     let awaited = named.find(|id| !waits(id))?;
     let waiting = case.names(waiting.map(|it| it.id));
     let name = case.name(awaited);

@@ -15,10 +15,16 @@ pub(super) fn differing(case: &Case<'_>, edge: &Edge<'_>, healthy: &[Edge<'_>]) 
     let own = &edge.link.addresses;
     let is_elsewhere = |other: &&Edge<'_>| {
         let theirs = &other.link.addresses;
-        other.to == edge.to && !theirs.is_empty() && !theirs.iter().any(|address| own.contains(address))
+        other.to == edge.to
+            && !theirs.is_empty()
+            && !theirs.iter().any(|address| own.contains(address))
     };
-    let other = healthy.iter().find(is_elsewhere).filter(|_| !own.is_empty())?;
-    let words = |addresses: &[IpAddr]| list(&Vec::from_iter(addresses.iter().map(IpAddr::to_string)));
+    let other = healthy
+        .iter()
+        .find(is_elsewhere)
+        .filter(|_| !own.is_empty())?;
+    let words =
+        |addresses: &[IpAddr]| list(&Vec::from_iter(addresses.iter().map(IpAddr::to_string)));
     let from = case.name(edge.from);
     let to = case.name(edge.to);
     let text = format!(
@@ -27,15 +33,21 @@ pub(super) fn differing(case: &Case<'_>, edge: &Edge<'_>, healthy: &[Edge<'_>]) 
         case.name(other.from),
         words(&other.link.addresses)
     );
-    let fix = format!("Look for an old entry in /etc/hosts on {from}, or in the cache of its name server.");
+    let fix = format!(
+        "Look for an old entry in /etc/hosts on {from}, or in the cache of its name server."
+    );
     let mut finding = Finding::warning(Code::DnsDiffers, text, fix)
         .suspects([edge.from])
-        .evidence([format!("{from} to {to} at {}: {}", edge.link.url, edge.link.why)]);
+        .evidence([format!(
+            "{from} to {to} at {}: {}",
+            edge.link.url, edge.link.why
+        )]);
     finding.links = vec![[edge.from, edge.to].map(str::to_owned)];
     Some(finding)
 }
 
-/// The name of a member that is down may be gone with it, as in Docker and Kubernetes, which says nothing about the name servers.
+/// The name of a member that is down may be gone with it, as in Docker and Kubernetes, which says
+/// nothing about the name servers.
 pub(super) fn failing(
     case: &Case<'_>,
     edges: &[Edge<'_>],

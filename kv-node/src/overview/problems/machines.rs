@@ -25,7 +25,10 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
             .map(|finding| finding.culprits([reporter.id]))
             .collect::<Vec<_>>()
     };
-    case.reporters().flat_map(of_one).chain(of_clocks(case)).collect()
+    case.reporters()
+        .flat_map(of_one)
+        .chain(of_clocks(case))
+        .collect()
 }
 
 fn of_inodes(Reporter { name, evidence, .. }: Reporter<'_>) -> Option<Finding> {
@@ -91,7 +94,10 @@ fn of_disks(
 
 fn of_memory(
     Reporter {
-        name, node, evidence, ..
+        name,
+        node,
+        evidence,
+        ..
     }: Reporter<'_>,
 ) -> Option<Finding> {
     let (used, limit) = node.memory_bytes.zip(evidence.memory_limit_bytes)?;
@@ -117,7 +123,10 @@ fn of_cpu(Reporter { name, evidence, .. }: Reporter<'_>) -> Option<Finding> {
 
 fn of_clocks(case: &Case<'_>) -> Vec<Finding> {
     let offset_ms = |edge: &Edge<'_>| edge.link.clock_offset_ms.map(i64::unsigned_abs);
-    let measured = case.edges().into_iter().filter(|edge| offset_ms(edge).is_some());
+    let measured = case
+        .edges()
+        .into_iter()
+        .filter(|edge| offset_ms(edge).is_some());
     let (good, bad): (Vec<_>, Vec<_>) =
         measured.partition(|edge| offset_ms(edge) <= Some(limits::CLOCK_OFFSET_MS_MAX));
     let blame = Blame::of(case, &good, &bad);
@@ -133,7 +142,10 @@ fn of_clocks(case: &Case<'_>) -> Vec<Finding> {
                 "The clock of {} differs from the majority's by {offset}",
                 case.name(id)
             ),
-            None => format!("The clocks of {} differ by {offset}", case.names(ends.clone())),
+            None => format!(
+                "The clocks of {} differ by {offset}",
+                case.names(ends.clone())
+            ),
         };
         let fix = "Synchronize the clocks with NTP. Leases do not depend on them, but certificates, tokens and the times in the history do.";
         let finding = Finding::warning(Code::ClockSkew, text, fix);

@@ -1,4 +1,5 @@
-//! Findings that follow from what the leader sees of the members, and from their checks of readiness.
+//! Findings that follow from what the leader sees of the members, and from their checks of
+//! readiness.
 
 use kv_proto::cluster::{Member, duration};
 
@@ -8,7 +9,8 @@ use super::{
     summary::{reached, responds},
 };
 use crate::{
-    cluster::membership::report::MemberReport, consensus::health::limits, overview::evidence::StorageFaults,
+    cluster::membership::report::MemberReport, consensus::health::limits,
+    overview::evidence::StorageFaults,
 };
 
 /// The name under which a member reports a damaged store among its failing checks.
@@ -74,14 +76,20 @@ fn plan(case: &Case<'_>, member: &Member) -> String {
     }
 }
 
-/// Adds the command that removes a member, if a majority works without it, and nobody has a sign of life from it.
+/// Adds the command that removes a member, if a majority works without it, and nobody has a sign of
+/// life from it.
 pub(super) fn offer_removal(case: &Case<'_>, id: &str, mut finding: Finding) -> Finding {
     let has_quorum = case
         .cluster
         .failure_tolerance
         .is_some_and(|tolerance| tolerance >= 0);
-    let is_reached = case.edges().iter().any(|edge| edge.to == id && edge.is_healthy());
-    let is_silent = case.member(id).is_some_and(|member| member.health == "silent");
+    let is_reached = case
+        .edges()
+        .iter()
+        .any(|edge| edge.to == id && edge.is_healthy());
+    let is_silent = case
+        .member(id)
+        .is_some_and(|member| member.health == "silent");
     if !has_quorum || !is_silent || is_reached || case.evidence.contains_key(id) {
         return finding;
     }
@@ -95,7 +103,9 @@ pub(super) fn unexplained(case: &Case<'_>, known: &[Finding]) -> Vec<Finding> {
         let mut causes = known
             .iter()
             .filter(|it| it.code.hinders_replication() || !it.links.is_empty());
-        causes.any(|finding| finding.involves(id) || finding.links.iter().flatten().any(|end| end == id))
+        causes.any(|finding| {
+            finding.involves(id) || finding.links.iter().flatten().any(|end| end == id)
+        })
     };
     let open = case.seen.iter().filter(|seen| !is_explained(&seen.id));
     let finding = |seen: &MemberReport| {
@@ -115,7 +125,11 @@ fn of_silent(case: &Case<'_>, member: &Member) -> Option<Finding> {
         text,
         "Start it again, or repair its network.",
     )
-    .suspects([&*member.id].into_iter().chain(case.cluster.leader.as_deref()));
+    .suspects(
+        [&*member.id]
+            .into_iter()
+            .chain(case.cluster.leader.as_deref()),
+    );
     finding.problem.unreachable = vec![member.id.clone()];
     Some(offer_removal(case, &member.id, finding))
 }
@@ -134,11 +148,16 @@ fn of_stalled(case: &Case<'_>, member: &Member, seen: &MemberReport) -> Option<F
                 .failure_tolerance
                 .is_some_and(|tolerance| tolerance < 0),
         )
-        .suspects([&*member.id].into_iter().chain(case.cluster.leader.as_deref()));
+        .suspects(
+            [&*member.id]
+                .into_iter()
+                .chain(case.cluster.leader.as_deref()),
+        );
     (member.health == "stalled").then_some(finding)
 }
 
-/// The failing checks of all members, except those that concern the whole cluster or follow from what is `known`.
+/// The failing checks of all members, except those that concern the whole cluster or follow from
+/// what is `known`.
 pub(super) fn of_checks(case: &Case<'_>, known: &[Finding]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for member in case
@@ -149,7 +168,11 @@ pub(super) fn of_checks(case: &Case<'_>, known: &[Finding]) -> Vec<Finding> {
     {
         let Some(node) = &member.node else { continue };
         let name = case.name(&member.id);
-        let has = |code| known.iter().any(|it| it.code == code && it.involves(&member.id));
+        let has = |code| {
+            known
+                .iter()
+                .any(|it| it.code == code && it.involves(&member.id))
+        };
         let checks = node
             .failing
             .iter()
@@ -178,7 +201,13 @@ pub(super) fn of_checks(case: &Case<'_>, known: &[Finding]) -> Vec<Finding> {
 }
 
 fn of_check(name: &str, check: &str, why: &str, faults: StorageFaults) -> Finding {
-    let unready = |fix| Finding::error(Code::MemberNotReady, format!("{name} is not ready: {why}"), fix);
+    let unready = |fix| {
+        Finding::error(
+            Code::MemberNotReady,
+            format!("{name} is not ready: {why}"),
+            fix,
+        )
+    };
     match check {
         DAMAGE_CHECK => Finding::error(
             Code::StoreDamaged,
@@ -208,8 +237,16 @@ fn of_check(name: &str, check: &str, why: &str, faults: StorageFaults) -> Findin
 }
 
 pub(super) fn of_alarms(case: &Case<'_>) -> Vec<Finding> {
-    let corrupt = case.cluster.alarms.iter().filter(|alarm| alarm.kind != "NOSPACE");
-    let responding = case.cluster.members.iter().filter(|member| responds(member));
+    let corrupt = case
+        .cluster
+        .alarms
+        .iter()
+        .filter(|alarm| alarm.kind != "NOSPACE");
+    let responding = case
+        .cluster
+        .members
+        .iter()
+        .filter(|member| responds(member));
     // Without a majority of members that agree, it is unknown which ones are damaged.
     let is_unknown = corrupt.clone().count() * 2 >= responding.count();
     let finding = |id: &str| {

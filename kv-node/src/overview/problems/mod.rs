@@ -1,7 +1,9 @@
-//! The diagnosis: turns the evidence of the members into findings, each with its culprit and its remedy. No I/O and no clock.
+//! The diagnosis: turns the evidence of the members into findings, each with its culprit and its
+//! remedy. No I/O and no clock.
 //!
-//! A member is a *culprit* only if it reports the fault itself, its host confirms it, or a connected majority agrees. Where the evidence fits several
-//! causes, the members in question are *suspects*, and the text names the causes. Only `members::offer_removal`, a fork and the alarm
+//! A member is a *culprit* only if it reports the fault itself, its host confirms it, or a
+//! connected majority agrees. Where the evidence fits several causes, the members in question are
+//! *suspects*, and the text names the causes. Only `members::offer_removal`, a fork and the alarm
 //! CORRUPT advise removing a member.
 //!
 //! | module | contents |
@@ -42,8 +44,13 @@ pub(super) use members::{DAMAGE_CHECK, DISK_CHECK};
 pub(super) use summary::{availability, responding, summary};
 pub(super) use tolerance::tolerance;
 
-/// Everything that needs attention, the most urgent first. `held_back` has the members for each value of `--compatible-with`.
-pub(super) fn find(case: &Case<'_>, copies: &Copies, held_back: &BTreeMap<&str, Vec<&str>>) -> Vec<Finding> {
+/// Everything that needs attention, the most urgent first. `held_back` has the members for each
+/// value of `--compatible-with`.
+pub(super) fn find(
+    case: &Case<'_>,
+    copies: &Copies,
+    held_back: &BTreeMap<&str, Vec<&str>>,
+) -> Vec<Finding> {
     let mut findings = Vec::from_iter(forks::find(case));
     findings.extend(members::no_leader(case, &findings));
     findings.extend(members::of_alarms(case));

@@ -27,7 +27,11 @@ struct Group<'a, 'c> {
 pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
     let edges = case.edges();
     let healthy: Vec<Edge<'_>> = edges.iter().copied().filter(Edge::is_healthy).collect();
-    let is_faulty = |edge: &Edge<'_>| edge.link.fault().is_some_and(|fault| fault != Fault::NoAddress);
+    let is_faulty = |edge: &Edge<'_>| {
+        edge.link
+            .fault()
+            .is_some_and(|fault| fault != Fault::NoAddress)
+    };
     let faulty: Vec<Edge<'_>> = edges.iter().copied().filter(is_faulty).collect();
     let blame = Blame::of(case, &healthy, &faulty);
     let mut groups: BTreeMap<_, Vec<Edge<'_>>> = BTreeMap::new();
@@ -51,7 +55,14 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
             groups.entry((code, culprit)).or_default().push(edge);
         }
     }
-    let finding = |((code, culprit), edges)| Group { case, culprit, edges }.finding(code);
+    let finding = |((code, culprit), edges)| {
+        Group {
+            case,
+            culprit,
+            edges,
+        }
+        .finding(code)
+    };
     let mut findings: Vec<Finding> = groups.into_iter().map(finding).collect();
     findings.extend(misled);
     findings.extend(lookups::failing(case, &edges, |edge| runs(case, edge)));
@@ -67,7 +78,9 @@ fn is_answer(edge: &Edge<'_>) -> bool {
         Fault::Replaced,
         Fault::Starting,
     ];
-    edge.link.fault().is_some_and(|fault| answers.contains(&fault))
+    edge.link
+        .fault()
+        .is_some_and(|fault| answers.contains(&fault))
 }
 
 /// Whether another link of the same members may be about to fail as well, or has just recovered.
@@ -98,7 +111,9 @@ fn runs(case: &Case<'_>, edge: &Edge<'_>) -> bool {
             .unwrap_or(0)
             .saturating_sub(limits::REPORT_SKEW_MS),
     );
-    let links = case.reporters().flat_map(|reporter| &reporter.evidence.links);
+    let links = case
+        .reporters()
+        .flat_map(|reporter| &reporter.evidence.links);
     let mut calls = links
         .filter(|link| link.to == edge.to)
         .filter_map(|link| link.called_ms_ago);
@@ -121,7 +136,8 @@ fn code(case: &Case<'_>, edge: &Edge<'_>, culprit: Option<&str>) -> Code {
         _ if culprit.is_none() => Code::LinkBroken,
         _ if culprit == Some(edge.from) => Code::CannotConnect,
         Fault::Unanswered if !runs(case, edge) => Code::MemberHangs,
-        // A ping fits into one packet, so the only large packet before its response is the one with a certificate.
+        // A ping fits into one packet, so the only large packet before its response is the one with
+        // a certificate.
         Fault::Unanswered if edge.link.url.starts_with("https:") => Code::LinkDropsLargePackets,
         Fault::Unanswered => Code::LinkSlow,
         _ if runs(case, edge) => Code::PeerPortClosed,
@@ -145,11 +161,16 @@ impl Group<'_, '_> {
             .iter()
             .map(|edge| [edge.from, edge.to].map(str::to_owned))
             .collect();
-        let silent = self.targets().into_iter().filter_map(|id| self.case.member(id));
+        let silent = self
+            .targets()
+            .into_iter()
+            .filter_map(|id| self.case.member(id));
         let silent = silent.filter(|member| !responds(member));
         finding.problem.unreachable = silent.map(|member| member.id.clone()).collect();
         match (code, self.culprit) {
-            (Code::MemberDown | Code::MemberUnreachable, Some(id)) => offer_removal(self.case, id, finding),
+            (Code::MemberDown | Code::MemberUnreachable, Some(id)) => {
+                offer_removal(self.case, id, finding)
+            }
             _ => finding,
         }
     }
@@ -175,8 +196,13 @@ impl Group<'_, '_> {
         }
         let line = |((to, url, why), edges): (_, Vec<&Edge<'_>>)| {
             let from = self.case.names(edges.iter().map(|edge| edge.from));
-            let since = edges.iter().filter_map(|edge| edge.link.changed_ms_ago).max();
-            let lookup = edges.iter().find_map(|edge| edge.link.lookup_error.as_ref());
+            let since = edges
+                .iter()
+                .filter_map(|edge| edge.link.changed_ms_ago)
+                .max();
+            let lookup = edges
+                .iter()
+                .find_map(|edge| edge.link.lookup_error.as_ref());
             let lookup = lookup.map_or(String::new(), |error| {
                 format!("; its name cannot be looked up: {error}")
             });
@@ -291,8 +317,7 @@ impl Group<'_, '_> {
                 ),
             );
         }
-        let fix =
-            "The members are running, so check the firewalls and routes at both ends, and between them.";
+        let fix = "The members are running, so check the firewalls and routes at both ends, and between them.";
         (
             format!("No connection can be opened on {}", self.links()),
             fix.to_owned(),

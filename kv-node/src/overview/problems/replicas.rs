@@ -1,14 +1,16 @@
 //! Advice for members that run as the replicas of a service, on one volume (`--shared-data-dir`).
 //!
-//! A replica that is scaled away remains a member if too few voters would be left. Its container is gone, so it looks permanently
-//! lost. But its data is still on the volume, and any new replica continues with it.
+//! A replica that is scaled away remains a member if too few voters would be left. Its container is
+//! gone, so it looks permanently lost. But its data is still on the volume, and any new replica
+//! continues with it.
 
 use super::{
     case::Case,
     finding::{Code, Finding},
 };
 
-/// Puts scaling up before the other remedies for missing members, which include removal and recovery.
+/// Puts scaling up before the other remedies for missing members, which include removal and
+/// recovery.
 pub(super) fn advise_scaling_up(case: &Case<'_>, findings: &mut [Finding]) {
     let members = &case.cluster.members;
     let are_replicas = case.reporters().any(|it| it.evidence.shares_data_dir);

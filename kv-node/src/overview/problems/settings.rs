@@ -25,7 +25,10 @@ pub(super) fn find(case: &Case<'_>, held_back: &BTreeMap<&str, Vec<&str>>) -> Ve
             "Once you are sure that you will not roll back, restart each member without it.",
         )
     });
-    differing.chain(of_releases(case)).chain(held_back).collect()
+    differing
+        .chain(of_releases(case))
+        .chain(held_back)
+        .collect()
 }
 
 fn of_flag(case: &Case<'_>, flag: &str) -> Option<Finding> {

@@ -13,12 +13,20 @@ const FREE_BYTES_LOW: u64 = 2 * FREE_BYTES_MIN;
 /// A forecast reaches this many times as far as the growth was observed.
 const FORECAST_FACTOR: u64 = 12;
 
-const FREE_THE_DISK: &str = "Free space on that disk, or use a larger one; it then continues automatically.";
+const FREE_THE_DISK: &str =
+    "Free space on that disk, or use a larger one; it then continues automatically.";
 
 pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
-    let alarms = case.cluster.alarms.iter().filter(|alarm| alarm.kind == "NOSPACE");
+    let alarms = case
+        .cluster
+        .alarms
+        .iter()
+        .filter(|alarm| alarm.kind == "NOSPACE");
     let mut findings: Vec<Finding> = alarms.map(|alarm| of_alarm(case, &alarm.member)).collect();
-    if !findings.iter().any(|finding| finding.code == Code::QuotaFull) {
+    if !findings
+        .iter()
+        .any(|finding| finding.code == Code::QuotaFull)
+    {
         findings.extend(of_quota(case));
     }
     for reporter in case.reporters() {
@@ -33,7 +41,8 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Replaces the remedies that a standby rejects: only its source can delete keys or discard revisions.
+/// Replaces the remedies that a standby rejects: only its source can delete keys or discard
+/// revisions.
 pub(super) fn advise_standby(findings: &mut [Finding]) {
     for finding in findings {
         let fix = match finding.code {
@@ -52,10 +61,14 @@ pub(super) fn advise_standby(findings: &mut [Finding]) {
 fn of_alarm(case: &Case<'_>, id: &str) -> Finding {
     let name = case.name(id);
     let node = case.member(id).and_then(|member| member.node.as_ref());
-    if let Some(node) = node.filter(|node| node.free_bytes.is_some_and(|free| free < FREE_BYTES_MIN)) {
+    if let Some(node) =
+        node.filter(|node| node.free_bytes.is_some_and(|free| free < FREE_BYTES_MIN))
+    {
         return full_disk(id, name, node, "Writes are rejected").error_if(true);
     }
-    let quota = node.map_or(String::new(), |node| format!(" of {}", size(node.quota_bytes)));
+    let quota = node.map_or(String::new(), |node| {
+        format!(" of {}", size(node.quota_bytes))
+    });
     let mut finding = Finding::error(
         Code::QuotaFull,
         format!(
@@ -76,8 +89,8 @@ fn of_alarm(case: &Case<'_>, id: &str) -> Finding {
     finding.culprits([id])
 }
 
-/// The command that frees quota. Defragmentation is not suggested, because the quota does not count the space
-/// that it frees.
+/// The command that frees quota. Defragmentation is not suggested, because the quota does not count
+/// the space that it frees.
 fn compact(node: &Node) -> String {
     format!("quorate compact {}", node.revision)
 }
@@ -132,7 +145,11 @@ fn of_quota(case: &Case<'_>) -> Option<Finding> {
     let node = fullest.node;
     let percent = percent(&fullest)?;
     let left_bytes = node.quota_bytes.saturating_sub(node.db_used_bytes);
-    let forecast = forecast(fullest, left_bytes, fullest.evidence.growth.store_bytes_per_s);
+    let forecast = forecast(
+        fullest,
+        left_bytes,
+        fullest.evidence.growth.store_bytes_per_s,
+    );
     let text = format!(
         "The store uses {percent} % of its quota of {}{}. Writes are rejected at 100 %.",
         size(node.quota_bytes),
@@ -165,7 +182,8 @@ fn of_disk(reporter: Reporter<'_>) -> Option<Finding> {
         forecast.as_deref().unwrap_or_default(),
         size(FREE_BYTES_MIN)
     );
-    let fix = "Find out what fills it, such as backups or logs, and free space or use a larger disk.";
+    let fix =
+        "Find out what fills it, such as backups or logs, and free space or use a larger disk.";
     (free_bytes < FREE_BYTES_LOW || forecast.is_some()).then(|| {
         Finding::warning(Code::DiskFillsUp, text, fix)
             .culprits([id])

@@ -18,7 +18,8 @@ pub(in crate::overview) fn availability(
         return "Reads and writes fail";
     };
     let is_leader_full = |it: &Finding| it.code == Code::DiskFull && it.culprits.contains(leader);
-    // The leader rejects writes as soon as its quota is used up, which is before the alarm is committed.
+    // The leader rejects writes as soon as its quota is used up, which is before the alarm is
+    // committed.
     let is_over_quota = |member: &Member| {
         let node = member.node.as_ref().filter(|_| member.id == *leader);
         node.is_some_and(|node| node.quota_bytes > 0 && node.db_used_bytes >= node.quota_bytes)
@@ -39,7 +40,8 @@ pub(in crate::overview) fn availability(
     }
 }
 
-/// The leader reports nothing about a copy that `quorate migrate` makes, so the members' checks count as well.
+/// The leader reports nothing about a copy that `quorate migrate` makes, so the members' checks
+/// count as well.
 pub(super) fn is_standby(cluster: &Cluster, copies: &Copies) -> bool {
     let state = copies.standby.as_ref().and_then(Standby::state);
     let mut responding = cluster.members.iter().filter(|member| responds(member));
@@ -94,7 +96,10 @@ pub(in crate::overview) fn summary(cluster: &Cluster) -> String {
     }
     let is_whole = working >= cluster.voters;
     // The loss of a learner stops nothing.
-    let has_learners = cluster.members.iter().any(|member| member.role == "learner");
+    let has_learners = cluster
+        .members
+        .iter()
+        .any(|member| member.role == "learner");
     let node = if has_learners { "voter" } else { "node" };
     let lost = match (usize::try_from(tolerance).unwrap_or(0), is_whole) {
         (0, true) => format!("cannot lose a {node}"),
@@ -129,7 +134,10 @@ pub(super) fn responds(member: &Member) -> bool {
 
 /// The number of voters that respond.
 pub(in crate::overview) fn responding(cluster: &Cluster) -> usize {
-    let voters = cluster.members.iter().filter(|member| member.role != "learner");
+    let voters = cluster
+        .members
+        .iter()
+        .filter(|member| member.role != "learner");
     voters.filter(|member| responds(member)).count()
 }
 
@@ -143,10 +151,16 @@ pub(super) fn reached(cluster: &Cluster) -> String {
     if responding >= needed {
         return match cluster.voters {
             1 => "the only voter responds, but does not lead".to_owned(),
-            voters => format!("{responding} of {voters} voters respond, but have not elected one yet"),
+            voters => {
+                format!("{responding} of {voters} voters respond, but have not elected one yet")
+            }
         };
     }
-    let verb = if responding == 1 { "responds" } else { "respond" };
+    let verb = if responding == 1 {
+        "responds"
+    } else {
+        "respond"
+    };
     format!(
         "{responding} of {} voters {verb}, but {needed} are needed",
         cluster.voters

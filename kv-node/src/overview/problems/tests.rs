@@ -90,7 +90,12 @@ impl Scene {
     }
 
     fn with_tls(mut self) -> Scene {
-        for link in self.evidence.iter_mut().flatten().flat_map(|it| &mut it.links) {
+        for link in self
+            .evidence
+            .iter_mut()
+            .flatten()
+            .flat_map(|it| &mut it.links)
+        {
             link.url = link.url.replace("http:", "https:");
         }
         self
@@ -118,7 +123,8 @@ impl Scene {
         find(&self.case(), &Copies::default(), &BTreeMap::new())
     }
 
-    /// Each finding as its code, its culprits, its suspects after a question mark, and `remove` if it advises that.
+    /// Each finding as its code, its culprits, its suspects after a question mark, and `remove` if
+    /// it advises that.
     fn verdict(&self) -> String {
         let words = |it: &Finding| {
             let suspects = if it.suspects.is_empty() { "" } else { "?" };
@@ -136,7 +142,10 @@ impl Scene {
             )
         };
         let all: Vec<String> = self.findings().iter().map(words).collect();
-        all.iter().map(|one| one.trim()).collect::<Vec<_>>().join(", ")
+        all.iter()
+            .map(|one| one.trim())
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     fn text(&self) -> String {
@@ -154,12 +163,18 @@ fn each_fault_of_the_network_has_its_culprit() {
     let all = [TO_2, FROM_2, &[(0, 1), (1, 0)]].concat();
     for (scene, expected) in [
         (three(), ""),
-        (three().failing(TO_2, Refused).without(2), "member-down 2 remove"),
+        (
+            three().failing(TO_2, Refused).without(2),
+            "member-down 2 remove",
+        ),
         (
             three().failing(TO_2, Unreachable).without(2),
             "member-unreachable 2 remove",
         ),
-        (three().failing(TO_2, Unanswered).without(2), "member-hangs 2"),
+        (
+            three().failing(TO_2, Unanswered).without(2),
+            "member-hangs 2",
+        ),
         (three().failing(TO_2, Unanswered), "link-slow 2"),
         (
             three().failing(TO_2, Unanswered).with_tls(),
@@ -169,14 +184,23 @@ fn each_fault_of_the_network_has_its_culprit() {
             three().failing(TO_2, DropsLarge).without(2),
             "link-drops-large-packets 2",
         ),
-        (three().failing(TO_2, Replaced).without(2), "member-lost-data 2"),
+        (
+            three().failing(TO_2, Replaced).without(2),
+            "member-lost-data 2",
+        ),
         (three().failing(TO_2, Foreign).without(2), "wrong-address 2"),
-        (three().failing(TO_2, OtherCluster).without(2), "other-cluster 2"),
+        (
+            three().failing(TO_2, OtherCluster).without(2),
+            "other-cluster 2",
+        ),
         (three().failing(&[(0, 2)], Lossy), "link-loses-packets ?02"),
         (three().failing(TO_2, Unreachable), "peer-port-closed 2"),
         (three().failing(FROM_2, Unreachable), "cannot-connect 2"),
         (three().failing(FROM_2, Tls), "tls-fails 2"),
-        (three().failing(&[(0, 2), (2, 0)], Unreachable), "link-broken ?02"),
+        (
+            three().failing(&[(0, 2), (2, 0)], Unreachable),
+            "link-broken ?02",
+        ),
         (three().failing(&[(0, 2)], Refused), "link-broken ?02"),
         (three().failing(&all, Slow), "link-slow ?012"),
         // The member with the fault is the only reporter.
@@ -285,13 +309,22 @@ fn a_member_tells_of_its_own_machine() {
         slow_ms: None,
     };
     assert_eq!(after(|it| it.of(1).store_disk = stalled), "disk-stalled 1");
-    assert_eq!(after(|it| it.of(1).log_disk.slow_ms = Some(1_200)), "disk-slow 1");
+    assert_eq!(
+        after(|it| it.of(1).log_disk.slow_ms = Some(1_200)),
+        "disk-slow 1"
+    );
     assert_eq!(
         after(|it| it.of(1).memory_limit_bytes = Some(110 << 20)),
         "memory-low 1"
     );
-    assert_eq!(after(|it| it.of(1).memory_limit_bytes = Some(120 << 20)), "");
-    assert_eq!(after(|it| it.of(1).throttled_percent = 60), "cpu-throttled 1");
+    assert_eq!(
+        after(|it| it.of(1).memory_limit_bytes = Some(120 << 20)),
+        ""
+    );
+    assert_eq!(
+        after(|it| it.of(1).throttled_percent = 60),
+        "cpu-throttled 1"
+    );
     assert_eq!(
         after(|it| it.node(1).free_bytes = Some(300 << 20)),
         "disk-fills-up 1"
@@ -314,7 +347,9 @@ fn the_majority_decides_on_clocks_and_settings() {
     let with = |values: [&str; 3]| {
         after(|it| {
             for (id, value) in values.into_iter().enumerate() {
-                it.of(id).settings.insert("--flag".to_owned(), value.to_owned());
+                it.of(id)
+                    .settings
+                    .insert("--flag".to_owned(), value.to_owned());
             }
         })
     };
@@ -349,7 +384,10 @@ fn a_certificate_is_announced_once_its_renewal_is_overdue() {
 
 #[test]
 fn the_end_of_the_quota_is_announced() {
-    assert_eq!(after(|it| it.node(0).db_used_bytes = 850 << 20), "quota-fills-up");
+    assert_eq!(
+        after(|it| it.node(0).db_used_bytes = 850 << 20),
+        "quota-fills-up"
+    );
     let mut scene = Scene::new(3);
     scene.node(0).db_used_bytes = 400 << 20;
     scene.of(0).growth.store_bytes_per_s = f64::from(1 << 20);
@@ -357,9 +395,9 @@ fn the_end_of_the_quota_is_announced() {
     assert_eq!(scene.verdict(), "", "half a minute says nothing about ten");
     scene.of(0).growth.observed_ms = 60_000;
     assert!(
-        scene
-            .text()
-            .contains("40 % of its quota of 1000 MiB. At the present rate, it will be full in 10 min")
+        scene.text().contains(
+            "40 % of its quota of 1000 MiB. At the present rate, it will be full in 10 min"
+        )
     );
 }
 
@@ -415,7 +453,8 @@ fn the_leader_does_not_know_all_that_is_needed_without_it() {
     assert_eq!(spare(stalled), 0);
 }
 
-/// Voters whose logs agree up to revision 102, and continue in a term with the given ID. The first one leads.
+/// Voters whose logs agree up to revision 102, and continue in a term with the given ID. The first
+/// one leads.
 fn forked(term_ids: &[u64]) -> Scene {
     let mut scene = Scene::new(term_ids.len());
     for (id, term_id) in term_ids.iter().enumerate() {
@@ -532,7 +571,10 @@ fn without_a_majority_no_side_of_a_fork_is_blamed_or_removed() {
     let fork = scene.findings().remove(0);
     let lines = fork.evidence.join("\n");
     assert!(!lines.contains("member remove"), "{lines}");
-    assert!(lines.contains("--lost 1,2 --into NEW_DIR` on n0"), "{lines}");
+    assert!(
+        lines.contains("--lost 1,2 --into NEW_DIR` on n0"),
+        "{lines}"
+    );
     show_fork(&mut scene.cluster, &fork);
     assert_eq!(
         scene.cluster.summary,
@@ -547,8 +589,9 @@ fn a_member_from_before_the_fork_can_give_either_side_its_majority() {
     assert_eq!(scene.verdict(), "history-forked ?02");
     let lines = scene.findings().remove(0).evidence;
     for (line, kept, other) in [(&lines[2], 0, 2), (&lines[3], 2, 0)] {
-        let advice =
-            format!("To keep the data of n{kept}: stop n{other}, and wait until the others have a leader.");
+        let advice = format!(
+            "To keep the data of n{kept}: stop n{other}, and wait until the others have a leader."
+        );
         assert!(line.starts_with(&advice), "{line}");
         assert!(
             line.contains(&format!("`quorate member remove {other}`")),

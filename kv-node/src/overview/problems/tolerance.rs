@@ -1,16 +1,18 @@
-//! Computes how many arbitrary voters a cluster can lose. The leader only knows its own links, but a successor depends on the others.
+//! Computes how many arbitrary voters a cluster can lose. The leader only knows its own links, but
+//! a successor depends on the others.
 
 use super::{case::Case, summary::responds};
 use crate::{data_dir::quota::FREE_BYTES_MIN, overview::evidence::Fault};
 
-/// With more voters, trying all choices takes too long, and any broken link counts as the worst case.
+/// With more voters, trying all choices takes too long, and any broken link counts as the worst
+/// case.
 const VOTERS_MAX: usize = 12;
 
 /// The failure tolerance, which never exceeds the leader's own figure `by_leader`.
 pub(in crate::overview) fn tolerance(case: &Case<'_>, by_leader: i64) -> i64 {
     let members = case.cluster.members.iter();
-    let working =
-        members.filter(|member| case.votes(&member.id) && responds(member) && member.health != "stalled");
+    let working = members
+        .filter(|member| case.votes(&member.id) && responds(member) && member.health != "stalled");
     let is_unfit = |id: &str| {
         case.reporters().any(|it| {
             let is_stalled = it
@@ -19,7 +21,8 @@ pub(in crate::overview) fn tolerance(case: &Case<'_>, by_leader: i64) -> i64 {
                 .stalled_ms
                 .or(it.evidence.store_disk.stalled_ms)
                 .is_some();
-            it.id == id && (is_stalled || it.node.free_bytes.is_some_and(|free| free < FREE_BYTES_MIN))
+            it.id == id
+                && (is_stalled || it.node.free_bytes.is_some_and(|free| free < FREE_BYTES_MIN))
         })
     };
     let fit: Vec<&str> = working
@@ -64,7 +67,11 @@ fn spare(voters: usize, quorum: usize, is_broken: impl Fn(usize, usize) -> bool)
         lost & (1 << one) == 0 && (reaches[one] & !lost).count_ones() as usize >= quorum
     };
     let fatal = (0..1_u32 << voters).filter(|lost| !(0..voters).any(|one| can_lead(one, *lost)));
-    fatal.map(u32::count_ones).min().unwrap_or(0).saturating_sub(1) as usize
+    fatal
+        .map(u32::count_ones)
+        .min()
+        .unwrap_or(0)
+        .saturating_sub(1) as usize
 }
 
 #[cfg(test)]
@@ -84,7 +91,11 @@ mod tests {
             (5, &[(0, 2), (0, 3), (1, 2), (1, 3)], 0),
         ] {
             let is_broken = |a: usize, b: usize| broken.contains(&(a.min(b), a.max(b)));
-            assert_eq!(spare(voters, voters / 2 + 1, is_broken), expected, "{broken:?}");
+            assert_eq!(
+                spare(voters, voters / 2 + 1, is_broken),
+                expected,
+                "{broken:?}"
+            );
         }
     }
 }

@@ -1,10 +1,11 @@
 //! Tokens that show the state of the cluster, and grant nothing else.
 //!
-//! A member without a leader can check a password only against its own copy of the users, in which a changed password may
-//! still be valid. That must not give access to keys, but operators need `status` most when there is no leader.
+//! A member without a leader can check a password only against its own copy of the users, in which
+//! a changed password may still be valid. That must not give access to keys, but operators need
+//! `status` most when there is no leader.
 //!
-//! These tokens have the layout of simple tokens, but another key, so no release accepts them for other requests. Using one
-//! does not extend its lifetime.
+//! These tokens have the layout of simple tokens, but another key, so no release accepts them for
+//! other requests. Using one does not extend its lifetime.
 
 use std::time::Duration;
 

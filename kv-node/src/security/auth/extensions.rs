@@ -81,13 +81,15 @@ impl Extensions {
 
         let mut table = self.table.write();
         self.prune(&mut table, now_ms);
-        Some(if !table.extend(token.id, now_ms.saturating_add(self.ttl_ms)) {
-            Lifetime::Unchanged
-        } else if expiry_ms.saturating_sub(now_ms) < self.ttl_ms / 2 {
-            Lifetime::ExtendedLate
-        } else {
-            Lifetime::Extended
-        })
+        Some(
+            if !table.extend(token.id, now_ms.saturating_add(self.ttl_ms)) {
+                Lifetime::Unchanged
+            } else if expiry_ms.saturating_sub(now_ms) < self.ttl_ms / 2 {
+                Lifetime::ExtendedLate
+            } else {
+                Lifetime::Extended
+            },
+        )
     }
 
     /// The current version, and the encoded entries that have changed after `version`.
@@ -95,7 +97,11 @@ impl Extensions {
         let table = self.table.read();
         let mut encoded = Vec::new();
         if version < table.version {
-            for (id, entry) in table.entries.iter().filter(|(_, entry)| entry.version > version) {
+            for (id, entry) in table
+                .entries
+                .iter()
+                .filter(|(_, entry)| entry.version > version)
+            {
                 encoded.extend(id);
                 encoded.extend(entry.expiry_ms.to_be_bytes());
             }
@@ -110,7 +116,9 @@ impl Extensions {
         self.prune(&mut table, now_ms);
 
         // A clock that is far ahead must not keep tokens valid on other members.
-        let latest_ms = now_ms.saturating_add(self.ttl_ms).saturating_add(self.step_ms());
+        let latest_ms = now_ms
+            .saturating_add(self.ttl_ms)
+            .saturating_add(self.step_ms());
         let mut is_changed = false;
         while let Some((id, rest)) = encoded.split_first_chunk()
             && let Some((expiry, rest)) = rest.split_first_chunk()
@@ -142,7 +150,9 @@ impl Extensions {
 
     /// For how much longer a token with this expiry is accepted.
     fn left_ms(&self, expiry_ms: u64, now_ms: u64) -> u64 {
-        expiry_ms.saturating_add(self.step_ms()).saturating_sub(now_ms)
+        expiry_ms
+            .saturating_add(self.step_ms())
+            .saturating_sub(now_ms)
     }
 
     fn step_ms(&self) -> u64 {

@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Bearer, VerifyOnly};
 
-/// Why the JWT options in `--auth-token` cannot be used. No message repeats a value that may be a secret.
+/// Why the JWT options in `--auth-token` cannot be used. No message repeats a value that may be a
+/// secret.
 #[derive(Debug, thiserror::Error)]
 pub enum JwtError {
     /// The signing method is not supported.
@@ -40,7 +41,8 @@ pub enum JwtError {
         /// The cause.
         error: io::Error,
     },
-    /// The secret of an HS method cannot be read. The path is left out, because it may be the secret itself.
+    /// The secret of an HS method cannot be read. The path is left out, because it may be the
+    /// secret itself.
     #[error("priv-key must be the path of a file with the secret: {0}")]
     Secret(io::Error),
     /// The public key does not belong to the private key.
@@ -96,24 +98,29 @@ impl Jwt {
             path: pem::shown(path).to_owned(),
             error,
         };
-        let (sign, verify) = if let Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 = algorithm {
-            let secret = keys::secret(priv_key.ok_or(missing("priv-key"))?).map_err(JwtError::Secret)?;
-            (
-                Some(EncodingKey::from_secret(&secret)),
-                DecodingKey::from_secret(&secret),
-            )
-        } else {
-            let private = |path| keys::private(algorithm, path).map_err(|error| bad("priv-key", path, error));
-            let sign = priv_key.map(private).transpose()?;
-            let verify = match pub_key {
-                Some(path) => keys::public(algorithm, path).map_err(|error| bad("pub-key", path, error))?,
-                None => sign
-                    .as_ref()
-                    .and_then(|key| public(algorithm, key).ok())
-                    .ok_or(missing("pub-key"))?,
+        let (sign, verify) =
+            if let Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 = algorithm {
+                let secret =
+                    keys::secret(priv_key.ok_or(missing("priv-key"))?).map_err(JwtError::Secret)?;
+                (
+                    Some(EncodingKey::from_secret(&secret)),
+                    DecodingKey::from_secret(&secret),
+                )
+            } else {
+                let private = |path| {
+                    keys::private(algorithm, path).map_err(|error| bad("priv-key", path, error))
+                };
+                let sign = priv_key.map(private).transpose()?;
+                let verify = match pub_key {
+                    Some(path) => keys::public(algorithm, path)
+                        .map_err(|error| bad("pub-key", path, error))?,
+                    None => sign
+                        .as_ref()
+                        .and_then(|key| public(algorithm, key).ok())
+                        .ok_or(missing("pub-key"))?,
+                };
+                (sign, verify)
             };
-            (sign, verify)
-        };
         let mut validation = Validation::new(algorithm);
         // `verify` checks the expiry itself, because it uses the node's clock.
         validation.validate_exp = false;
@@ -129,7 +136,8 @@ impl Jwt {
         Ok(jwt)
     }
 
-    /// Checks that the keys belong together, so that a mistake is reported at startup and not at the first login.
+    /// Checks that the keys belong together, so that a mistake is reported at startup and not at
+    /// the first login.
     fn check_pair(&self) -> Result<(), JwtError> {
         let probe = Bearer {
             name: "probe".into(),
@@ -186,7 +194,10 @@ mod tests {
     /// Writes a key pair to two files: private, public.
     fn pair(dir: &Path, name: &str, algorithm: &'static SignatureAlgorithm) -> [PathBuf; 2] {
         let pair = KeyPair::generate_for(algorithm).unwrap();
-        let paths = [dir.join(format!("{name}.pem")), dir.join(format!("{name}.pub"))];
+        let paths = [
+            dir.join(format!("{name}.pem")),
+            dir.join(format!("{name}.pub")),
+        ];
         std::fs::write(&paths[0], pair.serialize_pem()).unwrap();
         std::fs::write(&paths[1], pair.public_key_pem()).unwrap();
         paths
@@ -210,7 +221,8 @@ mod tests {
             ("ES256", None, &ec),
             ("eddsa", Some(&ed_pub), &ed),
         ] {
-            let open = |private| Jwt::open(method, public.map(|path| &**path), private, TTL).unwrap();
+            let open =
+                |private| Jwt::open(method, public.map(|path| &**path), private, TTL).unwrap();
             let jwt = open(Some(&**private));
             let token = jwt.issue(&bearer, at(100)).unwrap();
             let verify = |token: &str, now| jwt.verify(token.as_bytes(), at(now));
@@ -221,14 +233,17 @@ mod tests {
             assert_eq!(verify(&other, 100), None, "{method}");
             if public.is_some() {
                 let only_reads = open(None);
-                assert_eq!(only_reads.verify(token.as_bytes(), at(100)), Some(bearer.clone()));
+                assert_eq!(
+                    only_reads.verify(token.as_bytes(), at(100)),
+                    Some(bearer.clone())
+                );
                 assert_eq!(only_reads.issue(&bearer, at(100)), Err(VerifyOnly));
             }
         }
     }
 
-    /// An attacker controls the header of a token. Neither `none` nor an HMAC keyed with the public key must be
-    /// accepted.
+    /// An attacker controls the header of a token. Neither `none` nor an HMAC keyed with the public
+    /// key must be accepted.
     #[test]
     fn a_token_cannot_choose_its_algorithm() {
         let dir = tempfile::tempdir().unwrap();
@@ -252,10 +267,20 @@ mod tests {
         let [_, other_pub] = pair(dir.path(), "other", &PKCS_ECDSA_P256_SHA256);
         let missing = dir.path().join("missing");
         for (method, public, private, expected) in [
-            ("RS1", Some(&ec_pub), Some(&ec), "sign-method is not supported"),
+            (
+                "RS1",
+                Some(&ec_pub),
+                Some(&ec),
+                "sign-method is not supported",
+            ),
             ("ES256", None, None, "needs pub-key=FILE"),
             ("HS256", None, None, "needs priv-key=FILE"),
-            ("ES256", Some(&missing), Some(&ec), "missing\": No such file"),
+            (
+                "ES256",
+                Some(&missing),
+                Some(&ec),
+                "missing\": No such file",
+            ),
             ("RS256", Some(&ec_pub), Some(&ec), "no key for RS256"),
             ("ES384", None, Some(&ec), "no key for ES384"),
             ("ES256", Some(&ec), Some(&ec), "it contains a private key"),

@@ -1,10 +1,11 @@
-//! Authentication: passwords, tokens and client certificates. Permissions are checked by `kv_core::Auth`.
+//! Authentication: passwords, tokens and client certificates. Permissions are checked by
+//! `kv_core::Auth`.
 //!
 //! A client exchanges its password for a token, and sends the token with each request.
 //!
 //! - Every node accepts the tokens of all other nodes.
-//! - A token expires if it is not used for its TTL; a JWT expires in any case. It also becomes invalid if the user's
-//!   password is changed, the user is deleted, or authentication is disabled.
+//! - A token expires if it is not used for its TTL; a JWT expires in any case. It also becomes
+//!   invalid if the user's password is changed, the user is deleted, or authentication is disabled.
 //! - Plain passwords are never written to the log or to disk.
 
 mod bearer;
@@ -147,8 +148,8 @@ impl Authenticator {
         *self.local_salt.get_or_init(|| Secret(rand::random()))
     }
 
-    /// The caller for a verified client certificate with this common name. Changing the user's password does not
-    /// affect it.
+    /// The caller for a verified client certificate with this common name. Changing the user's
+    /// password does not affect it.
     pub(crate) fn certified(&self, common_name: &str) -> Caller {
         if !self.certificates {
             return Caller::Anonymous;
@@ -169,7 +170,12 @@ impl Authenticator {
     }
 
     /// Checks a token against the locally applied state, and extends a valid simple token.
-    pub(crate) fn use_token(&self, store: &Store, token: &[u8], salt: Option<Secret>) -> TokenStatus {
+    pub(crate) fn use_token(
+        &self,
+        store: &Store,
+        token: &[u8],
+        salt: Option<Secret>,
+    ) -> TokenStatus {
         let Some(secret) = store.auth(|auth| signing_key(auth, salt)) else {
             return TokenStatus::Ignored;
         };
@@ -233,7 +239,8 @@ impl Authenticator {
             tracing::warn!(?user, %from, "login failed");
             return Err(AuthError::Failed.into());
         }
-        // This revision was read before the check: if the password has been changed since, the token is invalid.
+        // This revision was read before the check: if the password has been changed since, the
+        // token is invalid.
         let bearer = Bearer { name, revision };
         let now = (self.now)();
 
@@ -245,8 +252,14 @@ impl Authenticator {
         })
     }
 
-    /// The user's hash, if it should be replaced once the user has logged in with this password. It may come from etcd.
-    pub(crate) fn outdated_hash(&self, store: &Store, name: &str, password: &str) -> Option<PasswordHash> {
+    /// The user's hash, if it should be replaced once the user has logged in with this password. It
+    /// may come from etcd.
+    pub(crate) fn outdated_hash(
+        &self,
+        store: &Store,
+        name: &str,
+        password: &str,
+    ) -> Option<PasswordHash> {
         let hashed = store.auth(|auth| auth.user(name).and_then(|user| user.password.clone()));
         hashed.filter(|hashed| self.passwords.is_outdated(password, hashed))
     }
@@ -281,7 +294,8 @@ fn check_bearer(store: &Store, bearer: &Bearer) -> TokenStatus {
     })
 }
 
-/// The key for tokens; `None` while authentication is disabled. See `node::token_salt` for the salt.
+/// The key for tokens; `None` while authentication is disabled. See `node::token_salt` for the
+/// salt.
 fn signing_key(auth: &Auth, salt: Option<Secret>) -> Option<Secret> {
     let secret = *auth.secret()?;
     Some(salt.map_or(secret, |salt| {

@@ -1,4 +1,5 @@
-//! Parses `--auth-token`, in etcd's format: `simple`, or `jwt,pub-key=…,priv-key=…,sign-method=…,ttl=…`.
+//! Parses `--auth-token`, in etcd's format: `simple`, or
+//! `jwt,pub-key=…,priv-key=…,sign-method=…,ttl=…`.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
@@ -35,7 +36,8 @@ pub struct AuthOptions {
     pub kind: TokenKind,
     /// Lifetime of a simple token.
     pub simple_ttl: Duration,
-    /// Whether a request without a token belongs to the user named by the common name of the client's certificate.
+    /// Whether a request without a token belongs to the user named by the common name of the
+    /// client's certificate.
     pub client_certificates: bool,
     /// Hashes passwords with bcrypt at this cost, as etcd does, instead of Argon2id.
     pub bcrypt_cost: Option<u32>,
@@ -52,7 +54,8 @@ impl Default for AuthOptions {
     }
 }
 
-/// An error in `--auth-token`. No message repeats a value, because people mistake the flag for a token.
+/// An error in `--auth-token`. No message repeats a value, because people mistake the flag for a
+/// token.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenOptionsError {
     /// Neither `simple` nor `jwt`.
@@ -89,8 +92,13 @@ impl TokenKind {
         };
         let mut options = BTreeMap::new();
         for (number, word) in (1..).zip(words).filter(|(_, word)| !word.trim().is_empty()) {
-            let (name, value) = word.split_once('=').ok_or(TokenOptionsError::Option(number))?;
-            match known.iter().find(|known| known.eq_ignore_ascii_case(name.trim())) {
+            let (name, value) = word
+                .split_once('=')
+                .ok_or(TokenOptionsError::Option(number))?;
+            match known
+                .iter()
+                .find(|known| known.eq_ignore_ascii_case(name.trim()))
+            {
                 Some(name) => drop(options.insert(*name, value)),
                 // Only warn, because etcd also starts with unknown options.
                 None => tracing::warn!(
@@ -105,7 +113,9 @@ impl TokenKind {
         let ttl = options
             .get("ttl")
             .map(|text| kv_process::duration::parse(text.trim()));
-        let ttl = ttl.map(|ttl| ttl.ok_or(TokenOptionsError::Ttl)).transpose()?;
+        let ttl = ttl
+            .map(|ttl| ttl.ok_or(TokenOptionsError::Ttl))
+            .transpose()?;
         let path = |name| {
             options
                 .get(name)
@@ -133,7 +143,9 @@ impl AuthOptions {
     /// See `JwtError`.
     pub(crate) fn open(&self) -> Result<Tokens, JwtError> {
         match &self.kind {
-            TokenKind::Simple => Ok(Tokens::Simple { ttl: self.simple_ttl }),
+            TokenKind::Simple => Ok(Tokens::Simple {
+                ttl: self.simple_ttl,
+            }),
             TokenKind::Jwt {
                 sign_method,
                 pub_key,
@@ -173,7 +185,10 @@ mod tests {
             ),
             ("simple,ttl=5m", "simple"),
         ] {
-            assert_eq!(TokenKind::parse(flag).unwrap(), TokenKind::parse(clean).unwrap());
+            assert_eq!(
+                TokenKind::parse(flag).unwrap(),
+                TokenKind::parse(clean).unwrap()
+            );
         }
         for (flag, expected) in [
             ("", "neither simple nor jwt"),

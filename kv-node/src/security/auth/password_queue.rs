@@ -1,15 +1,15 @@
 //! Decides whose password is checked next.
 //!
-//! Checking a password occupies a core for tens of milliseconds, so a client that guesses passwords must only delay
-//! itself:
+//! Checking a password occupies a core for tens of milliseconds, so a client that guesses passwords
+//! must only delay itself:
 //!
-//! - Hosts take turns. Hosts behind one proxy share the turns of the proxy, so a client gains nothing by claiming
-//!   to be many of them (`X-Forwarded-For`).
-//! - After a wrong password, further attempts of that host for that user are delayed, longer each time. Hosts
-//!   elsewhere are not affected, so a user cannot be locked out. Hosts behind the same proxy are delayed briefly,
-//!   because the claimed address can be false.
-//! - The newest attempt of a host comes first. A legitimate user who shares an address with an attacker therefore
-//!   waits for one pause, and not for all queued guesses.
+//! - Hosts take turns. Hosts behind one proxy share the turns of the proxy, so a client gains
+//!   nothing by claiming to be many of them (`X-Forwarded-For`).
+//! - After a wrong password, further attempts of that host for that user are delayed, longer each
+//!   time. Hosts elsewhere are not affected, so a user cannot be locked out. Hosts behind the same
+//!   proxy are delayed briefly, because the claimed address can be false.
+//! - The newest attempt of a host comes first. A legitimate user who shares an address with an
+//!   attacker therefore waits for one pause, and not for all queued guesses.
 
 use std::{
     collections::HashMap,
@@ -18,7 +18,8 @@ use std::{
 
 use super::source::Source;
 
-/// Passwords that can wait. Beyond this, the host with the most waiting passwords loses its oldest one.
+/// Passwords that can wait. Beyond this, the host with the most waiting passwords loses its oldest
+/// one.
 const WAITING_MAX: usize = 1024;
 /// Hosts and users whose failed attempts are remembered.
 const FAILURES_MAX: usize = 4096;
@@ -35,8 +36,8 @@ const PEER_PAUSE_MAX: Duration = Duration::from_millis(250);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct PasswordAttempt {
     host: Source,
-    /// A hash of the user's name, because the name can be long and need not exist. `None` for a new password that
-    /// is only hashed, because it cannot be wrong.
+    /// A hash of the user's name, because the name can be long and need not exist. `None` for a new
+    /// password that is only hashed, because it cannot be wrong.
     user: Option<u64>,
 }
 
@@ -113,12 +114,17 @@ impl<J> PasswordQueue<J> {
     /// Adds an attempt to the queue. If the queue is full, returns the job that is dropped.
     pub(super) fn push(&mut self, attempt: PasswordAttempt, job: J) -> Option<J> {
         let last_turn = |of: fn(&QueuedAttempt<J>) -> u64, is_same: &dyn Fn(&Source) -> bool| {
-            let same = self.waiting.iter().find(|other| is_same(&other.attempt.host));
+            let same = self
+                .waiting
+                .iter()
+                .find(|other| is_same(&other.attempt.host));
             // Hosts that are new in the queue come after those that are already waiting.
             same.map_or(self.turn, of)
         };
         let last_turns = (
-            last_turn(|other| other.last_turns.0, &|host| host.peer == attempt.host.peer),
+            last_turn(|other| other.last_turns.0, &|host| {
+                host.peer == attempt.host.peer
+            }),
             last_turn(|other| other.last_turns.1, &|host| *host == attempt.host),
         );
         self.waiting.push(QueuedAttempt {
@@ -129,7 +135,8 @@ impl<J> PasswordQueue<J> {
         (self.waiting.len() > WAITING_MAX).then(|| self.waiting.remove(self.oldest_of_most()).job)
     }
 
-    /// The index of the oldest attempt of the host with the most attempts, of the peer with the most.
+    /// The index of the oldest attempt of the host with the most attempts, of the peer with the
+    /// most.
     fn oldest_of_most(&self) -> usize {
         let mut of_peer = HashMap::new();
         let mut of_host = HashMap::new();
@@ -154,7 +161,8 @@ impl<J> PasswordQueue<J> {
         let places = self.waiting.iter().enumerate();
         let mut ready = places.filter(|(_, waiting)| pause(waiting).is_none());
         let next = ready.clone().min_by_key(|(_, waiting)| waiting.last_turns);
-        let newest = next.and_then(|(_, next)| ready.rfind(|(_, it)| it.attempt.host == next.attempt.host));
+        let newest =
+            next.and_then(|(_, next)| ready.rfind(|(_, it)| it.attempt.host == next.attempt.host));
         let Some((place, _)) = newest else {
             return self
                 .waiting
@@ -194,7 +202,10 @@ impl<J> PasswordQueue<J> {
             self.failures.retain(|_, failures| !is_over(failures));
         }
         if self.failures.len() >= FAILURES_MAX {
-            let oldest = self.failures.iter().min_by_key(|(_, failures)| failures.until);
+            let oldest = self
+                .failures
+                .iter()
+                .min_by_key(|(_, failures)| failures.until);
             let oldest = oldest.map(|(attempt, _)| *attempt);
             oldest.and_then(|oldest| self.failures.remove(&oldest));
         }
@@ -262,12 +273,21 @@ mod tests {
             );
         }
         turns.push(of(2), "alice");
-        assert_eq!(served(&mut turns, now), ["guess", "alice", "guess", "guess"]);
+        assert_eq!(
+            served(&mut turns, now),
+            ["guess", "alice", "guess", "guess"]
+        );
         // Behind a proxy, a client with many attempts does not delay the others.
         for _ in 0..3 {
-            turns.push(PasswordAttempt::new(source(9, Some(1)), Some("root")), "guess");
+            turns.push(
+                PasswordAttempt::new(source(9, Some(1)), Some("root")),
+                "guess",
+            );
         }
-        turns.push(PasswordAttempt::new(source(9, Some(2)), Some("root")), "bob");
+        turns.push(
+            PasswordAttempt::new(source(9, Some(2)), Some("root")),
+            "bob",
+        );
         assert_eq!(served(&mut turns, now), ["guess", "bob", "guess", "guess"]);
     }
 
@@ -357,8 +377,8 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(16))]
-        /// No matter how many attempts a few hosts make, a host with a single one waits for at most one turn of each
-        /// other host, and is never dropped.
+        /// No matter how many attempts a few hosts make, a host with a single one waits for at most
+        /// one turn of each other host, and is never dropped.
         #[test]
         fn no_client_is_starved(crowd in proptest::collection::vec((1_u8..6, proptest::option::of(0_u8..9)), 0..1300)) {
             let now = Instant::now();

@@ -1,6 +1,7 @@
 //! Hashes and checks passwords, one at a time, on a thread with low priority.
 //!
-//! New hashes are made with Argon2id. etcd knows only bcrypt, so nodes that might be replaced by etcd again can use that.
+//! New hashes are made with Argon2id. etcd knows only bcrypt, so nodes that might be replaced by
+//! etcd again can use that.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -19,8 +20,8 @@ use super::{
     source::Source,
 };
 
-/// Nice value of the thread. It gets about a quarter of a fully loaded core: less than the store needs, but enough for all clients
-/// to log in when they have been moved from etcd.
+/// Nice value of the thread. It gets about a quarter of a fully loaded core: less than the store
+/// needs, but enough for all clients to log in when they have been moved from etcd.
 const NICE: i32 = 5;
 
 /// bcrypt ignores the rest of a longer password.
@@ -88,15 +89,22 @@ impl Passwords {
     ///
     /// # Errors
     /// See [`PasswordError`].
-    pub(crate) async fn hash(&self, source: Source, password: String) -> Result<PasswordHash, PasswordError> {
+    pub(crate) async fn hash(
+        &self,
+        source: Source,
+        password: String,
+    ) -> Result<PasswordHash, PasswordError> {
         let (done, hashed) = oneshot::channel();
-        self.enqueue(PasswordAttempt::new(source, None), Work::Hash(password, done))?;
+        self.enqueue(
+            PasswordAttempt::new(source, None),
+            Work::Hash(password, done),
+        )?;
         let hashed = hashed.await.map_err(|_| PasswordError::TooMany)?;
         hashed.ok_or(PasswordError::Unavailable)
     }
 
-    /// Checks a password. For users without a hash, it returns `false` after the same time, so that callers cannot
-    /// find out which users exist.
+    /// Checks a password. For users without a hash, it returns `false` after the same time, so that
+    /// callers cannot find out which users exist.
     ///
     /// # Errors
     /// See [`PasswordError`].
@@ -135,8 +143,8 @@ impl Passwords {
 impl PasswordsInner {
     /// Works until the queue is empty.
     fn work(&self) {
-        // Only on Linux is the priority that of a thread: elsewhere, this would slow down the whole node. Lowering it is always
-        // permitted.
+        // Only on Linux is the priority that of a thread: elsewhere, this would slow down the whole
+        // node. Lowering it is always permitted.
         if cfg!(target_os = "linux")
             && let Err(error) = rustix::process::setpriority_process(None, NICE)
         {
@@ -167,8 +175,12 @@ impl PasswordsInner {
             Work::Verify(_, _, done) if done.is_closed() => {}
             Work::Verify(password, hashed, done) => {
                 let nobodys = || self.nobodys.get_or_init(|| unknown(self.bcrypt_cost));
-                let is_right = is(&password, hashed.as_ref().unwrap_or_else(nobodys)) && hashed.is_some();
-                self.queue.lock().turns.judged(attempt, is_right, Instant::now());
+                let is_right =
+                    is(&password, hashed.as_ref().unwrap_or_else(nobodys)) && hashed.is_some();
+                self.queue
+                    .lock()
+                    .turns
+                    .judged(attempt, is_right, Instant::now());
                 // The caller may have gone away in the meantime.
                 let _ = done.send(is_right);
             }
@@ -194,8 +206,8 @@ pub(crate) fn given_hash(encoded: &str) -> Option<PasswordHash> {
     Some(PasswordHash(hash))
 }
 
-/// Whether bcrypt distinguishes the password from all others. It repeats a short one after a zero byte, so `a` and
-/// `a\0a` have the same hash.
+/// Whether bcrypt distinguishes the password from all others. It repeats a short one after a zero
+/// byte, so `a` and `a\0a` have the same hash.
 fn is_distinct(password: &str) -> bool {
     password.len() < BCRYPT_PASSWORD_BYTES && !password.contains('\0')
 }
@@ -228,7 +240,12 @@ mod tests {
     #[tokio::test]
     async fn only_the_same_password() {
         let passwords = Passwords::default();
-        let new = async |password: &str| passwords.hash(Source::default(), password.into()).await.unwrap();
+        let new = async |password: &str| {
+            passwords
+                .hash(Source::default(), password.into())
+                .await
+                .unwrap()
+        };
         let hashed = new("correct horse").await;
         assert!(
             hashed.0.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"),
@@ -249,10 +266,16 @@ mod tests {
 
     #[tokio::test]
     async fn users_of_etcd_keep_their_passwords() {
-        let hashed = PasswordHash("$2a$04$abcdefghijklmnopqrstuujydOTSfIH/d5oUHpsygqV5X9xJLQc6e".into());
+        let hashed =
+            PasswordHash("$2a$04$abcdefghijklmnopqrstuujydOTSfIH/d5oUHpsygqV5X9xJLQc6e".into());
         for (password, expected) in [("correct horse", true), ("correct", false), ("", false)] {
             let found = Passwords::default()
-                .verify(Source::default(), "ann", password.into(), Some(hashed.clone()))
+                .verify(
+                    Source::default(),
+                    "ann",
+                    password.into(),
+                    Some(hashed.clone()),
+                )
                 .await;
             assert_eq!(found, Ok(expected), "{password:?}");
         }
@@ -267,7 +290,10 @@ mod tests {
             (&long, "$argon2id$"),
             ("a\0a", "$argon2id$"),
         ] {
-            let hashed = passwords.hash(Source::default(), password.into()).await.unwrap();
+            let hashed = passwords
+                .hash(Source::default(), password.into())
+                .await
+                .unwrap();
             assert!(hashed.0.starts_with(start), "{}", hashed.0);
             assert!(is(password, &hashed));
             assert!(!passwords.is_outdated(password, &hashed));

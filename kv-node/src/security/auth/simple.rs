@@ -1,9 +1,9 @@
-//! Tokens that only this cluster accepts. They contain the user, the auth revision and the expiry, and a MAC over
-//! all of it.
+//! Tokens that only this cluster accepts. They contain the user, the auth revision and the expiry,
+//! and a MAC over all of it.
 //!
-//! Tokens are not stored. The secret is part of the replicated state, so every node can verify the tokens of all
-//! others, also after a restart. Layout before base64: MAC (32 bytes, keyed BLAKE3), expiry in seconds since 1970
-//! (8, big endian), auth revision (8, big endian), the user's name.
+//! Tokens are not stored. The secret is part of the replicated state, so every node can verify the
+//! tokens of all others, also after a restart. Layout before base64: MAC (32 bytes, keyed BLAKE3),
+//! expiry in seconds since 1970 (8, big endian), auth revision (8, big endian), the user's name.
 //!
 //! As in etcd, a token does not expire while it is in use. See `extensions`.
 

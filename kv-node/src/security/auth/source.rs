@@ -11,7 +11,8 @@ use kv_serve::client_of;
 /// The client's address according to a proxy. The balancer sets it.
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// The connection of a request, stored as a request extension. The client's certificate is a separate extension.
+/// The connection of a request, stored as a request extension. The client's certificate is a
+/// separate extension.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectionInfo {
     /// The client's address.
@@ -57,7 +58,8 @@ impl Source {
         }
     }
 
-    /// The address of an author: that of the client, and after a space that of its proxy. Stores keep this form.
+    /// The address of an author: that of the client, and after a space that of its proxy. Stores
+    /// keep this form.
     pub(crate) fn to_address(self) -> String {
         match self.client_and_proxy() {
             (Some(client), Some(proxy)) => format!("{client} {proxy}"),
@@ -65,7 +67,8 @@ impl Source {
         }
     }
 
-    /// Normalizes the addresses so that each host has one. With IPv6, a host can use any address in its /64 network.
+    /// Normalizes the addresses so that each host has one. With IPv6, a host can use any address in
+    /// its /64 network.
     #[must_use]
     pub(crate) fn host(self) -> Source {
         Source {

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use kv_process::words::with_causes;
 use kv_tls::{
-    Allowed, CipherSuite, ClientFiles, ClientTls, Flags, Protocols, RevocationFile, ServerFiles, ServerName,
-    ServerTls, TlsError, Version, cipher_suite,
+    Allowed, CipherSuite, ClientFiles, ClientTls, Flags, Protocols, RevocationFile, ServerFiles,
+    ServerName, ServerTls, TlsError, Version, cipher_suite,
     internals::{InUse, client_files, server_files},
 };
 
@@ -40,7 +40,9 @@ pub enum TlsFlagsError {
     SelfSignedWithCa,
     #[error("--tls-min-version is newer than --tls-max-version")]
     NoVersion,
-    #[error("--cipher-suites only restricts TLS 1.2, which --tls-min-version excludes: omit one of them")]
+    #[error(
+        "--cipher-suites only restricts TLS 1.2, which --tls-min-version excludes: omit one of them"
+    )]
     SuitesWithoutTls12,
     #[error("--cipher-suites: none of them is supported, and --tls-max-version excludes TLS 1.3")]
     NoSuite,
@@ -69,7 +71,8 @@ pub enum TlsFlagsError {
 #[derive(Debug, Clone, Default, clap::Args)]
 #[command(next_help_heading = "TLS")]
 pub(crate) struct TlsArgs {
-    /// Certificate to present to clients, for https:// in --listen-client-urls; files are reloaded when they change
+    /// Certificate to present to clients, for https:// in --listen-client-urls; files are reloaded
+    /// when they change
     #[arg(long, env = "QUORATE_CERT_FILE", value_name = "FILE")]
     pub cert_file: Option<PathBuf>,
     /// Private key of the certificate
@@ -85,7 +88,8 @@ pub(crate) struct TlsArgs {
         default_missing_value = "true"
     )]
     pub auto_tls: bool,
-    /// CA certificates for clients; each client must then present a certificate signed by one of them
+    /// CA certificates for clients; each client must then present a certificate signed by one of
+    /// them
     #[arg(long, env = "QUORATE_TRUSTED_CA_FILE", value_name = "FILE")]
     pub trusted_ca_file: Option<PathBuf>,
     /// Require clients to present a certificate
@@ -121,8 +125,8 @@ pub(crate) struct TlsArgs {
     /// Private key of the certificate
     #[arg(long, env = "QUORATE_PEER_CLIENT_KEY_FILE", value_name = "FILE")]
     pub peer_client_key_file: Option<PathBuf>,
-    /// Create a self-signed certificate in --data-dir (fixtures/peer) if none is given. This only encrypts connections:
-    /// members do not verify each other's identity
+    /// Create a self-signed certificate in --data-dir (fixtures/peer) if none is given. This only
+    /// encrypts connections: members do not verify each other's identity
     #[arg(
         long,
         env = "QUORATE_PEER_AUTO_TLS",
@@ -135,8 +139,9 @@ pub(crate) struct TlsArgs {
     /// Validity of self-signed certificates, in years
     #[arg(long, env = "QUORATE_SELF_SIGNED_CERT_VALIDITY", value_name = "YEARS", default_value = "1", value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub self_signed_cert_validity: u16,
-    /// CA certificates for members; each member must then present a certificate signed by one of them. Use a CA that
-    /// signs nothing else: any certificate issued by it gives full access to the data
+    /// CA certificates for members; each member must then present a certificate signed by one of
+    /// them. Use a CA that signs nothing else: any certificate issued by it gives full access to
+    /// the data
     #[arg(long, env = "QUORATE_PEER_TRUSTED_CA_FILE", value_name = "FILE")]
     pub peer_trusted_ca_file: Option<PathBuf>,
     /// Require members to present a certificate
@@ -168,7 +173,8 @@ pub(crate) struct TlsArgs {
     /// Revoked certificates of members
     #[arg(long, env = "QUORATE_PEER_CRL_FILE", value_name = "FILE")]
     pub peer_crl_file: Option<PathBuf>,
-    /// Oldest version of TLS that is accepted, from clients and members: TLS1.2 or TLS1.3 [default: TLS1.2]
+    /// Oldest version of TLS that is accepted, from clients and members: TLS1.2 or TLS1.3 [default:
+    /// TLS1.2]
     #[arg(long, env = "QUORATE_TLS_MIN_VERSION", value_name = "VERSION", value_parser = version)]
     pub tls_min_version: Option<Version>,
     /// Newest version of TLS that is accepted [default: TLS1.3]
@@ -198,11 +204,12 @@ pub struct Tls {
 }
 
 impl TlsArgs {
-    /// The files that the flags name, checked against the addresses that the node listens on. `own_urls` are those that it
-    /// advertises, and `peer_urls` those of all members.
+    /// The files that the flags name, checked against the addresses that the node listens on.
+    /// `own_urls` are those that it advertises, and `peer_urls` those of all members.
     ///
     /// # Errors
-    /// When another file or an https URL requires a file that is not given; the message names the flags.
+    /// When another file or an https URL requires a file that is not given; the message names the
+    /// flags.
     pub(crate) fn config(
         &self,
         client: &[Listen],
@@ -216,7 +223,12 @@ impl TlsArgs {
         for files in clients.iter_mut().chain(&mut peers) {
             files.protocols = protocols.clone();
         }
-        fits(client, clients.is_some(), "--listen-client-urls", CLIENT_FLAGS)?;
+        fits(
+            client,
+            clients.is_some(),
+            "--listen-client-urls",
+            CLIENT_FLAGS,
+        )?;
         fits(peer, peers.is_some(), "--listen-peer-urls", PEER_FLAGS)?;
         let dials = peers.is_some() || urls::any_https(peer_urls);
         Ok(Tls {
@@ -246,8 +258,9 @@ impl TlsArgs {
         })
     }
 
-    /// Replaces the certificate for connections to members with the one that is given only for them. If that cannot be used, the node
-    /// still starts, as it did in releases that ignored these flags.
+    /// Replaces the certificate for connections to members with the one that is given only for
+    /// them. If that cannot be used, the node still starts, as it did in releases that ignored
+    /// these flags.
     fn with_peer_client(&self, usual: ClientFiles) -> ClientFiles {
         if self.peer_client_cert_file.is_none() && self.peer_client_key_file.is_none() {
             return usual;
@@ -323,7 +336,10 @@ impl TlsArgs {
         )?;
         let allowed = Allowed {
             common_names: given(&self.peer_cert_allowed_cn).cloned().collect(),
-            hosts: hosts("--peer-cert-allowed-hostname", &self.peer_cert_allowed_hostname)?,
+            hosts: hosts(
+                "--peer-cert-allowed-hostname",
+                &self.peer_cert_allowed_hostname,
+            )?,
             revoked: revoked("--peer-crl-file", self.peer_crl_file.as_ref()),
         };
         restrict(&mut files, allowed, PEER_FLAGS)?;
@@ -373,16 +389,25 @@ fn suites(names: &[String]) -> Result<Option<Vec<CipherSuite>>, TlsFlagsError> {
         let (suite, is_supported) =
             cipher_suite(name).ok_or_else(|| TlsFlagsError::UnknownSuite(name.clone()))?;
         if !is_supported {
-            tracing::warn!("--cipher-suites: {name} is not supported: clients that need it cannot connect");
+            tracing::warn!(
+                "--cipher-suites: {name} is not supported: clients that need it cannot connect"
+            );
         }
         Ok(suite)
     };
-    let suites: Vec<CipherSuite> = given(names).map(suite).collect::<Result<_, TlsFlagsError>>()?;
+    let suites: Vec<CipherSuite> = given(names)
+        .map(suite)
+        .collect::<Result<_, TlsFlagsError>>()?;
     Ok((!suites.is_empty()).then_some(suites))
 }
 
 /// As in etcd, https requires a certificate, but a certificate without https only causes a warning.
-fn fits(listen: &[Listen], has_files: bool, flag: &'static str, flags: Flags) -> Result<(), TlsFlagsError> {
+fn fits(
+    listen: &[Listen],
+    has_files: bool,
+    flag: &'static str,
+    flags: Flags,
+) -> Result<(), TlsFlagsError> {
     let cert = flags.cert;
     for place in listen {
         if place.https && !has_files {
@@ -394,7 +419,9 @@ fn fits(listen: &[Listen], has_files: bool, flag: &'static str, flags: Flags) ->
         }
         if place.http && has_files {
             let url = place.url(false);
-            tracing::warn!("{flag}: {url} does not use TLS although a certificate is configured ({cert})");
+            tracing::warn!(
+                "{flag}: {url} does not use TLS although a certificate is configured ({cert})"
+            );
         }
     }
     Ok(())
@@ -418,7 +445,11 @@ fn revoked(flag: &'static str, path: Option<&PathBuf>) -> Option<RevocationFile>
 }
 
 /// Accepts only these certificates.
-fn restrict(files: &mut Option<ServerFiles>, allowed: Allowed, flags: Flags) -> Result<(), TlsFlagsError> {
+fn restrict(
+    files: &mut Option<ServerFiles>,
+    allowed: Allowed,
+    flags: Flags,
+) -> Result<(), TlsFlagsError> {
     if !allowed.common_names.is_empty() && !allowed.hosts.is_empty() {
         return Err(TlsFlagsError::NamesAndHosts);
     }
@@ -476,7 +507,11 @@ impl Tls {
     ///
     /// # Errors
     /// When they cannot be created or used.
-    pub(crate) fn load_own(&self, loaded: &mut Loaded, data_dir: &Path) -> Result<(), SelfSignedError> {
+    pub(crate) fn load_own(
+        &self,
+        loaded: &mut Loaded,
+        data_dir: &Path,
+    ) -> Result<(), SelfSignedError> {
         for (files, tls) in [
             (&self.own.client, &mut loaded.client),
             (&self.own.peer, &mut loaded.peer),
@@ -488,14 +523,19 @@ impl Tls {
         Ok(())
     }
 
-    /// Warnings about peer ports that others than members can use. This is not an error, because it is etcd's
-    /// default, and in some clusters only the network protects these ports.
+    /// Warnings about peer ports that others than members can use. This is not an error, because it
+    /// is etcd's default, and in some clusters only the network protects these ports.
     ///
     /// # Errors
     /// When a file cannot be read.
     pub(crate) fn peer_port_warnings(&self, peer: &[Listen]) -> Result<Vec<String>, TlsError> {
-        let checked = self.peer.as_ref().filter(|files| files.trusted_ca.is_some());
-        let open = peer.iter().filter(|listen| listen.http || checked.is_none());
+        let checked = self
+            .peer
+            .as_ref()
+            .filter(|files| files.trusted_ca.is_some());
+        let open = peer
+            .iter()
+            .filter(|listen| listen.http || checked.is_none());
         let mut warnings: Vec<String> = open
             .map(|Listen { address, .. }| {
                 format!(

@@ -1,4 +1,5 @@
-//! Self-signed certificates, which a node creates if it is started with `--auto-tls` or `--peer-auto-tls`.
+//! Self-signed certificates, which a node creates if it is started with `--auto-tls` or
+//! `--peer-auto-tls`.
 
 use std::{
     io,
@@ -43,9 +44,13 @@ pub(super) fn paths(port: &str) -> [Option<PathBuf>; 2] {
 }
 
 impl Own {
-    /// Loads a certificate, and creates it if it does not exist. As in etcd, an existing one is never replaced, because
-    /// clients may trust exactly this one.
-    pub(super) fn load(&self, files: &ServerFiles, data_dir: &Path) -> Result<ServerTls, SelfSignedError> {
+    /// Loads a certificate, and creates it if it does not exist. As in etcd, an existing one is
+    /// never replaced, because clients may trust exactly this one.
+    pub(super) fn load(
+        &self,
+        files: &ServerFiles,
+        data_dir: &Path,
+    ) -> Result<ServerTls, SelfSignedError> {
         let files = ServerFiles {
             cert: data_dir.join(&files.cert),
             key: data_dir.join(&files.key),

@@ -1,5 +1,5 @@
-//! Recovers a cluster that lost its quorum for good: shows the state of the survivors' data directories, and
-//! creates a new cluster from the best one. The nodes must be stopped.
+//! Recovers a cluster that lost its quorum for good: shows the state of the survivors' data
+//! directories, and creates a new cluster from the best one. The nodes must be stopped.
 //! | file | contents |
 //! | --- | --- |
 //! | `survivor` | reads a data directory |
@@ -7,9 +7,10 @@
 //! | `rebuild` | creates the new member's data directory |
 //! | this file | the command |
 //!
-//! The new cluster starts with one member, which gets the data of the best directory, including every entry in its
-//! log. The cluster and the member have new IDs, and nodes of the old cluster that return later are fenced
-//! (`cluster::fencing`). The survivors' directories are read as `salvage` reads them, so no file in them changes.
+//! The new cluster starts with one member, which gets the data of the best directory, including
+//! every entry in its log. The cluster and the member have new IDs, and nodes of the old cluster
+//! that return later are fenced (`cluster::fencing`). The survivors' directories are read as
+//! `salvage` reads them, so no file in them changes.
 //!
 //! `recover` is a command of the node, because the client knows neither the log nor the store.
 
@@ -45,7 +46,8 @@ pub struct Args {
     /// Members that are permanently lost, by name or ID
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub lost: Vec<String>,
-    /// Empty directory for the data of the new cluster's first member; without it, nothing is changed
+    /// Empty directory for the data of the new cluster's first member; without it, nothing is
+    /// changed
     #[arg(long, value_name = "DIR")]
     pub into: Option<PathBuf>,
     /// Do not ask for confirmation
@@ -85,17 +87,18 @@ pub enum RecoverError {
 /// What the user types to confirm.
 const CONFIRMATION: &str = "recover";
 
-/// Shows the state of the survivors and what may be lost. After confirmation, creates a new cluster from the best
-/// one.
+/// Shows the state of the survivors and what may be lost. After confirmation, creates a new cluster
+/// from the best one.
 ///
 /// # Errors
-/// When a directory cannot be read, a quorum could come back, or the new directory cannot be created.
+/// When a directory cannot be read, a quorum could come back, or the new directory cannot be
+/// created.
 pub fn run(args: &Args) -> Result<(), RecoverError> {
     private::keep_all();
     let mut held = Vec::new();
     for path in &args.survivors {
-        let opened =
-            survivor::Opened::open(path).map_err(|error| RecoverError::Survivor(path.clone(), error))?;
+        let opened = survivor::Opened::open(path)
+            .map_err(|error| RecoverError::Survivor(path.clone(), error))?;
         print(describe(&opened.survivor))?;
         held.push(opened);
     }
@@ -192,7 +195,10 @@ fn describe(survivor: &Survivor) -> String {
         names.sort();
         names.join(" ")
     };
-    let voters: Vec<String> = configs.iter().map(|config| names(&mut config.iter())).collect();
+    let voters: Vec<String> = configs
+        .iter()
+        .map(|config| names(&mut config.iter()))
+        .collect();
     let votes = |id: &&u64| configs.iter().any(|config| config.contains(*id));
     let learners = match names(&mut members.keys().filter(|id| !votes(id))) {
         none if none.is_empty() => none,

@@ -1,8 +1,9 @@
 //! Creates the data directory of the new cluster's first member.
 //!
-//! The directory contains a backup ([`crate::node::maintenance::backup`]) of the survivor's store with its whole log
-//! applied, and an identity whose cluster consists only of this member. The node restores the backup at its first
-//! start, like every founder with a backup. Until the directory is complete, it is marked as [`Unfinished`].
+//! The directory contains a backup ([`crate::node::maintenance::backup`]) of the survivor's store
+//! with its whole log applied, and an identity whose cluster consists only of this member. The node
+//! restores the backup at its first start, like every founder with a backup. Until the directory is
+//! complete, it is marked as [`Unfinished`].
 
 use std::{
     collections::BTreeMap,
@@ -48,7 +49,11 @@ pub(super) struct Made {
 ///
 /// # Errors
 /// When a file operation fails.
-pub(super) fn rebuild(best: &Opened, into: &Path, unfinished: Unfinished) -> Result<Made, RebuildError> {
+pub(super) fn rebuild(
+    best: &Opened,
+    into: &Path,
+    unfinished: Unfinished,
+) -> Result<Made, RebuildError> {
     let dir = DataDir::open_unfinished(into).map_err(|error| match error {
         DirError::Io { path, source } => RebuildError::Into(path, source.into()),
         error => error.into(),
@@ -86,8 +91,8 @@ pub(super) fn rebuild(best: &Opened, into: &Path, unfinished: Unfinished) -> Res
     })
 }
 
-/// The identity of the only member of a cluster that replaces the survivor's. It takes over the name, the peer
-/// URLs and the zone of `member`, and starts from the backup with this hash.
+/// The identity of the only member of a cluster that replaces the survivor's. It takes over the
+/// name, the peer URLs and the zone of `member`, and starts from the backup with this hash.
 pub fn recovered_identity(survivor: &Identity, member: Member, backup_hash: String) -> Identity {
     let node_id = rand::random::<u64>().max(1);
     let cluster_id = rand::random::<u64>().max(1);

@@ -73,7 +73,8 @@ pub(super) struct Survivor {
     pub(super) name: String,
     pub(super) node_id: u64,
     pub(super) cluster_id: u64,
-    /// Whether it has found that an earlier recovery has replaced its cluster, or has yielded to the other side of a fork.
+    /// Whether it has found that an earlier recovery has replaced its cluster, or has yielded to
+    /// the other side of a fork.
     pub(super) is_fenced: bool,
     /// The highest term in which it voted or followed.
     pub(super) term: u64,
@@ -167,15 +168,21 @@ impl Opened {
     }
 }
 
-/// The terms that the identity has kept of a log. It lacks a term that began just before the node stopped.
+/// The terms that the identity has kept of a log. It lacks a term that began just before the node
+/// stopped.
 fn summary(identity: &Identity, last: Position, applied: u64) -> Option<LogSummary> {
     let mut log = identity.terms.clone()?;
     log.last = last.index;
     log.committed = Some(applied);
     log.truncate_after(Some(last.index));
     if !log.has(last.term, last.index) {
-        // A term has a revision once its first entry is committed. It is unknown where the last such term ends.
-        let certain = log.terms.iter().rfind(|record| record.revision.is_some())?.first;
+        // A term has a revision once its first entry is committed. It is unknown where the last
+        // such term ends.
+        let certain = log
+            .terms
+            .iter()
+            .rfind(|record| record.revision.is_some())?
+            .first;
         log.truncate_after(Some(certain));
     }
     Some(log)
@@ -210,7 +217,10 @@ fn read(path: &Path, site: &Site) -> Result<(Attempt, Option<Vote>), SurvivorErr
     }
     Ok((
         data,
-        log.vote.as_ref().map(|vote| format::decode(vote)).transpose()?,
+        log.vote
+            .as_ref()
+            .map(|vote| format::decode(vote))
+            .transpose()?,
     ))
 }
 
@@ -220,7 +230,10 @@ fn own_name(identity: &Identity, membership: &Members) -> String {
     let known = membership
         .get_node(&identity.node_id)
         .or_else(|| identity.members.get(&identity.node_id));
-    known.map_or_else(|| format!("{:x}", identity.node_id), |member| member.name.clone())
+    known.map_or_else(
+        || format!("{:x}", identity.node_id),
+        |member| member.name.clone(),
+    )
 }
 
 fn last_written(log: &Path) -> io::Result<SystemTime> {

@@ -18,8 +18,8 @@ pub(super) struct Verdict {
 /// What may be lost, and what may be kept without ever having been acknowledged.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Loss {
-    /// The names of the other members, if they could acknowledge writes without any of the survivors. If empty,
-    /// nothing is lost.
+    /// The names of the other members, if they could acknowledge writes without any of the
+    /// survivors. If empty, nothing is lost.
     pub(super) deciders: Vec<String>,
     /// Number of entries after the last one that the survivor knew to be committed.
     pub(super) unacknowledged: u64,
@@ -52,9 +52,12 @@ pub enum Objection {
     QuorumPossible(String, String),
 }
 
-/// Compares logs as Raft does: the one with the later last term is more up to date, and with equal terms the longer
-/// one. The best log contains every committed entry that any survivor has.
-pub(super) fn judge(survivors: &[&Survivor], lost: &BTreeSet<String>) -> Result<Verdict, Objection> {
+/// Compares logs as Raft does: the one with the later last term is more up to date, and with equal
+/// terms the longer one. The best log contains every committed entry that any survivor has.
+pub(super) fn judge(
+    survivors: &[&Survivor],
+    lost: &BTreeSet<String>,
+) -> Result<Verdict, Objection> {
     let first = survivors[0];
     if let Some(other) = survivors
         .iter()
@@ -88,7 +91,9 @@ pub(super) fn judge(survivors: &[&Survivor], lost: &BTreeSet<String>) -> Result<
     for lost in lost.iter().map(plain) {
         let ids = || chosen.members.keys();
         // While a member's disk is being replaced, its old and its new ID have the same name.
-        let named = |text: &str| -> BTreeSet<u64> { ids().filter(|id| name(id) == text).copied().collect() };
+        let named = |text: &str| -> BTreeSet<u64> {
+            ids().filter(|id| name(id) == text).copied().collect()
+        };
         let with_id = ids()
             .copied()
             .filter(|id| numbers::id(&lost) == Some(*id))
@@ -132,7 +137,8 @@ pub(super) fn judge(survivors: &[&Survivor], lost: &BTreeSet<String>) -> Result<
     })
 }
 
-/// After a fork, the later or longer log need not contain the other one, so the operator has to choose.
+/// After a fork, the later or longer log need not contain the other one, so the operator has to
+/// choose.
 fn refuse_forks(survivors: &[&Survivor]) -> Result<(), Objection> {
     for (one, other) in survivors
         .iter()
@@ -200,7 +206,10 @@ mod tests {
         const FIVE: &[&[u64]] = &[&[1, 2, 3, 4, 5]];
         let of = |ends: [(u64, u64); 2]| {
             let [one, two] = ends;
-            let survivors = [survivor(1, one.0, one.1, FIVE), survivor(2, two.0, two.1, FIVE)];
+            let survivors = [
+                survivor(1, one.0, one.1, FIVE),
+                survivor(2, two.0, two.1, FIVE),
+            ];
             judged(&survivors, &["n3", "n4", "n5"]).unwrap()
         };
         assert_eq!(of([(3, 100), (3, 120)]).best, 1);
@@ -225,7 +234,10 @@ mod tests {
         let mut one = survivor(1, 3, 100, &[&[1, 3, 4]]);
         let learner = one.members[&3].clone();
         one.members.insert(2, learner);
-        assert_eq!(judged(&[one], &["n3", "n4"]).unwrap().loss.deciders, ["n3", "n4"]);
+        assert_eq!(
+            judged(&[one], &["n3", "n4"]).unwrap().loss.deciders,
+            ["n3", "n4"]
+        );
     }
 
     #[test]
@@ -258,10 +270,16 @@ mod tests {
             "{refused}"
         );
         let refused = judged(alone, &["n2"]).unwrap_err();
-        assert!(refused.contains("n1, n3 are enough of the voters"), "{refused}");
+        assert!(
+            refused.contains("n1, n3 are enough of the voters"),
+            "{refused}"
+        );
         let refused = judged(&[one.clone(), two.clone()], &["n3"]).unwrap_err();
         assert!(refused.contains("Start them"), "{refused}");
-        assert_eq!(judged(alone, &["n2", "n3"]).unwrap().loss.deciders, ["n2", "n3"]);
+        assert_eq!(
+            judged(alone, &["n2", "n3"]).unwrap().loss.deciders,
+            ["n2", "n3"]
+        );
         assert_eq!(
             judged(alone, &["2", "n3"]).unwrap().best,
             0,
@@ -275,7 +293,10 @@ mod tests {
         );
         let refused = judged(alone, &["n1", "n2"]).unwrap_err();
         assert!(refused.contains("it is not lost"), "{refused}");
-        let stranger = Survivor { cluster_id: 8, ..two };
+        let stranger = Survivor {
+            cluster_id: 8,
+            ..two
+        };
         let refused = judged(&[one.clone(), stranger], &["n3"]).unwrap_err();
         assert!(refused.contains("different clusters"), "{refused}");
         let refused = judged(&[one.clone(), one.clone()], &["n3"]).unwrap_err();
@@ -287,7 +308,12 @@ mod tests {
         const ID: u64 = 0x8e9e_05c5_2164_694d;
         let mut alone = [survivor(1, 3, 100, &[&[1, 2, ID]])];
         alone[0].members.get_mut(&ID).unwrap().name = "a\x1b\n".to_owned();
-        for lost in ["a\x1b\n", r"a\x1b\n", "8e9e05c52164694d", "10276657743932975437"] {
+        for lost in [
+            "a\x1b\n",
+            r"a\x1b\n",
+            "8e9e05c52164694d",
+            "10276657743932975437",
+        ] {
             let verdict = judged(&alone, &[lost, " n2"]).unwrap();
             assert_eq!(verdict.loss.deciders, [r"a\x1b\n", "n2"], "{lost}");
         }
@@ -312,6 +338,10 @@ mod tests {
         let joint = [survivor(1, 3, 100, &[&[1, 2, 3], &[1, 4, 5]])];
         // 1 and 2 are a quorum of the first set, but not of the second.
         assert!(judged(&joint, &["n3", "n4", "n5"]).is_ok());
-        assert!(judged(&joint, &["n3", "n5"]).unwrap_err().contains("n1, n2, n4"));
+        assert!(
+            judged(&joint, &["n3", "n5"])
+                .unwrap_err()
+                .contains("n1, n2, n4")
+        );
     }
 }

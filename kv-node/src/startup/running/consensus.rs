@@ -88,7 +88,11 @@ impl Running {
         planted!("openraft-times-elections" => let config = with_elections(config));
         let raft = Raft::new(
             ids.member_id,
-            Arc::new(config.validate().map_err(|error| RunError::Raft(error.into()))?),
+            Arc::new(
+                config
+                    .validate()
+                    .map_err(|error| RunError::Raft(error.into()))?,
+            ),
             network.clone(),
             LogStore::measured_by(
                 wal.clone(),
@@ -136,7 +140,8 @@ impl Running {
         );
         let priority = self.settings.leader_priority;
         let (heartbeat, _) = self.settings.timing();
-        let leader_transfer = LeaderTransfer::new(ids.cluster_id, &raft, &network, heartbeat, priority);
+        let leader_transfer =
+            LeaderTransfer::new(ids.cluster_id, &raft, &network, heartbeat, priority);
         let leases = Route::new(ids.cluster_id, keeper, network.clone(), timeout);
         let renewer = Renewer::start(leases.clone(), proposer.clone());
         let duplicates = self.duplicate_check(&client);
@@ -189,7 +194,8 @@ impl Running {
                 copies: Default::default(),
                 source,
                 cluster_config,
-                restored: is_restored.then(|| kv_archive::internals::Parent::load(&self.settings.data_dir)),
+                restored: is_restored
+                    .then(|| kv_archive::internals::Parent::load(&self.settings.data_dir)),
                 led_at: Default::default(),
                 times: Default::default(),
                 is_to_follow: self.settings.copies.upstream.is_some(),
@@ -209,11 +215,13 @@ fn raft_config(settings: &Settings, cluster_id: u64) -> RaftConfig {
     let lease_ms = leader::lease(settings.timing().1).as_millis() as u64;
     RaftConfig {
         cluster_name: format!("{cluster_id:x}"),
-        // `raft::elections` holds elections and sends heartbeats. openraft only uses the heartbeat interval to
-        // log late responses, and the longest election timeout as the duration of a leader's lease.
+        // `raft::elections` holds elections and sends heartbeats. openraft only uses the heartbeat
+        // interval to log late responses, and the longest election timeout as the duration of a
+        // leader's lease.
         enable_elect: false,
-        // Nothing else needs ticks, and they never stop: while Raft waits for a full disk, they would fill its queue of
-        // notifications within two hours. Then it could not continue, because only Raft itself empties that queue.
+        // Nothing else needs ticks, and they never stop: while Raft waits for a full disk, they
+        // would fill its queue of notifications within two hours. Then it could not continue,
+        // because only Raft itself empties that queue.
         enable_tick: false,
         heartbeat_interval: (settings.election_timeout_ms / 2).max(settings.heartbeat_interval_ms),
         election_timeout_min: settings.election_timeout_ms,
@@ -227,16 +235,17 @@ fn raft_config(settings: &Settings, cluster_id: u64) -> RaftConfig {
         enable_pre_vote: Some(true),
         // A restarted leader needs a new election, because its store may be behind its log.
         enable_leader_restore: Some(false),
-        // A leader that lost its quorum pauses its heartbeats at intervals, so that the others can elect a new one
-        // (openraft #2080). This is the shortest interval that openraft allows: the leader's lease plus the longest
-        // election timeout.
+        // A leader that lost its quorum pauses its heartbeats at intervals, so that the others can
+        // elect a new one (openraft #2080). This is the shortest interval that openraft allows: the
+        // leader's lease plus the longest election timeout.
         quorum_loss_probe_interval: Some(lease_ms * 2),
         backoff: Some("100ms".to_owned()),
         ..RaftConfig::default()
     }
 }
 
-/// A planted mistake: lets openraft time the elections, with the timeouts that Quorate used to have.
+/// A planted mistake: lets openraft time the elections, with the timeouts that Quorate used to
+/// have.
 #[cfg(feature = "planted")]
 fn with_elections(raft: RaftConfig) -> RaftConfig {
     RaftConfig {

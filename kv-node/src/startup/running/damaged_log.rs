@@ -1,8 +1,9 @@
 //! Opens the log, and repairs it if it is damaged.
 //!
-//! A node can do without entries that its store has applied, as after a purge. It cannot do without its vote or any other
-//! entry, because other members count on them. If the damage may hide one of those, the log is left as it is, and the member
-//! has to be replaced like one that was rolled back.
+//! A node can do without entries that its store has applied, as after a purge. It cannot do without
+//! its vote or any other entry, because other members count on them. If the damage may hide one of
+//! those, the log is left as it is, and the member has to be replaced like one that was rolled
+//! back.
 
 use std::{io, path::Path};
 
@@ -50,18 +51,22 @@ impl From<StoreFault> for RepairError {
     fn from(fault: StoreFault) -> RepairError {
         match fault {
             StoreFault::Damaged(_) => RepairError::StoreDamaged,
-            StoreFault::NoSpace { .. } => StorageError::LogDisk(io::ErrorKind::StorageFull.into()).into(),
+            StoreFault::NoSpace { .. } => {
+                StorageError::LogDisk(io::ErrorKind::StorageFull.into()).into()
+            }
             fault => StorageError::LogDisk(io::Error::other(fault)).into(),
         }
     }
 }
 
 impl RunError {
-    /// Whether the member may have lost a vote or an acknowledged entry, so that only a new member can take its place.
+    /// Whether the member may have lost a vote or an acknowledged entry, so that only a new member
+    /// can take its place.
     pub(super) fn ends_membership(&self) -> bool {
         matches!(
             self,
-            RunError::RolledBack(_) | RunError::Storage(StorageError::Log(OpenError::Damaged { .. }))
+            RunError::RolledBack(_)
+                | RunError::Storage(StorageError::Log(OpenError::Damaged { .. }))
         )
     }
 }
@@ -110,8 +115,8 @@ impl Running {
         }
     }
 
-    /// Prevents the sole member of a cluster from reusing a term if its log is older than its store. It has
-    /// no peer to learn the term from.
+    /// Prevents the sole member of a cluster from reusing a term if its log is older than its
+    /// store. It has no peer to learn the term from.
     pub(super) async fn catch_up_vote(&self, wal: &Wal, store: &Store) -> Result<(), StorageError> {
         let identity = &self.local.lock().identity().clone();
         let point = RaftPoint::of(store)?;
@@ -119,14 +124,17 @@ impl Running {
         if !is_alone(&point, identity) || term_of(wal.vote().as_ref())? >= term {
             return Ok(());
         }
-        tracing::error!("the log is older than the store: writes that had not reached the store are lost");
+        tracing::error!(
+            "the log is older than the store: writes that had not reached the store are lost"
+        );
         let vote = format::encode(&Vote::new(term + 1, identity.node_id))?;
         let saved = durable(|done| wal.save_vote(vote, done));
         saved.await.map_err(StorageError::LogDisk)
     }
 }
 
-/// Whether an error may indicate corruption. A bad sector causes an I/O error instead of wrong bytes.
+/// Whether an error may indicate corruption. A bad sector causes an I/O error instead of wrong
+/// bytes.
 fn may_be_damage(error: &OpenError) -> bool {
     match error {
         OpenError::Io { source, .. } => {
@@ -136,7 +144,11 @@ fn may_be_damage(error: &OpenError) -> bool {
     }
 }
 
-fn repair_log(data_dir: &Path, identity: &Identity, open_store: &OpenStore) -> Result<(), RepairError> {
+fn repair_log(
+    data_dir: &Path,
+    identity: &Identity,
+    open_store: &OpenStore,
+) -> Result<(), RepairError> {
     let dir = data_dir.join(log_dir::LOG);
     let log = salvage_of(&dir, identity.node_id).map_err(StorageError::Log)?;
     let disk = RealDisk::new(&dir).map_err(StorageError::LogDisk)?;
@@ -168,8 +180,8 @@ fn repair_log(data_dir: &Path, identity: &Identity, open_store: &OpenStore) -> R
     Ok(())
 }
 
-/// Verifies and syncs the store before the log is repaired, because the log may hold the last intact copy of
-/// a value.
+/// Verifies and syncs the store before the log is repaired, because the log may hold the last
+/// intact copy of a value.
 fn verify_and_sync(store: &Store) -> Result<(), StoreFault> {
     let mut scrub = Scrub::default();
     while store.scrub_step(&mut scrub, VERIFIED_BYTES)? {}
@@ -188,11 +200,18 @@ fn term_of(vote: Option<&Bytes>) -> Result<u64, FormatError> {
 }
 
 fn applied_term(point: &RaftPoint) -> u64 {
-    point.last_applied.as_ref().map_or(0, |id| position(id).term)
+    point
+        .last_applied
+        .as_ref()
+        .map_or(0, |id| position(id).term)
 }
 
 /// A vote that can replace a lost one, which only the sole member of a cluster has.
-fn spare_vote(log: &Salvaged, point: &RaftPoint, identity: &Identity) -> Result<Option<Bytes>, StorageError> {
+fn spare_vote(
+    log: &Salvaged,
+    point: &RaftPoint,
+    identity: &Identity,
+) -> Result<Option<Bytes>, StorageError> {
     if !is_alone(point, identity) {
         return Ok(None);
     }
@@ -204,5 +223,8 @@ fn spare_vote(log: &Salvaged, point: &RaftPoint, identity: &Identity) -> Result<
         }
         term = term.max(entry.position.term);
     }
-    Ok(Some(format::encode(&Vote::new(term + 1, identity.node_id))?))
+    Ok(Some(format::encode(&Vote::new(
+        term + 1,
+        identity.node_id,
+    ))?))
 }

@@ -1,4 +1,5 @@
-//! Stops a member for good once it has found the successor of its cluster, see [`crate::cluster::fencing`].
+//! Stops a member for good once it has found the successor of its cluster, see
+//! [`crate::cluster::fencing`].
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -22,8 +23,8 @@ use crate::{
 /// How long a running node waits for a response. It also bounds the number of rounds in progress.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Records that a cluster has replaced this member's. Returns the error with which the node must stop, even if
-/// that cannot be recorded.
+/// Records that a cluster has replaced this member's. Returns the error with which the node must
+/// stop, even if that cannot be recorded.
 pub(super) fn fence(local: &Mutex<Local>, successor: u64) -> RunError {
     let saved = block_in_place(|| {
         local
@@ -36,9 +37,14 @@ pub(super) fn fence(local: &Mutex<Local>, successor: u64) -> RunError {
     RunError::Replaced(successor)
 }
 
-/// Calls the addresses of missing members, and makes the node fail if a successor responds. The same calls keep
-/// a member that has lost its disk from creating a new cluster. A healthy cluster makes none.
-pub(super) async fn watch_missing_members(node: Node, client: ControlClient, local: Arc<Mutex<Local>>) {
+/// Calls the addresses of missing members, and makes the node fail if a successor responds. The
+/// same calls keep a member that has lost its disk from creating a new cluster. A healthy cluster
+/// makes none.
+pub(super) async fn watch_missing_members(
+    node: Node,
+    client: ControlClient,
+    local: Arc<Mutex<Local>>,
+) {
     let period = listening::call_interval(node.inner.leadership.election());
     let mut ticks = interval_at(Instant::now() + period, period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

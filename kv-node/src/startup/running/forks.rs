@@ -1,4 +1,5 @@
-//! Compares the log with those of the other members before Raft starts, see [`crate::consensus::raft::forks`].
+//! Compares the log with those of the other members before Raft starts, see
+//! [`crate::consensus::raft::forks`].
 
 use std::{collections::BTreeSet, io};
 
@@ -25,14 +26,15 @@ use crate::{
 const READ_BYTES_MAX: usize = 4 << 20;
 
 impl Running {
-    /// Reads the terms of the log. Other members can ask for them from now on, even if opening the store takes long.
+    /// Reads the terms of the log. Other members can ask for them from now on, even if opening the
+    /// store takes long.
     pub(super) fn recover_history(&self, wal: &Wal) -> Result<(), FormatError> {
         let identity = self.local.lock().identity().clone();
         block_in_place(|| self.history.recover(identity.node_id, wal, identity.terms))
     }
 
-    /// Asks the other members what this one has promised them, and what their logs contain. Returns the survey, which continues until
-    /// the node has caught up.
+    /// Asks the other members what this one has promised them, and what their logs contain. Returns
+    /// the survey, which continues until the node has caught up.
     pub(super) async fn compare_with_peers(
         &self,
         client: &ControlClient,
@@ -53,14 +55,15 @@ impl Running {
         survey.peers.restore_verdict(outvoted_by);
         // The log is read only if there is something to judge.
         if has_yielded || !survey.peers.conflicting().is_empty() {
-            let voters = block_in_place(|| latest_voters(wal, &point)).map_err(StorageError::LogDisk)?;
+            let voters =
+                block_in_place(|| latest_voters(wal, &point)).map_err(StorageError::LogDisk)?;
             survey.peers.judge(&voters, false);
         }
         Ok(survey)
     }
 
-    /// Whether a leader with a quorum is known to have all committed entries of this member. `None` if the others may have another
-    /// history, so that this member's data may be the only copy.
+    /// Whether a leader with a quorum is known to have all committed entries of this member. `None`
+    /// if the others may have another history, so that this member's data may be the only copy.
     pub(super) async fn is_superseded(&self, env: &Env) -> Option<bool> {
         let identity = self.local.lock().identity().clone();
         let client = ControlClient::new(env.dial.clone(), self.tls.dial.clone());
@@ -106,7 +109,8 @@ impl Running {
     }
 }
 
-/// The voters with which Raft will start. After a crash, the log can have a later membership than the store.
+/// The voters with which Raft will start. After a crash, the log can have a later membership than
+/// the store.
 fn latest_voters(wal: &Wal, point: &RaftPoint) -> io::Result<BTreeSet<u64>> {
     let mut voters = point.membership.membership().voter_ids().collect();
     let mut next = point.last_applied.map_or(0, |applied| applied.index + 1);

@@ -18,7 +18,8 @@ use crate::{
     },
 };
 
-/// The stored identity, or a new one. `backup` is the hash of the backup from which the cluster is to be created.
+/// The stored identity, or a new one. `backup` is the hash of the backup from which the cluster is
+/// to be created.
 pub(super) fn identify(
     dir: &DataDir,
     settings: &Settings,
@@ -27,8 +28,8 @@ pub(super) fn identify(
     let own = settings.to_remember.clone();
     let stored = match load(dir, settings)? {
         Some(identity) if is_outdated(&identity, settings)? => {
-            // Only the identity: a log or a store beside it belongs to an earlier identity whose file was lost, and may
-            // be the last copy.
+            // Only the identity: a log or a store beside it belongs to an earlier identity whose
+            // file was lost, and may be the last copy.
             dir.forget()?;
             None
         }
@@ -38,9 +39,10 @@ pub(super) fn identify(
         let mut identity = new_identity(settings, backup)?;
         dir.check_owner(Some(identity.node_id))?;
         identity.last_start = own;
-        // Stored before anything is created under this ID, in particular the log. The ID of a founder comes from the
-        // static list. It is only stored once the node may use it: a member that lost its data is rejected, and must not
-        // have its old ID when it is started again to join.
+        // Stored before anything is created under this ID, in particular the log. The ID of a
+        // founder comes from the static list. It is only stored once the node may use it: a member
+        // that lost its data is rejected, and must not have its old ID when it is started again to
+        // join.
         if !founds(settings) {
             dir.save(&identity)?;
         }
@@ -57,7 +59,8 @@ pub(super) fn identify(
         // A wrong ID must not get a checksum.
         dir.check_owner(Some(identity.node_id))?;
         identity.last_start = own;
-        // A full disk must not keep a member from starting. The next change of the identity stores this as well.
+        // A full disk must not keep a member from starting. The next change of the identity stores
+        // this as well.
         if let Err(error) = dir.save(&identity) {
             tracing::warn!(%error, "cannot record the name and addresses of this node");
         }
@@ -65,17 +68,22 @@ pub(super) fn identify(
     Ok(identity)
 }
 
-/// `--name` renames a member, as in etcd. But with the name of another member, the data directories have been mixed up.
+/// `--name` renames a member, as in etcd. But with the name of another member, the data directories
+/// have been mixed up.
 fn check_name(identity: &Identity, settings: &Settings) -> Result<(), BootstrapError> {
     // A member that a client has added has no name until this node has received the membership.
     let owner = identity.members.get(&identity.node_id);
-    let Some(owner) = owner.filter(|owner| owner.is_started() && owner.name != settings.name) else {
+    let Some(owner) = owner.filter(|owner| owner.is_started() && owner.name != settings.name)
+    else {
         return Ok(());
     };
     let Bootstrap::Static { members, .. } = &settings.bootstrap else {
         return Ok(());
     };
-    let is_taken = identity.members.values().any(|other| other.name == settings.name);
+    let is_taken = identity
+        .members
+        .values()
+        .any(|other| other.name == settings.name);
     if is_taken || members.contains_key(&owner.name) {
         let owner = owner.name.clone();
         let name = settings.name.clone();
@@ -84,8 +92,9 @@ fn check_name(identity: &Identity, settings: &Settings) -> Result<(), BootstrapE
     Ok(())
 }
 
-/// How a node continues that stopped after it had found its cluster, but before its log had an entry. `None` if its flags
-/// lead there as well; others, such as none at all, could describe a new cluster.
+/// How a node continues that stopped after it had found its cluster, but before its log had an
+/// entry. `None` if its flags lead there as well; others, such as none at all, could describe a new
+/// cluster.
 fn interrupted(identity: Identity, settings: &Settings) -> Option<Start> {
     if let Some(ballot) = identity.ballot {
         return Some(Start::Found(ballot.founders));
@@ -116,11 +125,17 @@ fn interrupted(identity: Identity, settings: &Settings) -> Option<Start> {
 
 /// Whether this node creates a cluster from a static list.
 fn founds(settings: &Settings) -> bool {
-    matches!(settings.bootstrap, Bootstrap::Static { existing: false, .. })
+    matches!(
+        settings.bootstrap,
+        Bootstrap::Static {
+            existing: false,
+            ..
+        }
+    )
 }
 
-/// Loads the stored identity. If the member has left its cluster, its directory is emptied for a new member, unless
-/// the static list would give it the old ID again.
+/// Loads the stored identity. If the member has left its cluster, its directory is emptied for a
+/// new member, unless the static list would give it the old ID again.
 fn load(dir: &DataDir, settings: &Settings) -> Result<Option<Identity>, RunError> {
     let identity = dir.load()?;
     if let Some(successor) = identity.as_ref().and_then(|identity| identity.replaced_by) {
@@ -129,15 +144,18 @@ fn load(dir: &DataDir, settings: &Settings) -> Result<Option<Identity>, RunError
     if founds(settings) || !identity.as_ref().is_some_and(|identity| identity.left) {
         return Ok(identity);
     }
-    tracing::info!("this member has left its cluster: rejoining as a new member, without the old data");
+    tracing::info!(
+        "this member has left its cluster: rejoining as a new member, without the old data"
+    );
     dir.clear()?;
     Ok(None)
 }
 
-/// Whether an identity was made with other flags, such as a wrong token, and the node has only waited for the other
-/// founders since. Nothing depends on it then.
+/// Whether an identity was made with other flags, such as a wrong token, and the node has only
+/// waited for the other founders since. Nothing depends on it then.
 fn is_outdated(identity: &Identity, settings: &Settings) -> Result<bool, RunError> {
-    let has_waited = identity.cluster_id.is_none() && identity.ballot.is_none() && !identity.log_created;
+    let has_waited =
+        identity.cluster_id.is_none() && identity.ballot.is_none() && !identity.log_created;
     if !founds(settings) || !has_waited || identity.removed {
         return Ok(false);
     }
@@ -179,7 +197,8 @@ fn new_identity(settings: &Settings, backup: Option<String>) -> Result<Identity,
 }
 
 impl Running {
-    /// Decides how this node starts: it creates a cluster with other founders, joins one, or continues from its log.
+    /// Decides how this node starts: it creates a cluster with other founders, joins one, or
+    /// continues from its log.
     pub(super) async fn bootstrap(
         &self,
         client: &ControlClient,
@@ -207,27 +226,45 @@ impl Running {
                 ..
             } => {
                 let others: Vec<String> = members.values().flatten().cloned().collect();
-                Ok(
-                    founding::found_or_join(&self.local, client, &others, None, callers, &self.progress)
-                        .await?,
+                Ok(founding::found_or_join(
+                    &self.local,
+                    client,
+                    &others,
+                    None,
+                    callers,
+                    &self.progress,
                 )
+                .await?)
             }
             Bootstrap::Static { members, token, .. } => {
                 let token = backup::founding_token(token, identity.restored.as_deref());
-                let ids =
-                    bootstrap::static_ids(members, &token, &self.settings.name, &self.settings.peer_urls)?;
-                let replaces = identity.restored.is_some() && Founder::file(&self.settings.data_dir).exists();
-                Ok(
-                    founding::found_static(&self.local, client, ids, replaces, callers, &self.progress)
-                        .await?,
+                let ids = bootstrap::static_ids(
+                    members,
+                    &token,
+                    &self.settings.name,
+                    &self.settings.peer_urls,
+                )?;
+                let replaces =
+                    identity.restored.is_some() && Founder::file(&self.settings.data_dir).exists();
+                Ok(founding::found_static(
+                    &self.local,
+                    client,
+                    ids,
+                    replaces,
+                    callers,
+                    &self.progress,
                 )
+                .await?)
             }
-            Bootstrap::Dynamic { join, expect } => {
-                Ok(
-                    founding::found_or_join(&self.local, client, join, *expect, callers, &self.progress)
-                        .await?,
-                )
-            }
+            Bootstrap::Dynamic { join, expect } => Ok(founding::found_or_join(
+                &self.local,
+                client,
+                join,
+                *expect,
+                callers,
+                &self.progress,
+            )
+            .await?),
             Bootstrap::Srv {
                 domain,
                 suffix,
@@ -235,16 +272,27 @@ impl Running {
             } => {
                 let listed = founding::listed(domain, suffix, &self.progress).await;
                 let expect = (!existing).then_some(listed.len());
-                Ok(
-                    founding::found_or_join(&self.local, client, &listed, expect, callers, &self.progress)
-                        .await?,
+                Ok(founding::found_or_join(
+                    &self.local,
+                    client,
+                    &listed,
+                    expect,
+                    callers,
+                    &self.progress,
                 )
+                .await?)
             }
         }
     }
 
-    /// Restores the backup from which this cluster is created, if there is one and it has not been restored yet.
-    pub(super) async fn restore(&self, wal: &Wal, store: &Store, start: &Start) -> Result<(), RunError> {
+    /// Restores the backup from which this cluster is created, if there is one and it has not been
+    /// restored yet.
+    pub(super) async fn restore(
+        &self,
+        wal: &Wal,
+        store: &Store,
+        start: &Start,
+    ) -> Result<(), RunError> {
         if self.local.lock().identity().restored.is_none() {
             return Ok(());
         }

@@ -1,4 +1,5 @@
-//! Runs a node until it is asked to stop, and starts it again after the faults that a restart repairs.
+//! Runs a node until it is asked to stop, and starts it again after the faults that a restart
+//! repairs.
 
 use std::time::Duration;
 
@@ -29,7 +30,8 @@ pub async fn run(
     boxed_run(settings, env, Box::pin(shutdown)).await
 }
 
-/// A future is compiled in the crate that polls it. Without the box, each program would compile the node again.
+/// A future is compiled in the crate that polls it. Without the box, each program would compile the
+/// node again.
 fn boxed_run(
     settings: Settings,
     env: Env,
@@ -57,7 +59,9 @@ async fn run_with_restarts(
                 if repaired.is_some_and(|at| at.elapsed() < REPAIR_INTERVAL_MIN) {
                     return Err(RunError::Failed(format!("{fault}. {SALVAGE}")));
                 }
-                tracing::error!("restarting to verify the store, and to repair it if necessary: {fault}");
+                tracing::error!(
+                    "restarting to verify the store, and to repair it if necessary: {fault}"
+                );
                 has_run = true;
                 repaired = Some(Instant::now());
             }
@@ -75,8 +79,8 @@ async fn run_with_restarts(
     }
 }
 
-/// Time limit for stopping, even if something hangs. It is shorter than the timeouts after which systemd and
-/// Docker, as configured, kill the process.
+/// Time limit for stopping, even if something hangs. It is shorter than the timeouts after which
+/// systemd and Docker, as configured, kill the process.
 const STOP_WITHIN: Duration = Duration::from_secs(25);
 
 /// How often a node whose disk was full tries to start again.
@@ -91,7 +95,11 @@ enum Ended {
     Damaged(StoreFault),
 }
 
-async fn run_once(settings: Settings, env: Env, shutdown: &mut BoxFuture<'_, ()>) -> Result<Ended, RunError> {
+async fn run_once(
+    settings: Settings,
+    env: Env,
+    shutdown: &mut BoxFuture<'_, ()>,
+) -> Result<Ended, RunError> {
     Box::pin(run_opened(open(settings).await?, env, shutdown)).await
 }
 
@@ -110,15 +118,24 @@ async fn run_opened(
         None => Ok(Ended::Asked),
     };
     running.close().await;
-    // The task of a request can outlive its connection, and would keep the directory locked until it ends.
+    // The task of a request can outlive its connection, and would keep the directory locked until
+    // it ends.
     block_in_place(|| running.local.lock().release());
     ended
 }
 
-async fn after_failed_start(running: &Running, error: RunError, env: &Env) -> Result<Ended, RunError> {
+async fn after_failed_start(
+    running: &Running,
+    error: RunError,
+    env: &Env,
+) -> Result<Ended, RunError> {
     if !error.ends_membership() {
         if error.is_of_disk() {
-            block_in_place(|| running.last_error.save(with_causes(&error), (env.unix_time)()));
+            block_in_place(|| {
+                running
+                    .last_error
+                    .save(with_causes(&error), (env.unix_time)())
+            });
         }
         return Err(error);
     }
@@ -162,7 +179,8 @@ async fn run_started(
     let is_rolled_back = running.local.lock().identity().rolled_back;
     let needs_other_directory = has_inherited_removed_member(&running, &node);
     running.stop(&node).await;
-    // Dropping the last reference closes the store. This can hang as well, so the deadline still applies.
+    // Dropping the last reference closes the store. This can hang as well, so the deadline still
+    // applies.
     drop(node);
     drop(deadline);
     if let Some(fault) = damage {
@@ -182,12 +200,16 @@ async fn run_started(
     }
 }
 
-/// Whether a replica has taken the subdirectory of a member that was removed while it was down. Its next start takes another one, or
-/// joins as a new member. A replica that is removed while it serves clients exits instead, like any other node.
+/// Whether a replica has taken the subdirectory of a member that was removed while it was down. Its
+/// next start takes another one, or joins as a new member. A replica that is removed while it
+/// serves clients exits instead, like any other node.
 fn has_inherited_removed_member(running: &Running, node: &Node) -> bool {
     let joins = !matches!(running.settings.bootstrap, Bootstrap::Static { .. });
     let has_served = *node.inner.serves.borrow();
-    running.settings.shares_data_dir && joins && !has_served && running.local.lock().identity().removed
+    running.settings.shares_data_dir
+        && joins
+        && !has_served
+        && running.local.lock().identity().removed
 }
 
 /// The error of the store or the log that has stopped a node. A full disk has a report of its own.

@@ -1,6 +1,7 @@
 //! Tests of membership calls while openraft's metrics lag behind its state.
 //!
-//! The lag usually lasts microseconds. These tests make it last by blocking one of openraft's tasks at the right point.
+//! The lag usually lasts microseconds. These tests make it last by blocking one of openraft's tasks
+//! at the right point.
 
 use std::{
     pin::pin,
@@ -13,8 +14,8 @@ use clap::{Args as _, FromArgMatches as _};
 use futures::FutureExt;
 use kv_core::{Command, Put};
 use openraft::{
-    RaftMetrics, async_runtime::watch::WatchReceiver, impls::ProgressResponder, raft::AppendEntriesRequest,
-    storage::RaftLogReader,
+    RaftMetrics, async_runtime::watch::WatchReceiver, impls::ProgressResponder,
+    raft::AppendEntriesRequest, storage::RaftLogReader,
 };
 use parking_lot::Mutex;
 use tempfile::TempDir;
@@ -69,13 +70,19 @@ impl TestNode {
 
     /// Starts a learner, and waits until this node's metrics show that it has the whole log.
     async fn start_learner(&self) -> TestNode {
-        let learner = Box::pin(TestNode::start(&format!("--name learner --join {}", self.peer))).await;
+        let learner = Box::pin(TestNode::start(&format!(
+            "--name learner --join {}",
+            self.peer
+        )))
+        .await;
         let has_all = |metrics: &RaftMetrics<TypeConfig>| {
             let applied = metrics.last_applied.map(|id| id.index);
             applied == metrics.last_log_index && applied == matched(metrics, learner.id())
         };
         let wait = self.node.inner.raft.wait(Some(DEADLINE));
-        wait.metrics(has_all, "the learner has caught up").await.unwrap();
+        wait.metrics(has_all, "the learner has caught up")
+            .await
+            .unwrap();
         learner
     }
 
@@ -87,8 +94,9 @@ impl TestNode {
         self.node.inner.raft.metrics().borrow_watched().clone()
     }
 
-    /// Blocks openraft's main task after the messages that are queued for it, until the result is dropped. Meanwhile the
-    /// node stores no entries and publishes no metrics, but still answers heartbeats.
+    /// Blocks openraft's main task after the messages that are queued for it, until the result is
+    /// dropped. Meanwhile the node stores no entries and publishes no metrics, but still answers
+    /// heartbeats.
     async fn block_raft(&self) -> mpsc::Sender<()> {
         let (release, released) = mpsc::channel::<()>();
         let raft = &self.node.inner.raft;
@@ -97,8 +105,8 @@ impl TestNode {
         release
     }
 
-    /// Writes a key, and returns the index of the acknowledged entry. The state machine is blocked between its response and
-    /// its report to openraft, until the sender is dropped.
+    /// Writes a key, and returns the index of the acknowledged entry. The state machine is blocked
+    /// between its response and its report to openraft, until the sender is dropped.
     async fn write_without_report(&self) -> (u64, mpsc::Sender<()>) {
         let (release, released) = mpsc::channel();
         let blocker = Arc::new(BlockingWaker {
@@ -198,8 +206,13 @@ async fn a_linearizable_member_list_includes_an_acknowledged_change() {
     };
     let added = leader.node.change_members(add, deadline()).await.unwrap();
 
-    // The learner's openraft appends and commits the change, and is blocked again before it publishes its metrics.
-    let append = learner.node.inner.raft.append_entries(leader.whole_log().await);
+    // The learner's openraft appends and commits the change, and is blocked again before it
+    // publishes its metrics.
+    let append = learner
+        .node
+        .inner
+        .raft
+        .append_entries(leader.whole_log().await);
     assert!(unconstrained(append).now_or_never().is_none());
     let blocked_after = learner.block_raft().await;
     drop(blocked_before);

@@ -1,5 +1,5 @@
-//! Starts and stops a node: data directory, ports, bootstrap, storage, consensus, APIs. Stopping happens in an order
-//! that completes requests in progress.
+//! Starts and stops a node: data directory, ports, bootstrap, storage, consensus, APIs. Stopping
+//! happens in an order that completes requests in progress.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -92,8 +92,9 @@ use consensus::Parts;
 pub use error::RunError;
 use serving::Dependencies;
 
-/// A node whose store is stopped by damage again within this time exits, so that a failing disk does not hide behind restarts. One
-/// that could not replace its store waits as long before it tries again.
+/// A node whose store is stopped by damage again within this time exits, so that a failing disk
+/// does not hide behind restarts. One that could not replace its store waits as long before it
+/// tries again.
 const REPAIR_INTERVAL_MIN: Duration = Duration::from_secs(10 * 60);
 
 /// For how many election timeouts a node tries to repair its store before it replaces it.
@@ -128,7 +129,8 @@ pub struct Running {
     peer_servers: TaskTracker,
 }
 
-/// Locks the data directory, opens the ports, and starts answering requests. The future is boxed like that of `lifecycle::run`.
+/// Locks the data directory, opens the ports, and starts answering requests. The future is boxed
+/// like that of `lifecycle::run`.
 ///
 /// # Errors
 /// When the data directory cannot be used, or a port cannot be opened.
@@ -136,11 +138,16 @@ pub fn open(settings: Settings) -> BoxFuture<'static, Result<Running, RunError>>
     Box::pin(Running::open_ports(settings))
 }
 
-/// Decides what becomes of a member whose start has failed. Returns whether its next start joins as a new member.
+/// Decides what becomes of a member whose start has failed. Returns whether its next start joins as
+/// a new member.
 ///
 /// # Errors
 /// When the data directory cannot be changed.
-pub async fn rejoins_after(running: &Running, error: &RunError, env: &Env) -> Result<bool, RunError> {
+pub async fn rejoins_after(
+    running: &Running,
+    error: &RunError,
+    env: &Env,
+) -> Result<bool, RunError> {
     if error.ends_membership() {
         Box::pin(running.give_up_membership(env)).await
     } else {
@@ -173,7 +180,8 @@ fn open_audit(settings: &Settings) -> Result<Option<Audit>, RunError> {
 /// Rejects `--compatible-with` if the data already has a format that the named release cannot read.
 fn check_format(settings: &Settings, store: &Store) -> Result<(), ConfigError> {
     let found = kv_store::internals::format(store);
-    let has_cluster_config = RaftPoint::of(store).is_ok_and(|point| !point.cluster_config.is_empty());
+    let has_cluster_config =
+        RaftPoint::of(store).is_ok_and(|point| !point.cluster_config.is_empty());
     match &settings.compatible_with {
         Some(release) if found > settings.formats.store => Err(ConfigError::Invalid(
             "--compatible-with",
@@ -181,7 +189,9 @@ fn check_format(settings: &Settings, store: &Store) -> Result<(), ConfigError> {
                 "the store already has format {found}, which release {release} cannot open: start without the flag"
             ),
         )),
-        Some(release) if has_cluster_config && settings.formats.protocol < Feature::ClusterConfig.since() => {
+        Some(release)
+            if has_cluster_config && settings.formats.protocol < Feature::ClusterConfig.since() =>
+        {
             Err(ConfigError::Invalid(
                 "--compatible-with",
                 format!(
@@ -205,7 +215,8 @@ impl Running {
         }
         let audit = open_audit(&settings)?;
         let mut dir = if settings.shares_data_dir {
-            let (path, dir) = shared::take(&settings.data_dir, &settings.name, &settings.peer_urls)?;
+            let (path, dir) =
+                shared::take(&settings.data_dir, &settings.name, &settings.peer_urls)?;
             tracing::info!(data_dir = %path.display(), "using a data directory");
             settings.data_dir = path;
             dir
@@ -224,12 +235,18 @@ impl Running {
         if !has_log && backup.is_none() {
             root_password::check(&settings.bootstrap)?;
         }
-        let mut peer_ports = listen_all(&settings.listen_peer, &tls.peer, "--listen-peer-urls").await?;
+        let mut peer_ports =
+            listen_all(&settings.listen_peer, &tls.peer, "--listen-peer-urls").await?;
         let mut client_ports =
             listen_all(&settings.listen_client, &tls.client, "--listen-client-urls").await?;
-        let mut metrics_ports =
-            listen_all(&settings.listen_metrics, &tls.client, "--listen-metrics-urls").await?;
-        // Bind the IPv6 wildcards last, because a flag may name an IPv6 address with one of these ports.
+        let mut metrics_ports = listen_all(
+            &settings.listen_metrics,
+            &tls.client,
+            "--listen-metrics-urls",
+        )
+        .await?;
+        // Bind the IPv6 wildcards last, because a flag may name an IPv6 address with one of these
+        // ports.
         if !settings.ipv4_only {
             add_ipv6(&mut peer_ports, "--listen-peer-urls");
             add_ipv6(&mut client_ports, "--listen-client-urls");
@@ -361,8 +378,8 @@ impl Running {
         self.clients.clone()
     }
 
-    /// Creates or joins the cluster, or continues as a member, and starts serving. Calls of clients that need the
-    /// data wait, or are turned away, until the node has caught up.
+    /// Creates or joins the cluster, or continues as a member, and starts serving. Calls of clients
+    /// that need the data wait, or are turned away, until the node has caught up.
     ///
     /// # Errors
     /// When the log or the store cannot be used, or the node cannot become a member.
@@ -387,7 +404,8 @@ impl Running {
         let authenticator = Authenticator::new(&self.settings.auth, env.unix_time.clone())?;
         let identity = self.local.lock().identity().clone();
         let was_settled = identity.cluster_id.is_some();
-        // A node without a log bootstraps first, because the cluster may have reserved an ID for it.
+        // A node without a log bootstraps first, because the cluster may have reserved an ID for
+        // it.
         let first = if identity.log_created {
             None
         } else {
@@ -395,7 +413,9 @@ impl Running {
         };
         let wal = self.open_log(&env).await?;
         self.recover_history(&wal).map_err(StorageError::from)?;
-        self.local.lock().update(|identity| identity.log_created = true)?;
+        self.local
+            .lock()
+            .update(|identity| identity.log_created = true)?;
         let start = match first {
             Some(start) => start,
             None => {
@@ -404,10 +424,14 @@ impl Running {
             }
         };
         if start == Start::Join {
-            self.local.lock().update(|identity| identity.joining = true)?;
+            self.local
+                .lock()
+                .update(|identity| identity.joining = true)?;
         }
         let identity = self.local.lock().identity().clone();
-        let cluster_id = identity.cluster_id.expect("bootstrap stores the cluster ID");
+        let cluster_id = identity
+            .cluster_id
+            .expect("bootstrap stores the cluster ID");
         let (_, election) = self.settings.timing();
         let network = Network::new(
             cluster_id,
@@ -427,7 +451,9 @@ impl Running {
         check_format(&self.settings, &store)?;
         self.restore(&wal, &store, &start).await?;
         reconcile(&wal, &store, &identity, &network, &self.progress).await?;
-        let survey = self.compare_with_peers(&client, &network, &wal, &store).await?;
+        let survey = self
+            .compare_with_peers(&client, &network, &wal, &store)
+            .await?;
         let ids = Ids {
             cluster_id,
             member_id: identity.node_id,
@@ -476,10 +502,14 @@ async fn listen_all(
 ) -> Result<Vec<(Listener, Security)>, RunError> {
     let mut listeners = Vec::new();
     for place in places {
-        let security =
-            server::security(place, tls.as_ref()).ok_or_else(|| RunError::NoCertificate(place.url(true)))?;
+        let security = server::security(place, tls.as_ref())
+            .ok_or_else(|| RunError::NoCertificate(place.url(true)))?;
         let bound = server::listen(place, flag).await?;
-        listeners.extend(bound.into_iter().map(|listener| (listener, security.clone())));
+        listeners.extend(
+            bound
+                .into_iter()
+                .map(|listener| (listener, security.clone())),
+        );
     }
     Ok(listeners)
 }

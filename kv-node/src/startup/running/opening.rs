@@ -1,6 +1,7 @@
-//! Decides when a node that was started begins to serve clients: as in etcd, once the list of members has its client URLs
-//! and it has caught up. One that was added as a voter, or has lost the disk of a voter, also waits for its vote: operators take a healthy
-//! member as the sign that they may stop the next one.
+//! Decides when a node that was started begins to serve clients: as in etcd, once the list of
+//! members has its client URLs and it has caught up. One that was added as a voter, or has lost the
+//! disk of a voter, also waits for its vote: operators take a healthy member as the sign that they
+//! may stop the next one.
 
 use kv_archive::Archive;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -25,7 +26,11 @@ pub(super) async fn open(
     let inner = &node.inner;
     let mut metrics = Roles::of(&inner.raft);
     loop {
-        if !inner.read_index.catch_up(inner.limits.request_timeout).await {
+        if !inner
+            .read_index
+            .catch_up(inner.limits.request_timeout)
+            .await
+        {
             return;
         }
         if is_full_member(&inner.raft, &client_urls) {

@@ -1,7 +1,7 @@
 //! What a node with data checks about its peers before it continues as a member.
 //!
-//! The stored membership outranks the flags, which may name machines that have long been given to another
-//! cluster. So a node of another cluster stops this one only if it is its successor.
+//! The stored membership outranks the flags, which may name machines that have long been given to
+//! another cluster. So a node of another cluster stops this one only if it is its successor.
 
 use super::{Running, error::RunError, fencing::fence};
 use crate::{
@@ -24,10 +24,12 @@ impl Running {
         }
     }
 
-    /// Asks who runs at the addresses of the members and at those in the flags. Ignores those that do not respond.
+    /// Asks who runs at the addresses of the members and at those in the flags. Ignores those that
+    /// do not respond.
     ///
     /// # Errors
-    /// If the cluster was replaced, a member runs an incompatible release, or this member is already running.
+    /// If the cluster was replaced, a member runs an incompatible release, or this member is
+    /// already running.
     pub(super) async fn check_peers(&self, client: &ControlClient) -> Result<(), RunError> {
         let own = self.local.lock().identity().clone();
         let (_, election) = self.settings.timing();
@@ -39,7 +41,8 @@ impl Running {
             duplicates.check_stored_address(),
         );
 
-        // Unlike a static list, discovery says where the members are now. Recreated containers have no other link.
+        // Unlike a static list, discovery says where the members are now. Recreated containers have
+        // no other link.
         if !matches!(self.settings.bootstrap, Bootstrap::Static { .. }) {
             responses.extend(listed.iter().map(|(_, hello)| hello.clone()));
         }
@@ -80,9 +83,11 @@ impl Running {
 
         let instance = self.local.lock().hello().instance;
         let has_own_id = peer.seen.node_id == own.node_id && peer.instance != instance;
-        // A copy that its own membership expects at another address has not taken this member's place.
+        // A copy that its own membership expects at another address has not taken this member's
+        // place.
         let listed = peer.members.get(&own.node_id);
-        let is_accepted = listed.is_some_and(|listed| listed.shares_url(&peer.seen.member.peer_urls));
+        let is_accepted =
+            listed.is_some_and(|listed| listed.shares_url(&peer.seen.member.peer_urls));
         if has_own_id && is_accepted && !self.duplicate_check(client).has_other_lineage(url).await {
             let url = url.to_owned();
             let name = peer.seen.member.name.clone();

@@ -1,7 +1,9 @@
-//! Keeps a member that has an older copy of its disk out of Raft, see [`crate::consensus::raft::promises`].
+//! Keeps a member that has an older copy of its disk out of Raft, see
+//! [`crate::consensus::raft::promises`].
 //!
-//! Such a member could vote twice in a term, or help to elect a leader that lacks acknowledged writes. So it never runs under its ID again:
-//! it joins as a new member if it found its cluster by itself, and otherwise exits.
+//! Such a member could vote twice in a term, or help to elect a leader that lacks acknowledged
+//! writes. So it never runs under its ID again: it joins as a new member if it found its cluster by
+//! itself, and otherwise exits.
 
 use futures::future::join_all;
 use kv_proto::peer::ReadIndexRequest;
@@ -33,7 +35,8 @@ use crate::{
 
 /// The name of the control call.
 const CALL: &str = "promised";
-/// How long the other members have to show that they have a quorum, in election timeouts. They may need an election first.
+/// How long the other members have to show that they have a quorum, in election timeouts. They may
+/// need an election first.
 const QUORUM_WITHIN_ELECTIONS: u32 = 10;
 
 /// Asks a node what a member has promised it.
@@ -56,7 +59,8 @@ pub(super) fn add_to(calls: Calls, cluster_id: u64, network: &Network) -> Calls 
     )
 }
 
-/// How far this node has got according to its disk. A store that came from a snapshot can be ahead of the log.
+/// How far this node has got according to its disk. A store that came from a snapshot can be ahead
+/// of the log.
 fn kept(wal: &Wal, store: &Store) -> Result<Promise, StorageError> {
     let vote: Option<Vote> = wal.vote().map(|vote| format::decode(&vote)).transpose()?;
     let applied = RaftPoint::of(store)?.last_applied.as_ref().map(position);
@@ -69,8 +73,8 @@ fn kept(wal: &Wal, store: &Store) -> Result<Promise, StorageError> {
 }
 
 impl Running {
-    /// Checks before Raft starts that the disk holds what this member has promised its peers. Those that do not respond soon
-    /// are ignored: a start must not depend on them.
+    /// Checks before Raft starts that the disk holds what this member has promised its peers. Those
+    /// that do not respond soon are ignored: a start must not depend on them.
     pub(super) async fn check_promises(
         &self,
         client: &ControlClient,
@@ -83,7 +87,8 @@ impl Running {
             return Err(RunError::RolledBack(identity.node_id));
         }
         self.catch_up_vote(wal, store).await?;
-        // Only now have the log and the store confirmed the IDs, which an earlier release has stored without a checksum.
+        // Only now have the log and the store confirmed the IDs, which an earlier release has
+        // stored without a checksum.
         self.local.lock().heal();
         let question = Question {
             cluster_id: identity.cluster_id.unwrap_or_default(),
@@ -105,13 +110,20 @@ impl Running {
         else {
             return Ok(());
         };
-        tracing::error!("the data directory ends at {kept}, but {peer:?} has seen this member at {promised}");
-        block_in_place(|| self.local.lock().update(|identity| identity.rolled_back = true))?;
+        tracing::error!(
+            "the data directory ends at {kept}, but {peer:?} has seen this member at {promised}"
+        );
+        block_in_place(|| {
+            self.local
+                .lock()
+                .update(|identity| identity.rolled_back = true)
+        })?;
         Err(RunError::RolledBack(identity.node_id))
     }
 
-    /// Makes the node fail when a heartbeat shows that it has lost entries. The check at the start misses that if the leader
-    /// was unreachable or runs an earlier release, or if the machine was restored together with its memory.
+    /// Makes the node fail when a heartbeat shows that it has lost entries. The check at the start
+    /// misses that if the leader was unreachable or runs an earlier release, or if the machine was
+    /// restored together with its memory.
     pub(super) fn fail_if_rolled_back(
         &self,
         node: &Node,
@@ -122,7 +134,8 @@ impl Running {
         let why = RunError::RolledBack(node.identity().member_id).to_string();
         async move {
             heartbeats.rolled_back().await;
-            if let Err(error) = block_in_place(|| local.lock().update(|identity| identity.rolled_back = true))
+            if let Err(error) =
+                block_in_place(|| local.lock().update(|identity| identity.rolled_back = true))
             {
                 tracing::warn!(%error, "cannot record that the data directory is an older copy");
             }
@@ -130,15 +143,18 @@ impl Running {
         }
     }
 
-    /// Gives up this member's ID and data if autopilot can replace it, so that the next start joins as a new member. With a
-    /// static list, that is up to the operator, as in etcd. Without a quorum of the others, even old data may be needed.
+    /// Gives up this member's ID and data if autopilot can replace it, so that the next start joins
+    /// as a new member. With a static list, that is up to the operator, as in etcd. Without a
+    /// quorum of the others, even old data may be needed.
     pub(super) async fn give_up_membership(&self, env: &Env) -> Result<bool, RunError> {
         if self.local.lock().identity().may_be_last_copy {
             return Ok(false);
         }
         let joins = !matches!(self.settings.bootstrap, Bootstrap::Static { .. });
         let within = self.settings.timing().1 * QUORUM_WITHIN_ELECTIONS;
-        if !joins || self.others().is_empty() || timeout(within, self.others_have_quorum(env)).await.is_err()
+        if !joins
+            || self.others().is_empty()
+            || timeout(within, self.others_have_quorum(env)).await.is_err()
         {
             return Ok(false);
         }
@@ -146,18 +162,23 @@ impl Running {
             return Ok(false);
         };
         let mut local = self.local.lock();
-        // Unlike an older copy, the store beside a damaged log is current, and the new member has yet to get its own.
+        // Unlike an older copy, the store beside a damaged log is current, and the new member has
+        // yet to get its own.
         let is_dispensable = is_superseded && local.identity().rolled_back;
         let store = self.settings.data_dir.join("store");
         if !is_dispensable && store.exists() {
-            let aside = block_in_place(|| Store::set_aside(&store)).map_err(StorageError::SetAside)?;
+            let aside =
+                block_in_place(|| Store::set_aside(&store)).map_err(StorageError::SetAside)?;
             tracing::warn!(kept_at = %aside.display(), "the old store is kept until you delete it");
         }
-        block_in_place(|| local.update(|identity| (identity.removed, identity.left) = (true, true)))?;
+        block_in_place(|| {
+            local.update(|identity| (identity.removed, identity.left) = (true, true))
+        })?;
         Ok(true)
     }
 
-    /// Resolves when a leader has confirmed a read. Raft does not run here, so this member was not part of its quorum.
+    /// Resolves when a leader has confirmed a read. Raft does not run here, so this member was not
+    /// part of its quorum.
     async fn others_have_quorum(&self, env: &Env) {
         let identity = self.local.lock().identity().clone();
         let cluster_id = identity.cluster_id.unwrap_or_default();

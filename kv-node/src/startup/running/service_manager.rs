@@ -1,4 +1,5 @@
-//! Tells systemd that the node is up (`Type=notify`) and still works (`WatchdogSec=`). Does nothing elsewhere.
+//! Tells systemd that the node is up (`Type=notify`) and still works (`WatchdogSec=`). Does nothing
+//! elsewhere.
 
 use std::{
     ffi::OsStr,
@@ -37,7 +38,8 @@ fn notify(state: NotifyState<'_>) {
         return;
     };
     // `sd_notify::notify` knows only sockets with a path.
-    let send = |address| UnixDatagram::unbound()?.send_to_addr(format!("{state}\n").as_bytes(), &address);
+    let send =
+        |address| UnixDatagram::unbound()?.send_to_addr(format!("{state}\n").as_bytes(), &address);
     if let Err(error) = address(&socket).and_then(send) {
         tracing::warn!(%error, "cannot notify the service manager");
     }

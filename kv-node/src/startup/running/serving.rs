@@ -1,6 +1,7 @@
 //! Starts the APIs and the background tasks, layer by layer.
 //!
-//! The simulation is deterministic, so a change in the order in which tasks are spawned changes what each seed tests.
+//! The simulation is deterministic, so a change in the order in which tasks are spawned changes
+//! what each seed tests.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,7 +21,8 @@ use crate::{
     consensus::{
         peer::{network::Network, service::PeerService},
         raft::{
-            closing, elections, heartbeats::Answerer, leader_changes, snapshot_transfer::receive::Arrivals,
+            closing, elections, heartbeats::Answerer, leader_changes,
+            snapshot_transfer::receive::Arrivals,
         },
     },
     data_dir::quota::FreeBytes,
@@ -28,8 +30,8 @@ use crate::{
     node::{
         Ids, Node, archiver,
         maintenance::{
-            alarms, allowance, compaction, corruption, erase, forks, format, log_size, repair::Repairer,
-            schedule, scrub, sweep, unreadable_log,
+            alarms, allowance, compaction, corruption, erase, forks, format, log_size,
+            repair::Repairer, schedule, scrub, sweep, unreadable_log,
         },
         replication, tokens,
     },
@@ -54,7 +56,12 @@ impl Running {
     /// Starts to serve peers and clients, and starts the background tasks.
     pub(super) fn serve(&self, node: &Node, deps: &Dependencies, join: bool) {
         let machine = self.machine(deps.free_bytes.clone());
-        let overview = Overview::new(node.clone(), deps.network.clone(), deps.client.clone(), machine);
+        let overview = Overview::new(
+            node.clone(),
+            deps.network.clone(),
+            deps.client.clone(),
+            machine,
+        );
         block_in_place(|| tokens::file::load(node, &self.settings.data_dir));
         self.serve_peers(node, deps, &overview);
         let member = self.local.lock().seen().member;
@@ -150,7 +157,8 @@ impl Running {
         );
     }
 
-    /// Announces this member to the cluster, and records it if the cluster refuses or removes the member.
+    /// Announces this member to the cluster, and records it if the cluster refuses or removes the
+    /// member.
     fn announce(&self, node: &Node, deps: &Dependencies, member: Member, join: bool) {
         let inner = &node.inner;
         let Ids {
@@ -182,7 +190,8 @@ impl Running {
             read_index.note_removal();
             if why == Refused::Removed
                 && let Err(error) = block_in_place(|| {
-                    // If this node had asked to leave, and stopped before the response arrived, it has left.
+                    // If this node had asked to leave, and stopped before the response arrived, it
+                    // has left.
                     local.lock().update(|identity| {
                         identity.removed = true;
                         identity.left = identity.leaving && !identity.may_be_last_copy;
@@ -219,7 +228,9 @@ impl Running {
         let inner = &node.inner;
         let dir = self.settings.data_dir.clone();
         let copies = self.settings.copies.clone();
-        if let Some(keeper) = archiver::unarchived::start(node.clone(), copies, deps.client.clone(), &dir) {
+        if let Some(keeper) =
+            archiver::unarchived::start(node.clone(), copies, deps.client.clone(), &dir)
+        {
             tasks::spawn(node, "unarchived-revisions", keeper);
         }
         tasks::spawn(
@@ -255,7 +266,8 @@ impl Running {
         }
     }
 
-    /// Starts scheduled backups, the archiver and standby replication. Full backups are throttled in favour of writes.
+    /// Starts scheduled backups, the archiver and standby replication. Full backups are throttled
+    /// in favour of writes.
     fn start_copies(&self, node: &Node, deps: &Dependencies) {
         if let Some(schedule) = self.settings.backups.clone() {
             tasks::spawn(
@@ -273,7 +285,8 @@ impl Running {
         if let Some(archive) = options.archive.clone() {
             let writes = deps.network.snapshot_transfers().writes();
             let archiver = archiver::run(node.clone(), archive, options.clone(), writes);
-            // The archiver compresses, hashes and encrypts megabytes at a time, for which requests must not wait.
+            // The archiver compresses, hashes and encrypts megabytes at a time, for which requests
+            // must not wait.
             tasks::spawn_on_own_thread(node, "archiver", archiver);
         }
         tasks::spawn(
@@ -284,7 +297,11 @@ impl Running {
         tasks::spawn(
             node,
             "standby-replication",
-            replication::driver::run(node.clone(), options.clone(), self.settings.data_dir.clone()),
+            replication::driver::run(
+                node.clone(),
+                options.clone(),
+                self.settings.data_dir.clone(),
+            ),
         );
     }
 
@@ -331,7 +348,8 @@ impl Running {
         );
     }
 
-    /// Starts the tracking of peers' addresses and versions, lease expiry, health monitoring and leader transfer.
+    /// Starts the tracking of peers' addresses and versions, lease expiry, health monitoring and
+    /// leader transfer.
     fn start_cluster_tasks(&self, node: &Node, deps: &Dependencies) {
         let inner = &node.inner;
         tasks::spawn(
@@ -389,7 +407,11 @@ impl Running {
             "event-recorder",
             contained(overview::record(node.clone(), self.settings.name.clone())),
         );
-        tasks::spawn(node, "event-sharing", contained(overview.clone().share_events()));
+        tasks::spawn(
+            node,
+            "event-sharing",
+            contained(overview.clone().share_events()),
+        );
         if self.settings.diagnoses {
             tasks::spawn(node, "diagnosis", contained(overview.clone().diagnose()));
         }
@@ -401,12 +423,22 @@ impl Running {
         tasks::spawn(
             node,
             "member-cache",
-            member_cache::remember_members(inner.raft.clone(), deps.network.clone(), self.local.clone()),
+            member_cache::remember_members(
+                inner.raft.clone(),
+                deps.network.clone(),
+                self.local.clone(),
+            ),
         );
     }
 
     /// Builds the client API, which is opened to clients once the node has caught up.
-    fn serve_clients(&self, node: &Node, deps: &Dependencies, overview: Overview, client_urls: Vec<String>) {
+    fn serve_clients(
+        &self,
+        node: &Node,
+        deps: &Dependencies,
+        overview: Overview,
+        client_urls: Vec<String>,
+    ) {
         let profile = api::EtcdProfile {
             version: self.settings.etcd_version,
             checks_at_start: self.settings.corruption_checks.at_start,
@@ -425,7 +457,11 @@ impl Running {
                 self.admission.clone(),
             ),
         );
-        tasks::spawn_finite(node, "service-manager", service_manager::inform(node.clone()));
+        tasks::spawn_finite(
+            node,
+            "service-manager",
+            service_manager::inform(node.clone()),
+        );
     }
 
     /// Starts the tasks that exchange and save which tokens are in use.
@@ -455,7 +491,8 @@ impl Running {
         }
     }
 
-    /// Starts the tasks that compare the log with those of the other members, and adds the call with which they do the same.
+    /// Starts the tasks that compare the log with those of the other members, and adds the call
+    /// with which they do the same.
     fn watch_for_forks(&self, node: &Node, survey: &LogSurvey, calls: Calls) -> Calls {
         let (heartbeat, _) = self.settings.timing();
         tasks::spawn(

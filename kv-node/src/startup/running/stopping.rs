@@ -1,7 +1,7 @@
 //! Leaves the cluster and stops, in an order that completes requests in progress.
 //!
-//! A leader first answers what other nodes have forwarded to it, and refuses further writes. Otherwise a rolling restart
-//! would leave writes with unknown outcomes.
+//! A leader first answers what other nodes have forwarded to it, and refuses further writes.
+//! Otherwise a rolling restart would leave writes with unknown outcomes.
 
 use std::time::Duration;
 
@@ -23,14 +23,15 @@ use crate::{
 
 /// Timeout for stopping Raft, and then for closing the log and the store.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for answering the proposals that other nodes have forwarded to this one, before Raft stops.
+/// Timeout for answering the proposals that other nodes have forwarded to this one, before Raft
+/// stops.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node tries to leave its cluster. After that, it stops and remains a member.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Running {
-    /// Leaves the cluster for good and returns `true`. If that would break the quorum or `--min-voters`, or fails,
-    /// the node stays a member.
+    /// Leaves the cluster for good and returns `true`. If that would break the quorum or
+    /// `--min-voters`, or fails, the node stays a member.
     pub async fn leave(&self, node: &Node) -> bool {
         if node.inner.peer_logs.may_be_duplicate() {
             tracing::warn!(
@@ -48,8 +49,8 @@ impl Running {
         let leave = Change::Leave {
             id: node.identity().member_id,
         };
-        // The response can be lost, or this node can crash before it arrives. At its next start, the node then
-        // finds out that it has left.
+        // The response can be lost, or this node can crash before it arrives. At its next start,
+        // the node then finds out that it has left.
         self.note(|identity| identity.leaving = true);
         let deadline = Instant::now() + LEAVE_TIMEOUT;
         let mut was_unhealthy = false;
@@ -84,7 +85,8 @@ impl Running {
         }
     }
 
-    /// Transfers leadership, lets requests finish, then stops Raft, closes the log and unlocks the data directory.
+    /// Transfers leadership, lets requests finish, then stops Raft, closes the log and unlocks the
+    /// data directory.
     pub async fn stop(self, node: &Node) {
         let note_lead = || {
             if node.inner.leadership.own_term().is_some() {
@@ -96,7 +98,8 @@ impl Running {
         self.stop.cancel();
         self.client_servers.close();
         self.client_servers.wait().await;
-        // Other nodes receive the outcomes of their proposals, which the new leader may not have committed yet.
+        // Other nodes receive the outcomes of their proposals, which the new leader may not have
+        // committed yet.
         if tokio::time::timeout(ANSWER_TIMEOUT, node.inner.proposer.answered())
             .await
             .is_err()
@@ -109,9 +112,9 @@ impl Running {
         note_lead();
         // The peer ports stay open for a moment, to deliver those outcomes.
         closing::token(&node.inner.raft).cancel();
-        // Raft may be waiting for a full disk; closing the log then unblocks it. A separate task, which is never
-        // cancelled, awaits the shutdown: openraft panics if others await it after the first future has been
-        // dropped.
+        // Raft may be waiting for a full disk; closing the log then unblocks it. A separate task,
+        // which is never cancelled, awaits the shutdown: openraft panics if others await it after
+        // the first future has been dropped.
         let raft = node.inner.raft.clone();
         let stopped = tokio::spawn(async move { raft.shutdown().await });
         match tokio::time::timeout(STOP_TIMEOUT, stopped).await {
@@ -147,14 +150,16 @@ impl Running {
                 tracing::warn!(%error, "cannot sync the store; the missing writes will be replayed from the log")
             }
             Ok(Err(_)) | Err(_) => {
-                tracing::warn!("the disk does not respond; missing writes will be replayed from the log")
+                tracing::warn!(
+                    "the disk does not respond; missing writes will be replayed from the log"
+                )
             }
         }
         tracing::info!("stopped");
     }
 
-    /// Stops everything at once, without notifying other nodes or using the disk. The simulation does this with the
-    /// remains of a crashed node.
+    /// Stops everything at once, without notifying other nodes or using the disk. The simulation
+    /// does this with the remains of a crashed node.
     pub async fn abandon(self, node: Option<Node>) {
         self.stop.cancel();
         self.stop_peers.cancel();

@@ -1,5 +1,5 @@
-//! Opens the store, and decides what becomes of a damaged one. It may be the last copy, so it stays where it is until its replacement
-//! is certain.
+//! Opens the store, and decides what becomes of a damaged one. It may be the last copy, so it stays
+//! where it is until its replacement is certain.
 //!
 //! | damaged store | what startup does |
 //! | --- | --- |
@@ -67,7 +67,9 @@ impl Running {
             wal,
             network,
             dir: self.settings.data_dir.join("store"),
-            cluster_id: identity.cluster_id.expect("bootstrap stores the cluster ID"),
+            cluster_id: identity
+                .cluster_id
+                .expect("bootstrap stores the cluster ID"),
             peers: Peers::of(&identity, client, &self.history),
             identity,
         };
@@ -127,7 +129,8 @@ impl Opening<'_> {
         })
     }
 
-    /// Recovers a store whose state cannot be loaded, by fetching keys from peers or by replacing the store.
+    /// Recovers a store whose state cannot be loaded, by fetching keys from peers or by replacing
+    /// the store.
     async fn complete(&self, store: Store, reason: String) -> Result<Store, RunError> {
         tracing::error!(
             reason,
@@ -166,8 +169,13 @@ impl Opening<'_> {
         }
     }
 
-    /// Returns whether the store has its state now. If not, `donors` has the members that may have a snapshot.
-    async fn fetch_keys(&self, store: &Store, donors: &mut Vec<(u64, Member)>) -> Result<bool, RunError> {
+    /// Returns whether the store has its state now. If not, `donors` has the members that may have
+    /// a snapshot.
+    async fn fetch_keys(
+        &self,
+        store: &Store,
+        donors: &mut Vec<(u64, Member)>,
+    ) -> Result<bool, RunError> {
         let mut copies = RepairRecords::default();
         let Loading::Lacks(gaps) = self.load(store, &copies).await? else {
             return Ok(true);
@@ -209,7 +217,9 @@ impl Opening<'_> {
         })?;
         tracing::error!(kept_at = %aside.display(), "the store is damaged: setting it aside and rebuilding it from the log");
         let store = self.open().await?;
-        repair::unloaded(&store).map_or(Ok(store), |reason| Err(StorageError::StoreDamaged(reason).into()))
+        repair::unloaded(&store).map_or(Ok(store), |reason| {
+            Err(StorageError::StoreDamaged(reason).into())
+        })
     }
 
     /// Installs a snapshot. If that fails, the store is as it was.

@@ -1,7 +1,7 @@
 //! Spawns the named background tasks of a node, and logs those that end early.
 //!
-//! Every task is dropped just before Raft shuts down, and `Running::stop` waits for that. A task that ends early is not restarted.
-//! Panics are reported by the panic hook instead.
+//! Every task is dropped just before Raft shuts down, and `Running::stop` waits for that. A task
+//! that ends early is not restarted. Panics are reported by the panic hook instead.
 
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -17,13 +17,21 @@ enum Lifetime {
 }
 
 /// Spawns a task that is meant to run until the node stops.
-pub(super) fn spawn(node: &Node, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+pub(super) fn spawn(
+    node: &Node,
+    name: &'static str,
+    task: impl Future<Output = ()> + Send + 'static,
+) {
     let task = supervised(node, name, Lifetime::UntilShutdown, Box::pin(task));
     node.inner.background.spawn(task);
 }
 
 /// Spawns a task that may finish while the node runs.
-pub(super) fn spawn_finite(node: &Node, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+pub(super) fn spawn_finite(
+    node: &Node,
+    name: &'static str,
+    task: impl Future<Output = ()> + Send + 'static,
+) {
     let task = supervised(node, name, Lifetime::Finite, Box::pin(task));
     node.inner.background.spawn(task);
 }
@@ -51,7 +59,8 @@ fn supervised(
     Box::pin(supervise(name, task, closing, may_end))
 }
 
-/// Tasks also return when Raft or the store has failed, or after they have requested a restart. Those causes are logged elsewhere.
+/// Tasks also return when Raft or the store has failed, or after they have requested a restart.
+/// Those causes are logged elsewhere.
 fn is_stopping_or_failed(node: &Node) -> bool {
     let metrics = node.inner.raft.metrics();
     let has_raft_stopped = metrics.borrow_watched().running_state.is_err();
@@ -61,7 +70,8 @@ fn is_stopping_or_failed(node: &Node) -> bool {
         || node.store().trouble().is_some()
 }
 
-/// Runs `task` until `closing` is cancelled. Warns if the task returns first, unless `may_end` is true at that time.
+/// Runs `task` until `closing` is cancelled. Warns if the task returns first, unless `may_end` is
+/// true at that time.
 async fn supervise(
     name: &'static str,
     task: BoxFuture<'static, ()>,
@@ -75,7 +85,10 @@ async fn supervise(
         () = task => {}
     }
     if !may_end() {
-        tracing::warn!(task = name, "a background task ended early: restart this node");
+        tracing::warn!(
+            task = name,
+            "a background task ended early: restart this node"
+        );
     }
 }
 
@@ -128,7 +141,8 @@ mod tests {
         supervise("early", ready(()).boxed(), closing.clone(), || false).await;
         supervise("finite", ready(()).boxed(), closing.clone(), || true).await;
 
-        let mut running = supervise("running", pending().boxed(), closing.clone(), || false).boxed();
+        let mut running =
+            supervise("running", pending().boxed(), closing.clone(), || false).boxed();
         assert!(running.as_mut().now_or_never().is_none());
         closing.cancel();
         running.await;

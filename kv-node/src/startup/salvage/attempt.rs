@@ -97,7 +97,9 @@ impl Attempt {
             .map(position)
             .is_some_and(|applied| {
                 let logged = log.entries(applied.index).next().and_then(Result::ok);
-                logged.is_some_and(|entry| entry.position.index == applied.index && entry.position != applied)
+                logged.is_some_and(|entry| {
+                    entry.position.index == applied.index && entry.position != applied
+                })
             })
     }
 
@@ -111,7 +113,10 @@ impl Attempt {
             self.salvage.skip();
         }
         // An entry that cannot be read shows as a gap.
-        for entry in log.entries(first).filter_map(|read| read.and_then(from_wal).ok()) {
+        for entry in log
+            .entries(first)
+            .filter_map(|read| read.and_then(from_wal).ok())
+        {
             progress.advance(entry.log_id.index - first, all);
             self.apply(entry)?;
         }
@@ -180,7 +185,8 @@ impl Attempt {
         let losses = &self.losses;
         let entries: u64 = self.missing.iter().map(|gap| gap.end - gap.start).sum();
         // A single entry can stand for a whole backup.
-        let lacks_start = self.missing.first().is_some_and(|gap| gap.start == 0) || losses.keys == 0;
+        let lacks_start =
+            self.missing.first().is_some_and(|gap| gap.start == 0) || losses.keys == 0;
         (
             !losses.is_whole(),
             lacks_start,
@@ -195,12 +201,16 @@ impl Attempt {
         self.salvage.state().revision().max(self.losses.compacted)
     }
 
-    /// The source of the backup. It is incomplete only if the cluster was, and not because of damage.
+    /// The source of the backup. It is incomplete only if the cluster was, and not because of
+    /// damage.
     pub(crate) fn origin(&self) -> Origin {
         let history = ClusterConfig::decode(&self.point.cluster_config)
             .ok()
             .and_then(|cluster_config| cluster_config.history);
-        backup::origin(history.map(|history| history.id), role(self.salvage.state()))
+        backup::origin(
+            history.map(|history| history.id),
+            role(self.salvage.state()),
+        )
     }
 
     /// Writes a backup durably to an empty file. Its path is for error messages.

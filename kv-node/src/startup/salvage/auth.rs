@@ -1,4 +1,5 @@
-//! Damage must not open a cluster to everybody: if it may have hidden that authentication was enabled, the backup has it enabled.
+//! Damage must not open a cluster to everybody: if it may have hidden that authentication was
+//! enabled, the backup has it enabled.
 
 use kv_core::{AuthMetadata, MetadataEntry, Secret};
 use kv_store::internals::salvage::{Losses, Salvage};
@@ -15,7 +16,9 @@ pub(super) fn metadata(
     without_auth: bool,
 ) -> Result<Vec<MetadataEntry>, Error> {
     let auth = salvage.state().auth();
-    let has_root = auth.user(ROOT).is_some_and(|user| user.roles.contains(ROOT));
+    let has_root = auth
+        .user(ROOT)
+        .is_some_and(|user| user.roles.contains(ROOT));
     let may_be_enabled = auth.is_enabled() || has_root || salvage.has_traces_of_auth();
     let mut is_enabled = auth.is_enabled() && !without_auth;
     if losses.is_metadata_doubtful {

@@ -40,7 +40,11 @@ pub enum Error {
          directory to do without a log",
         dir.display()
     )]
-    ForeignLog { dir: PathBuf, owner: u64, member: u64 },
+    ForeignLog {
+        dir: PathBuf,
+        owner: u64,
+        member: u64,
+    },
     #[error("cannot read the store, or write temporary files")]
     Store(#[from] SalvageError),
     #[error("no key can be salvaged: use another member's directory, or a backup\n{}", .0.join("\n"))]

@@ -1,4 +1,5 @@
-//! `quorate salvage`: makes a backup of whatever can be read in a data directory, and changes nothing there.
+//! `quorate salvage`: makes a backup of whatever can be read in a data directory, and changes
+//! nothing there.
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -69,7 +70,9 @@ enum Format {
 /// If no backup was written.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     salvage(args).map_err(|error| match error {
-        Error::NoData(_) | Error::Nothing(_) => site::pending_restore(&args.data_dir).unwrap_or(error),
+        Error::NoData(_) | Error::Nothing(_) => {
+            site::pending_restore(&args.data_dir).unwrap_or(error)
+        }
         error => error,
     })
 }

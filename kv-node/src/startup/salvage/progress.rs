@@ -30,7 +30,10 @@ impl Progress {
 
     pub(super) fn advance(&mut self, done: u64, all: u64) {
         if self.0.is_some_and(|last| last.elapsed() >= INTERVAL) {
-            self.say(format_args!("  {} %", done.saturating_mul(100) / all.max(1)));
+            self.say(format_args!(
+                "  {} %",
+                done.saturating_mul(100) / all.max(1)
+            ));
         }
     }
 }

@@ -64,7 +64,10 @@ impl<'a> Report<'a> {
             whole: losses.is_whole(),
             revision: attempt.revision(),
             keys: losses.keys,
-            source: attempt.source.as_ref().map(|path| path.display().to_string()),
+            source: attempt
+                .source
+                .as_ref()
+                .map(|path| path.display().to_string()),
             replayed_entries: attempt.replayed,
             lost: &losses.lost,
             doubtful: &losses.doubtful,
@@ -154,7 +157,9 @@ impl<'a> Report<'a> {
             } else {
                 format!("revisions {first} to {last}")
             };
-            lines.push(format!("it is not known which keys were written in {revisions}"));
+            lines.push(format!(
+                "it is not known which keys were written in {revisions}"
+            ));
         }
         lines.extend_from_slice(self.problems);
         lines

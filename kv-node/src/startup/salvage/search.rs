@@ -1,4 +1,5 @@
-//! Tries the states of all stores, and the log alone, until one is complete. If none is, selects the one that lacks the fewest writes.
+//! Tries the states of all stores, and the log alone, until one is complete. If none is, selects
+//! the one that lacks the fewest writes.
 
 use std::{cmp::Reverse, path::Path};
 
@@ -15,7 +16,8 @@ use crate::data_dir::is_out_of_space;
 
 struct Search<'a> {
     context: Context<'a>,
-    /// A directory that was emptied for a new member can keep the damaged stores of another cluster.
+    /// A directory that was emptied for a new member can keep the damaged stores of another
+    /// cluster.
     cluster_id: Option<u64>,
     best: Option<Attempt>,
     failures: Vec<String>,
@@ -50,7 +52,10 @@ fn search(
             reached: 0,
             scratch,
         },
-        cluster_id: site.identity.as_ref().and_then(|identity| identity.cluster_id),
+        cluster_id: site
+            .identity
+            .as_ref()
+            .and_then(|identity| identity.cluster_id),
         best: None,
         failures: Vec::new(),
     };
@@ -74,7 +79,12 @@ fn search(
         }
     }
     // An operator who names a store does not want another cluster's log in its place.
-    if !(site.is_store && remains.candidates.iter().any(|found| search.is_foreign(found))) {
+    if !(site.is_store
+        && remains
+            .candidates
+            .iter()
+            .any(|found| search.is_foreign(found)))
+    {
         search.attempt(None, progress)?;
     }
     let mut failures = [remains.failures, search.failures].concat();
@@ -100,7 +110,9 @@ fn applied_index(candidate: &Candidate) -> u64 {
 
 impl Search<'_> {
     fn is_done(&self) -> bool {
-        self.best.as_ref().is_some_and(|best| best.losses.is_whole())
+        self.best
+            .as_ref()
+            .is_some_and(|best| best.losses.is_whole())
     }
 
     fn is_foreign(&self, candidate: &Candidate) -> bool {
@@ -123,7 +135,9 @@ impl Search<'_> {
                 .iter()
                 .filter(|found| found.path.starts_with(store))
         };
-        self.cluster_id = self.cluster_id.or_else(|| own().find_map(Candidate::cluster_id));
+        self.cluster_id = self
+            .cluster_id
+            .or_else(|| own().find_map(Candidate::cluster_id));
         if !own().any(|found| self.is_foreign(found)) {
             let reached = own().map(applied_index).fold(durable_index, u64::max);
             self.context.reached = self.context.reached.max(reached);
@@ -139,10 +153,13 @@ impl Search<'_> {
         if self.is_done() {
             return Ok(());
         }
-        let name = candidate.map_or("the log alone".into(), |found| found.path.display().to_string());
+        let name = candidate.map_or("the log alone".into(), |found| {
+            found.path.display().to_string()
+        });
         if candidate.is_some_and(|found| self.is_foreign(found)) {
-            let failure =
-                format!("{name} belongs to another cluster: to salvage that, move its store elsewhere");
+            let failure = format!(
+                "{name} belongs to another cluster: to salvage that, move its store elsewhere"
+            );
             progress.say(&failure);
             self.failures.push(failure);
             return Ok(());

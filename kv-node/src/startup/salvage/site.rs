@@ -38,7 +38,8 @@ pub(crate) struct Site {
 }
 
 impl Site {
-    /// `path` is a data directory, or one of its stores. Then the log beside it is used, but no other store.
+    /// `path` is a data directory, or one of its stores. Then the log beside it is used, but no
+    /// other store.
     pub(crate) fn lock(path: &Path, wal_dir: Option<&Path>) -> Result<Site, Error> {
         let unreadable = |error| Error::Read(path.to_owned(), error);
         let dir = path.canonicalize().map_err(unreadable)?;
@@ -55,7 +56,9 @@ impl Site {
         };
         let data_dir = dir.parent().filter(|_| is_store).unwrap_or(&dir);
         let log = match wal_dir {
-            Some(wal_dir) => Some(log_in(wal_dir).map_err(|error| Error::Read(wal_dir.to_owned(), error))?),
+            Some(wal_dir) => {
+                Some(log_in(wal_dir).map_err(|error| Error::Read(wal_dir.to_owned(), error))?)
+            }
             None => data_dir.join(LOG).canonicalize().ok(),
         };
         if stores.is_empty() && log.is_none() {
@@ -108,7 +111,8 @@ impl Site {
     }
 }
 
-/// Explains a directory without data, if a restore into it has not been completed by a node's first start.
+/// Explains a directory without data, if a restore into it has not been completed by a node's first
+/// start.
 pub(crate) fn pending_restore(dir: &Path) -> Option<Error> {
     if Unfinished::is_marked(dir).ok()? {
         return Some(Error::Unfinished(dir.to_owned()));

@@ -1,11 +1,12 @@
-//! How old revisions are. etcd's API only has revisions, but people ask how long ago somebody requested a lock.
+//! How old revisions are. etcd's API only has revisions, but people ask how long ago somebody
+//! requested a lock.
 
 use kv_proto::cluster::Age;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The older a revision, the less exactly its age has to be known: to within this fraction. That takes a few hundred
-/// entries, however long a node runs.
+/// The older a revision, the less exactly its age has to be known: to within this fraction. That
+/// takes a few hundred entries, however long a node runs.
 const PRECISION: u32 = 16;
 
 /// The revisions that this node had at certain times, the oldest first.
@@ -53,7 +54,8 @@ mod tests {
         let ages = Ages::default();
         let start = Instant::now();
         // Something is written every seven seconds, and nothing for an hour.
-        let revision = |second: u64| 1 + (second.min(5_000) + second.saturating_sub(8_600)).cast_signed() / 7;
+        let revision =
+            |second: u64| 1 + (second.min(5_000) + second.saturating_sub(8_600)).cast_signed() / 7;
         for second in 0..SECONDS {
             ages.see(start + Duration::from_secs(second), revision(second));
         }
@@ -75,7 +77,10 @@ mod tests {
                 at_least <= age_ms && age_ms < at_most,
                 "{at_least} {age_ms} {at_most}"
             );
-            assert!(at_most - at_least <= 2_000 + at_least / 8, "{at_least} {at_most}");
+            assert!(
+                at_most - at_least <= 2_000 + at_least / 8,
+                "{at_least} {at_most}"
+            );
         }
     }
 }

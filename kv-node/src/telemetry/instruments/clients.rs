@@ -8,7 +8,8 @@ use tokio::time::Instant;
 
 use super::keys::prefix;
 
-/// Names that are counted for each of the three. When there are more, the lighter half is forgotten.
+/// Names that are counted for each of the three. When there are more, the lighter half is
+/// forgotten.
 const NAMES_MAX: usize = 1000;
 /// Longer names are cut off.
 const NAME_BYTES_MAX: usize = 128;
@@ -49,7 +50,9 @@ impl Counts {
     /// Removes all names, and returns the heaviest.
     fn take(&mut self, most: usize) -> impl Iterator<Item = (Vec<u8>, [u64; 2])> + use<> {
         let mut all: Vec<_> = self.0.drain().collect();
-        all.sort_unstable_by(|(a, more), (b, fewer)| (fewer[0] + fewer[1], a).cmp(&(more[0] + more[1], b)));
+        all.sort_unstable_by(|(a, more), (b, fewer)| {
+            (fewer[0] + fewer[1], a).cmp(&(more[0] + more[1], b))
+        });
         all.into_iter().take(most)
     }
 
@@ -68,7 +71,11 @@ impl Counts {
 impl BusyClients {
     /// Counts a request, and its first key if it has one.
     pub(crate) fn count(&self, user: &str, address: &str, key: Option<&[u8]>, is_write: bool) {
-        let names = [Some(user.as_bytes()), Some(address.as_bytes()), key.map(prefix)];
+        let names = [
+            Some(user.as_bytes()),
+            Some(address.as_bytes()),
+            key.map(prefix),
+        ];
         for (counts, name) in self.0.lock().counts.iter_mut().zip(names) {
             if let Some(name) = name {
                 counts.add(name, is_write);
@@ -119,7 +126,10 @@ mod tests {
         let usage = clients.usage(start + Duration::from_secs(2));
         let shown = |rate: &Rate| (rate.name.clone(), rate.reads_per_s, rate.writes_per_s);
         assert_eq!(shown(&usage.addresses[0]), ("10.9.9.9".into(), 0.0, 225.0));
-        assert_eq!(shown(&usage.prefixes[0]), ("shop/orders/".into(), 0.0, 225.0));
+        assert_eq!(
+            shown(&usage.prefixes[0]),
+            ("shop/orders/".into(), 0.0, 225.0)
+        );
         let users: Vec<_> = usage.users.iter().map(shown).collect();
         assert_eq!(
             users,

@@ -38,14 +38,20 @@ impl BusyKeys {
         let mut counts: Vec<_> = std::mem::take(&mut *self.0.lock()).into_iter().collect();
         counts.sort_by(|(a, more), (b, fewer)| fewer.cmp(more).then_with(|| a.cmp(b)));
         counts.truncate(most);
-        let text = |(prefix, count): (Vec<u8>, u64)| (String::from_utf8_lossy(&prefix).into_owned(), count);
+        let text = |(prefix, count): (Vec<u8>, u64)| {
+            (String::from_utf8_lossy(&prefix).into_owned(), count)
+        };
         counts.into_iter().map(text).collect()
     }
 }
 
 /// The first parts of a key with their slashes, or all of it if it has none.
 pub(super) fn prefix(key: &[u8]) -> &[u8] {
-    let slashes = key.iter().enumerate().skip(1).filter(|(_, byte)| **byte == b'/');
+    let slashes = key
+        .iter()
+        .enumerate()
+        .skip(1)
+        .filter(|(_, byte)| **byte == b'/');
     let end = slashes
         .map(|(at, _)| at + 1)
         .take(PARTS)
@@ -78,7 +84,10 @@ mod tests {
         written(b"a/b/1", 100);
         written(b"c", 3);
         written(b"d", 3);
-        assert_eq!(keys.take(2), [("a/b/".to_owned(), 100), ("c".to_owned(), 3)]);
+        assert_eq!(
+            keys.take(2),
+            [("a/b/".to_owned(), 100), ("c".to_owned(), 3)]
+        );
         assert!(keys.take(2).is_empty());
     }
 }

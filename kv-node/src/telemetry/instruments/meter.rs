@@ -73,7 +73,8 @@ fn middle_us(bucket: usize) -> u64 {
     }
 }
 
-/// The duration that the fraction `q` of the requests did not exceed, in microseconds. `None` without requests.
+/// The duration that the fraction `q` of the requests did not exceed, in microseconds. `None`
+/// without requests.
 pub(crate) fn quantile_us(counts: &[u64], q: f64) -> Option<u64> {
     let total: u64 = counts.iter().sum();
     let wanted = ((total as f64 * q).ceil() as u64).max(1);

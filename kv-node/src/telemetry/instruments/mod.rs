@@ -1,8 +1,8 @@
-//! Measurements for the console and `quorate top`: how long requests take, when log entries reach each stage,
-//! which keys are written most, who sends most requests, and what has happened.
+//! Measurements for the console and `quorate top`: how long requests take, when log entries reach
+//! each stage, which keys are written most, who sends most requests, and what has happened.
 //!
-//! Measuring costs time in every request, so it is off unless somebody watches. Only the timeline, the ages of revisions and the
-//! number of requests are always kept.
+//! Measuring costs time in every request, so it is off unless somebody watches. Only the timeline,
+//! the ages of revisions and the number of requests are always kept.
 
 mod ages;
 mod clients;
@@ -84,7 +84,8 @@ impl Instruments {
         self.0.is_on.store(true, Ordering::Relaxed);
     }
 
-    /// Stops measuring after some seconds without a request for results. Must be called at intervals.
+    /// Stops measuring after some seconds without a request for results. Must be called at
+    /// intervals.
     pub(crate) fn stop_if_unused(&self) {
         let asked_at = *self.0.asked_at.lock();
         if self.are_on() && asked_at.is_none_or(|at| at.elapsed() > WATCHED_FOR) {
@@ -140,10 +141,13 @@ impl Instruments {
         &self.0.ages
     }
 
-    /// Records the answer to a candidate. A vote remains, although this node then rejects the other candidates of the term.
+    /// Records the answer to a candidate. A vote remains, although this node then rejects the other
+    /// candidates of the term.
     pub(crate) fn voted(&self, ballot: LastVote) {
         let mut latest = self.0.ballot.lock();
-        if ballot.granted || latest.is_none_or(|latest| !latest.granted || latest.term < ballot.term) {
+        if ballot.granted
+            || latest.is_none_or(|latest| !latest.granted || latest.term < ballot.term)
+        {
             *latest = Some(ballot);
         }
     }

@@ -22,7 +22,8 @@ pub(crate) enum Stage {
     Applied,
 }
 
-/// How many microseconds ago an entry reached each stage; `None` if it has not, or if that was too long ago.
+/// How many microseconds ago an entry reached each stage; `None` if it has not, or if that was too
+/// long ago.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Ago {
@@ -70,8 +71,8 @@ impl Stages {
         let of = |stage: Stage| {
             let moments = self.moments[stage as usize].lock();
             // If the oldest moment is later, the right one may have been dropped.
-            let is_kept =
-                moments.len() < MOMENTS_MAX || moments.front().is_some_and(|(first, _)| *first < index);
+            let is_kept = moments.len() < MOMENTS_MAX
+                || moments.front().is_some_and(|(first, _)| *first < index);
             let moment = moments
                 .iter()
                 .find(|(last, _)| *last >= index)

@@ -77,7 +77,9 @@ impl Timeline {
         // The previous leader's clock may be ahead, but a recovery must still follow its outage.
         let previous = member.and_then(|id| Some(latest_of(&self.events.lock(), id)?.at_unix_ms));
         let event = Event {
-            at_unix_ms: self.now_ms().max(previous.map_or(0, |at| at.saturating_add(1))),
+            at_unix_ms: self
+                .now_ms()
+                .max(previous.map_or(0, |at| at.saturating_add(1))),
             kind: name.to_owned(),
             text,
             member: member.map(|id| format!("{id:x}")),
@@ -107,7 +109,11 @@ impl Timeline {
     /// The events that only one member notices, and passes on to the others.
     pub(crate) fn shared(&self) -> Vec<Event> {
         let events = self.events.lock();
-        events.iter().filter(|event| is_shared(event)).cloned().collect()
+        events
+            .iter()
+            .filter(|event| is_shared(event))
+            .cloned()
+            .collect()
     }
 
     /// Waits until this node has recorded an event to share since the last call.
@@ -120,7 +126,8 @@ fn is_shared(event: &Event) -> bool {
     [BACKUP, ELECTION].contains(&&*event.kind) || event.member.is_some()
 }
 
-/// When a leader noted that a member had stopped responding, in milliseconds since 1970. `None` if it has recovered since.
+/// When a leader noted that a member had stopped responding, in milliseconds since 1970. `None` if
+/// it has recovered since.
 pub(crate) fn outage_since(events: &[Event], member: u64) -> Option<u64> {
     let outage = latest_of(events, member).filter(|event| event.kind == OUTAGE);
     outage.map(|event| event.at_unix_ms)

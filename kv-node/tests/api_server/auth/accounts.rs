@@ -21,8 +21,14 @@ async fn users_and_roles_are_for_administrators_but_ones_own() {
         refusal(auth.user_list(with(&alice, AuthUserListRequest {})).await),
         denied()
     );
-    assert_eq!(refusal(auth.user_get(with(&alice, get("root"))).await), denied());
-    assert_eq!(refusal(auth.role_get(with(&alice, role("root"))).await), denied());
+    assert_eq!(
+        refusal(auth.user_get(with(&alice, get("root"))).await),
+        denied()
+    );
+    assert_eq!(
+        refusal(auth.role_get(with(&alice, role("root"))).await),
+        denied()
+    );
     assert_eq!(
         refusal(auth.user_add(with(&alice, user("eve", "e"))).await),
         denied()
@@ -57,15 +63,27 @@ async fn users_and_roles_are_for_administrators_but_ones_own() {
         .map(|perm| (perm.perm_type, &perm.key[..]))
         .collect();
     assert_eq!(kinds, [(2, &b"a"[..]), (0, &b"r"[..])]);
-    let users = auth.user_list(with(&root, AuthUserListRequest {})).await.unwrap();
+    let users = auth
+        .user_list(with(&root, AuthUserListRequest {}))
+        .await
+        .unwrap();
     assert_eq!(users.into_inner().users, ["alice", "root"]);
-    let status = auth.auth_status(with(&root, AuthStatusRequest {})).await.unwrap();
+    let status = auth
+        .auth_status(with(&root, AuthStatusRequest {}))
+        .await
+        .unwrap();
     let status = status.into_inner();
     assert_eq!((status.enabled, status.auth_revision), (true, 8));
     let unknown = is(Code::FailedPrecondition, "user name not found");
-    assert_eq!(refusal(auth.user_get(with(&root, get("eve"))).await), unknown);
+    assert_eq!(
+        refusal(auth.user_get(with(&root, get("eve"))).await),
+        unknown
+    );
     let unknown = is(Code::FailedPrecondition, "role name not found");
-    assert_eq!(refusal(auth.role_get(with(&root, role("none"))).await), unknown);
+    assert_eq!(
+        refusal(auth.role_get(with(&root, role("none"))).await),
+        unknown
+    );
     server.stop().await;
 }
 
@@ -85,9 +103,15 @@ async fn changes_take_effect_for_the_next_request() {
         .unwrap();
     assert_eq!(
         refusal(auth.role_revoke_permission(with(&root, revoke)).await),
-        is(Code::FailedPrecondition, "permission is not granted to the role")
+        is(
+            Code::FailedPrecondition,
+            "permission is not granted to the role"
+        )
     );
-    assert_eq!(refusal(kv.range(with(&alice, range("r", ""))).await), denied());
+    assert_eq!(
+        refusal(kv.range(with(&alice, range("r", ""))).await),
+        denied()
+    );
     // Her token remains valid, because her credentials have not changed.
     kv.put(with(&alice, put("a"))).await.unwrap();
     let password = AuthUserChangePasswordRequest {
@@ -95,14 +119,28 @@ async fn changes_take_effect_for_the_next_request() {
         password: "another".into(),
         ..Default::default()
     };
-    auth.user_change_password(with(&root, password)).await.unwrap();
-    assert_eq!(refusal(kv.put(with(&alice, put("a"))).await), invalid_token());
+    auth.user_change_password(with(&root, password))
+        .await
+        .unwrap();
+    assert_eq!(
+        refusal(kv.put(with(&alice, put("a"))).await),
+        invalid_token()
+    );
     let failed = is(
         Code::InvalidArgument,
         "authentication failed, invalid user ID or password",
     );
-    for (name, password) in [("alice", "alice's"), ("alice", ""), ("nobody", "x"), ("", "")] {
-        assert_eq!(refusal(login(&server, name, password).await), failed, "{name}");
+    for (name, password) in [
+        ("alice", "alice's"),
+        ("alice", ""),
+        ("nobody", "x"),
+        ("", ""),
+    ] {
+        assert_eq!(
+            refusal(login(&server, name, password).await),
+            failed,
+            "{name}"
+        );
     }
     let alice = login(&server, "alice", "another").await.unwrap();
     kv.put(with(&alice, put("a"))).await.unwrap();
@@ -112,9 +150,14 @@ async fn changes_take_effect_for_the_next_request() {
     };
     auth.user_revoke_role(with(&root, take)).await.unwrap();
     assert_eq!(refusal(kv.put(with(&alice, put("a"))).await), denied());
-    let delete = AuthUserDeleteRequest { name: "alice".into() };
+    let delete = AuthUserDeleteRequest {
+        name: "alice".into(),
+    };
     auth.user_delete(with(&root, delete)).await.unwrap();
-    assert_eq!(refusal(kv.put(with(&alice, put("a"))).await), invalid_token());
+    assert_eq!(
+        refusal(kv.put(with(&alice, put("a"))).await),
+        invalid_token()
+    );
     auth.auth_disable(with(&root, AuthDisableRequest {}))
         .await
         .unwrap();
@@ -139,7 +182,13 @@ async fn users_from_etcd_get_a_new_hash_when_they_log_in() {
         no_password: false,
     });
     let deadline = tokio::time::Instant::now() + crate::common::DEADLINE;
-    server.node.propose(add, deadline).await.unwrap().result.unwrap();
+    server
+        .node
+        .propose(add, deadline)
+        .await
+        .unwrap()
+        .result
+        .unwrap();
     let hash = || {
         let store = server.node.store();
         store.auth(|auth| auth.user("ann").unwrap().password.clone().unwrap().0)
@@ -152,7 +201,10 @@ async fn users_from_etcd_get_a_new_hash_when_they_log_in() {
     }
     login(&server, "ann", "correct horse").await.unwrap();
     // Her first token is still valid.
-    assert_eq!(refusal(server.kv().put(with(&token, put("a"))).await), denied());
+    assert_eq!(
+        refusal(server.kv().put(with(&token, put("a"))).await),
+        denied()
+    );
     server.kv().put(with(&root, put("a"))).await.unwrap();
     server.stop().await;
 }
@@ -193,7 +245,9 @@ async fn a_password_can_be_changed_to_a_hash() {
     let server = Server::start().await;
     let mut auth = server.auth();
     auth.user_add(user("root", "old")).await.unwrap();
-    auth.user_grant_role(user_role("root", "root")).await.unwrap();
+    auth.user_grant_role(user_role("root", "root"))
+        .await
+        .unwrap();
     let change = |hashed_password: &str| AuthUserChangePasswordRequest {
         name: "root".into(),
         password: String::new(),
@@ -252,7 +306,11 @@ async fn what_is_refused_about_users_and_roles() {
         FailedPrecondition,
         "root user does not have root role"
     );
-    refused!(auth.role_add(role("")), InvalidArgument, "role name is empty");
+    refused!(
+        auth.role_add(role("")),
+        InvalidArgument,
+        "role name is empty"
+    );
     auth.role_add(role("app")).await.unwrap();
     refused!(
         auth.role_add(role("app")),
@@ -278,7 +336,9 @@ async fn what_is_refused_about_users_and_roles() {
         InvalidArgument,
         "permission not given"
     );
-    auth.user_grant_role(user_role("root", "root")).await.unwrap();
+    auth.user_grant_role(user_role("root", "root"))
+        .await
+        .unwrap();
     auth.auth_enable(AuthEnableRequest {}).await.unwrap();
     let root = login(&server, "root", "r").await.unwrap();
     refused!(
@@ -289,8 +349,9 @@ async fn what_is_refused_about_users_and_roles() {
     server.stop().await;
 }
 
-/// Many guesses from one host: the pause after each delays only later attempts from the same host. The requests go
-/// through the gateway, because a header can name the client there, as the balancer does.
+/// Many guesses from one host: the pause after each delays only later attempts from the same host.
+/// The requests go through the gateway, because a header can name the client there, as the balancer
+/// does.
 #[tokio::test]
 async fn who_guesses_passwords_waits_behind_himself() {
     let server = Server::start().await;
@@ -298,7 +359,9 @@ async fn who_guesses_passwords_waits_behind_himself() {
     let login = async |from: &str, password: &str| {
         let body = serde_json::json!({"name": "root", "password": password}).to_string();
         let headers = [("x-forwarded-for", from)];
-        let answer = server.ask("POST", "/v3/auth/authenticate", &headers, body).await;
+        let answer = server
+            .ask("POST", "/v3/auth/authenticate", &headers, body)
+            .await;
         answer.status
     };
     let guesses = futures::future::join_all(

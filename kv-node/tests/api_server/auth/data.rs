@@ -10,7 +10,10 @@ async fn only_who_says_who_it_is_and_may() {
     assert_eq!(refusal(kv.put(put("a")).await), user_empty());
     assert_eq!(refusal(kv.range(range("a", "")).await), user_empty());
     assert_eq!(refusal(kv.txn(TxnRequest::default()).await), user_empty());
-    assert_eq!(refusal(kv.put(with("no token", put("a"))).await), invalid_token());
+    assert_eq!(
+        refusal(kv.put(with("no token", put("a"))).await),
+        invalid_token()
+    );
     assert_eq!(
         refusal(kv.range(with("no token", range("a", ""))).await),
         invalid_token()
@@ -19,8 +22,14 @@ async fn only_who_says_who_it_is_and_may() {
     kv.range(with(&alice, range("a", "b"))).await.unwrap();
     kv.range(with(&alice, range("r", "s"))).await.unwrap();
     assert_eq!(refusal(kv.put(with(&alice, put("r"))).await), denied());
-    assert_eq!(refusal(kv.range(with(&alice, range("a", "c"))).await), denied());
-    assert_eq!(refusal(kv.range(with(&alice, range("a", "\0"))).await), denied());
+    assert_eq!(
+        refusal(kv.range(with(&alice, range("a", "c"))).await),
+        denied()
+    );
+    assert_eq!(
+        refusal(kv.range(with(&alice, range("a", "\0"))).await),
+        denied()
+    );
     kv.put(with(&root, put("z"))).await.unwrap();
     kv.range(with(&root, range("\0", "\0"))).await.unwrap();
     // etcd also accepts the other header.
@@ -78,7 +87,8 @@ async fn nothing_is_allowed_inside_a_transaction_that_is_not_outside() {
         Op::RequestPut(nosy_put()),
         Op::RequestDeleteRange(nosy_delete()),
     ] {
-        let nested = |depth: u32| (0..depth).fold(txn(op.clone()), |inner, _| txn(Op::RequestTxn(inner)));
+        let nested =
+            |depth: u32| (0..depth).fold(txn(op.clone()), |inner, _| txn(Op::RequestTxn(inner)));
         for depth in 0..3 {
             assert_eq!(
                 refusal(kv.txn(with(&alice, nested(depth))).await),
@@ -100,7 +110,9 @@ async fn nothing_is_allowed_inside_a_transaction_that_is_not_outside() {
         ..Default::default()
     };
     assert_eq!(refusal(kv.txn(with(&alice, compare)).await), denied());
-    kv.txn(with(&alice, txn(Op::RequestPut(put("w"))))).await.unwrap();
+    kv.txn(with(&alice, txn(Op::RequestPut(put("w")))))
+        .await
+        .unwrap();
     server.stop().await;
 }
 
@@ -114,7 +126,10 @@ async fn rest_and_the_gateway_ask_too() {
     let refused = server.ask("PUT", "/v1/kv/z", &token, "1").await.problem();
     assert_eq!(refused, (403, "permission_denied".into()));
     assert_eq!(server.ask("PUT", "/v1/kv/a", &token, "1").await.status, 200);
-    let refused = server.ask("GET", "/v1/kv/?prefix=z", &token, "").await.problem();
+    let refused = server
+        .ask("GET", "/v1/kv/?prefix=z", &token, "")
+        .await
+        .problem();
     assert_eq!(refused, (403, "permission_denied".into()));
     let refused = server
         .ask("GET", "/v1/kv/a", &[("authorization", "x")], "")
@@ -122,13 +137,17 @@ async fn rest_and_the_gateway_ask_too() {
         .problem();
     assert_eq!(refused, (401, "invalid_auth_token".into()));
     assert_eq!(server.ask("GET", "/v1/kv/a", &token, "").await.text(), "1");
-    let answer = server.ask("POST", "/v3/kv/range", &[], r#"{"key":"YQ=="}"#).await;
+    let answer = server
+        .ask("POST", "/v3/kv/range", &[], r#"{"key":"YQ=="}"#)
+        .await;
     assert_eq!(answer.json()["message"], "etcdserver: user name is empty");
     let answer = server
         .ask("POST", "/v3/kv/range", &token, r#"{"key":"YQ=="}"#)
         .await;
     assert_eq!(answer.json()["count"], "1");
-    let answer = server.ask("POST", "/v3/maintenance/snapshot", &token, "{}").await;
+    let answer = server
+        .ask("POST", "/v3/maintenance/snapshot", &token, "{}")
+        .await;
     assert!(
         answer.text().contains("etcdserver: permission denied"),
         "{answer:?}"

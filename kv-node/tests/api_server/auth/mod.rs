@@ -19,10 +19,11 @@ use kv_proto::{
     etcdserverpb::{
         self as pb, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleGetRequest,
         AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthStatusRequest,
-        AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
-        AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest, AuthenticateRequest,
-        DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, lease_client::LeaseClient,
-        request_op::Request as Op, watch_request::RequestUnion,
+        AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest,
+        AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListRequest,
+        AuthUserRevokeRoleRequest, AuthenticateRequest, DeleteRangeRequest, PutRequest,
+        RangeRequest, TxnRequest, lease_client::LeaseClient, request_op::Request as Op,
+        watch_request::RequestUnion,
     },
 };
 use tonic::{Code, Request, Status};
@@ -32,7 +33,9 @@ use crate::api_server::harness::Server;
 /// The request with a token.
 fn with<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request.metadata_mut().insert("token", token.parse().unwrap());
+    request
+        .metadata_mut()
+        .insert("token", token.parse().unwrap());
     request
 }
 
@@ -97,15 +100,20 @@ async fn login(server: &Server, name: &str, password: &str) -> Result<String, St
     Ok(response.into_inner().token)
 }
 
-/// Enables authentication with the users `root` and `alice`, who may read and write `a` to `b`, and read `r` to `s`.
+/// Enables authentication with the users `root` and `alice`, who may read and write `a` to `b`, and
+/// read `r` to `s`.
 async fn enable(server: &Server) -> (String, String) {
     let mut auth = server.auth();
     auth.user_add(user("root", "root's")).await.unwrap();
-    auth.user_grant_role(user_role("root", "root")).await.unwrap();
+    auth.user_grant_role(user_role("root", "root"))
+        .await
+        .unwrap();
     auth.user_add(user("alice", "alice's")).await.unwrap();
     let role = AuthRoleAddRequest { name: "app".into() };
     auth.role_add(role).await.unwrap();
-    auth.user_grant_role(user_role("alice", "app")).await.unwrap();
+    auth.user_grant_role(user_role("alice", "app"))
+        .await
+        .unwrap();
     auth.role_grant_permission(grant("app", Type::Readwrite, "a", "b"))
         .await
         .unwrap();

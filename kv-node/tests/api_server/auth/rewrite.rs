@@ -1,4 +1,5 @@
-//! Undo, revert, import and watches over HTTP need the permissions of the reads and writes that they stand for.
+//! Undo, revert, import and watches over HTTP need the permissions of the reads and writes that
+//! they stand for.
 
 use super::enable;
 use crate::api_server::harness::Server;
@@ -8,7 +9,13 @@ async fn nobody_restores_or_sees_keys_without_permission() {
     let server = Server::start().await;
     let mut written = Vec::new();
     for key in ["a", "r", "secret", "secret"] {
-        written.push(server.ask("PUT", &format!("/v1/kv/{key}"), &[], "v").await.json()["revision"].clone());
+        written.push(
+            server
+                .ask("PUT", &format!("/v1/kv/{key}"), &[], "v")
+                .await
+                .json()["revision"]
+                .clone(),
+        );
     }
     let (_, alice) = enable(&server).await;
     let as_alice = [("authorization", alice.as_str())];
@@ -29,7 +36,10 @@ async fn nobody_restores_or_sees_keys_without_permission() {
         assert_eq!(refused.status, 403, "{target}: {}", refused.text());
         assert!(!refused.text().contains("secret"));
     }
-    assert_eq!(server.ask("GET", "/v1/kv/a", &as_alice, "").await.text(), "v");
+    assert_eq!(
+        server.ask("GET", "/v1/kv/a", &as_alice, "").await.text(),
+        "v"
+    );
     let undone = server
         .ask(
             "POST",
@@ -43,7 +53,8 @@ async fn nobody_restores_or_sees_keys_without_permission() {
 }
 
 #[tokio::test]
-async fn a_caller_without_a_token_is_challenged_and_permissions_come_before_the_rest_of_an_import() {
+async fn a_caller_without_a_token_is_challenged_and_permissions_come_before_the_rest_of_an_import()
+{
     let server = Server::start().await;
     let (_, alice) = enable(&server).await;
     for target in ["/v1/import", "/v3/kv/range"] {

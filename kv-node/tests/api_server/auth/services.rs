@@ -1,7 +1,9 @@
 //! Permissions for everything but keys: the cluster, leases, watches, locks.
 
 use kv_proto::{
-    v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, election_client::ElectionClient},
+    v3electionpb::{
+        CampaignRequest, LeaderRequest, ProclaimRequest, election_client::ElectionClient,
+    },
     v3lockpb::{LockRequest, UnlockRequest, lock_client::LockClient},
 };
 
@@ -22,7 +24,9 @@ async fn what_concerns_the_cluster_is_for_administrators() {
         .await
         .unwrap();
     let report = async |headers: &[(&str, &str)]| {
-        let answer = server.ask("GET", "/v1/cluster/autopilot", headers, "").await;
+        let answer = server
+            .ask("GET", "/v1/cluster/autopilot", headers, "")
+            .await;
         answer.status
     };
     assert_eq!(report(&[]).await, 401);
@@ -47,7 +51,10 @@ async fn what_concerns_the_cluster_is_for_administrators() {
         alarm: pb::AlarmType::Nospace.into(),
         ..Default::default()
     };
-    assert_eq!(refusal(maintenance.alarm(with(&alice, disarm())).await), denied());
+    assert_eq!(
+        refusal(maintenance.alarm(with(&alice, disarm())).await),
+        denied()
+    );
     for (token, expected) in [
         (None, user_empty()),
         (Some("x"), invalid_token()),
@@ -115,7 +122,10 @@ async fn leases_ask_for_their_keys() {
         denied()
     );
     let nested = txn(Op::RequestTxn(txn(Op::RequestPut(attach("a", 2)))));
-    assert_eq!(refusal(server.kv().txn(with(&alice, nested)).await), denied());
+    assert_eq!(
+        refusal(server.kv().txn(with(&alice, nested)).await),
+        denied()
+    );
     let revoke = |id| pb::LeaseRevokeRequest { id };
     assert_eq!(refusal(lease.lease_revoke(revoke(1)).await), user_empty());
     assert_eq!(
@@ -128,7 +138,11 @@ async fn leases_ask_for_their_keys() {
         user_empty()
     );
     assert_eq!(
-        refusal(lease.lease_time_to_live(with(&alice, ttl_request(true))).await),
+        refusal(
+            lease
+                .lease_time_to_live(with(&alice, ttl_request(true)))
+                .await
+        ),
         denied()
     );
     lease
@@ -137,7 +151,10 @@ async fn leases_ask_for_their_keys() {
         .unwrap();
     let all = || pb::LeaseLeasesRequest {};
     assert_eq!(refusal(lease.lease_leases(all()).await), user_empty());
-    assert_eq!(refusal(lease.lease_leases(with(&alice, all())).await), denied());
+    assert_eq!(
+        refusal(lease.lease_leases(with(&alice, all())).await),
+        denied()
+    );
     let known = lease.lease_leases(with(&root, all())).await.unwrap();
     assert_eq!(known.into_inner().leases.len(), 2);
     let renew = |id| tokio_stream::once(pb::LeaseKeepAliveRequest { id });
@@ -153,7 +170,10 @@ async fn leases_ask_for_their_keys() {
         .unwrap()
         .into_inner();
     assert_eq!(refusal(answers.message().await), denied());
-    assert_eq!(refusal(lease.lease_keep_alive(renew(1)).await), user_empty());
+    assert_eq!(
+        refusal(lease.lease_keep_alive(renew(1)).await),
+        user_empty()
+    );
     lease.lease_revoke(with(&alice, revoke(1))).await.unwrap();
     // Once only her own keys have leases, she may list the leases.
     lease.lease_revoke(with(&root, revoke(2))).await.unwrap();
@@ -254,8 +274,14 @@ async fn a_stream_outlives_the_time_of_its_token() {
     assert_eq!(answers.message().await.unwrap().unwrap().ttl, 600);
 
     let root = login(&server, "root", "root's").await.unwrap();
-    let delete = AuthUserDeleteRequest { name: "alice".into() };
-    server.auth().user_delete(with(&root, delete)).await.unwrap();
+    let delete = AuthUserDeleteRequest {
+        name: "alice".into(),
+    };
+    server
+        .auth()
+        .user_delete(with(&root, delete))
+        .await
+        .unwrap();
     renew.send(one).await.unwrap();
     assert_eq!(refusal(answers.message().await), denied());
     server.stop().await;
@@ -275,7 +301,11 @@ async fn locks_and_elections_ask_for_their_keys() {
         lease,
     };
     // The keys of a lock are below its name.
-    let locked = locks.lock(with(&alice, lock("a", 1))).await.unwrap().into_inner();
+    let locked = locks
+        .lock(with(&alice, lock("a", 1)))
+        .await
+        .unwrap()
+        .into_inner();
     assert_eq!(locked.key, "a/1");
     // In etcd, these services are clients of the server and lose its status codes.
     let hidden = |(_, message): (Code, String)| (Code::Unknown, message);
@@ -311,7 +341,10 @@ async fn locks_and_elections_ask_for_their_keys() {
         leader: elected.leader,
         value: "still me".into(),
     };
-    assert_eq!(refusal(elections.proclaim(proclaim.clone()).await), user_empty());
+    assert_eq!(
+        refusal(elections.proclaim(proclaim.clone()).await),
+        user_empty()
+    );
     elections.proclaim(with(&alice, proclaim)).await.unwrap();
     let who = |name: &'static str| LeaderRequest { name: name.into() };
     let leader = elections
@@ -335,7 +368,11 @@ async fn the_gateway_asks_for_every_service() {
     // "YQ==" is a, which she may access, and "eg==" is z, which she may not.
     for (path, allowed, denied) in [
         ("lease/grant", r#"{"ID": 1, "TTL": 600}"#, ""),
-        ("kv/put", r#"{"key": "YQ==", "lease": 1}"#, r#"{"key": "eg=="}"#),
+        (
+            "kv/put",
+            r#"{"key": "YQ==", "lease": 1}"#,
+            r#"{"key": "eg=="}"#,
+        ),
         ("lease/keepalive", r#"{"ID": 1}"#, ""),
         ("lease/timetolive", r#"{"ID": 1, "keys": true}"#, ""),
         ("lease/leases", "{}", ""),
@@ -350,7 +387,11 @@ async fn the_gateway_asks_for_every_service() {
             r#"{"name": "YQ==", "lease": 1, "value": "eA=="}"#,
             r#"{"name": "eg==", "lease": 1, "value": "eA=="}"#,
         ),
-        ("election/leader", r#"{"name": "YQ=="}"#, r#"{"name": "eg=="}"#),
+        (
+            "election/leader",
+            r#"{"name": "YQ=="}"#,
+            r#"{"name": "eg=="}"#,
+        ),
         ("lease/revoke", r#"{"ID": 1}"#, ""),
         ("cluster/member/list", "{}", ""),
         ("maintenance/alarm", "{}", r#"{"action": "DEACTIVATE"}"#),
@@ -388,7 +429,9 @@ async fn the_gateway_asks_for_every_service() {
         }
     }
     for path in ["kv/compaction", "maintenance/hash"] {
-        let answer = server.ask("POST", &format!("/v3/{path}"), &token, "{}").await;
+        let answer = server
+            .ask("POST", &format!("/v3/{path}"), &token, "{}")
+            .await;
         assert_eq!(
             answer.json()["message"],
             "etcdserver: permission denied",
@@ -398,8 +441,8 @@ async fn the_gateway_asks_for_every_service() {
     server.stop().await;
 }
 
-/// One user holds a lock and another waits for it, each in a different protocol. Users who may not write the lock's
-/// keys cannot touch the lease that holds it.
+/// One user holds a lock and another waits for it, each in a different protocol. Users who may not
+/// write the lock's keys cannot touch the lease that holds it.
 #[tokio::test]
 async fn a_lock_goes_from_one_user_to_the_next_over_both_ways_in() {
     let server = Server::start().await;
@@ -409,7 +452,9 @@ async fn a_lock_goes_from_one_user_to_the_next_over_both_ways_in() {
         let add = AuthRoleAddRequest { name: role.into() };
         // The first role exists already.
         drop(auth.role_add(with(&root, add)).await);
-        auth.user_add(with(&root, user(name, "secret"))).await.unwrap();
+        auth.user_add(with(&root, user(name, "secret")))
+            .await
+            .unwrap();
         auth.user_grant_role(with(&root, user_role(name, role)))
             .await
             .unwrap();

@@ -1,16 +1,18 @@
-//! Compares Quorate with a real etcd: both get the same requests, over gRPC and JSON, and must give the same
-//! responses.
+//! Compares Quorate with a real etcd: both get the same requests, over gRPC and JSON, and must give
+//! the same responses.
 //!
-//! proptest generates sequences of requests. Each pair of servers runs a hundred sequences. A sequence starts with
-//! all keys deleted and counts revisions from there (`+1` is its first write), so that earlier sequences do not
-//! affect it. Some sequences change members, and some change users, who send requests with their tokens. Everything
-//! is compared except the IDs of cluster and members, tokens, and Raft's term.
+//! proptest generates sequences of requests. Each pair of servers runs a hundred sequences. A
+//! sequence starts with all keys deleted and counts revisions from there (`+1` is its first write),
+//! so that earlier sequences do not affect it. Some sequences change members, and some change
+//! users, who send requests with their tokens. Everything is compared except the IDs of cluster and
+//! members, tokens, and Raft's term.
 //!
-//! `scripts/oracle` installs etcd. Without it, the test prints a note and passes, except in CI. `QUORATE_SEQUENCES`
-//! and `QUORATE_SEED` set the number of sequences and the random seed. A long run is
-//! `QUORATE_SEQUENCES=20000 cargo test -p kv-node-tests differential`.
+//! `scripts/oracle` installs etcd. Without it, the test prints a note and passes, except in CI.
+//! `QUORATE_SEQUENCES` and `QUORATE_SEED` set the number of sequences and the random seed. A long
+//! run is `QUORATE_SEQUENCES=20000 cargo test -p kv-node-tests differential`.
 //!
-//! docs/reference/etcd-compatibility.md lists the intentional differences. The test sends no requests that would reveal them.
+//! docs/reference/etcd-compatibility.md lists the intentional differences. The test sends no
+//! requests that would reveal them.
 
 mod requests;
 mod services;
@@ -42,15 +44,16 @@ use crate::api_server::harness::Server;
 
 /// Default number of sequences.
 const SEQUENCES: u32 = 120;
-/// After this many sequences, new servers are started, because etcd gets slower with each removed member.
+/// After this many sequences, new servers are started, because etcd gets slower with each removed
+/// member.
 const SEQUENCES_OF_A_PAIR: u32 = 100;
-/// etcd 3.5.1 sometimes stops responding after members were added and removed. After this timeout, the sequence is
-/// skipped, and another one runs on new servers.
+/// etcd 3.5.1 sometimes stops responding after members were added and removed. After this timeout,
+/// the sequence is skipped, and another one runs on new servers.
 const ETCD_MAX: Duration = Duration::from_secs(15);
 /// If Quorate exceeds this timeout, the test fails.
 const QUORATE_MAX: Duration = Duration::from_secs(60);
-/// Attempts at watches of past events: etcd 3.5.1 sometimes sends past events before it has noticed that previous
-/// values are requested, and then omits them.
+/// Attempts at watches of past events: etcd 3.5.1 sometimes sends past events before it has noticed
+/// that previous values are requested, and then omits them.
 const PAST_ASKED_MAX: usize = 3;
 
 fn number(name: &str, default: u32) -> u32 {
@@ -81,8 +84,8 @@ struct Sequence {
     /// Fixed steps at the beginning.
     before: Vec<Step>,
     steps: Vec<Step>,
-    /// Watches created before the steps, and watches of past events created after them. `None` if authentication or
-    /// changes of members are tested.
+    /// Watches created before the steps, and watches of past events created after them. `None` if
+    /// authentication or changes of members are tested.
     watches: Option<(Watches, Watches)>,
 }
 
@@ -152,7 +155,8 @@ impl Pair {
 
     /// Empties the stores of both servers.
     async fn reset(&mut self) -> Result<(), Stop> {
-        let (etcd, quorate) = tokio::join!(timeout(ETCD_MAX, self.etcd.reset()), self.quorate.reset());
+        let (etcd, quorate) =
+            tokio::join!(timeout(ETCD_MAX, self.etcd.reset()), self.quorate.reset());
         quorate.unwrap_or_else(|refusal| panic!("{refusal}"));
         match etcd {
             Ok(Ok(())) => Ok(()),
@@ -181,7 +185,12 @@ impl Pair {
     }
 
     /// Compares watches of past events. They can be repeated, because the past does not change.
-    async fn past(&self, watches: &Watches, last: Last, transcript: &mut Transcript) -> Result<(), Stop> {
+    async fn past(
+        &self,
+        watches: &Watches,
+        last: Last,
+        transcript: &mut Transcript,
+    ) -> Result<(), Stop> {
         let mut asked = 0;
         loop {
             let both = self.both(async |side| watches.open(side).await.close(last).await);

@@ -1,7 +1,7 @@
 //! The requests of a sequence, in a readable form.
 //!
-//! Requests are JSON, but bytes are written as text (one character for each byte), and `+N` is the Nth revision of the
-//! sequence.
+//! Requests are JSON, but bytes are written as text (one character for each byte), and `+N` is the
+//! Nth revision of the sequence.
 
 use std::fmt;
 
@@ -87,7 +87,9 @@ pub(super) fn data() -> BoxedStrategy<Asked> {
 }
 
 /// An object whose fields are each present with a given probability.
-pub(super) fn object(fields: Vec<(&'static str, f64, BoxedStrategy<Value>)>) -> BoxedStrategy<Value> {
+pub(super) fn object(
+    fields: Vec<(&'static str, f64, BoxedStrategy<Value>)>,
+) -> BoxedStrategy<Value> {
     let names: Vec<_> = fields.iter().map(|(name, ..)| *name).collect();
     let values: Vec<_> = fields
         .into_iter()
@@ -181,7 +183,10 @@ pub(super) fn delete_range() -> BoxedStrategy<Value> {
 }
 
 fn compaction() -> BoxedStrategy<Value> {
-    object(vec![("revision", 0.95, revision()), ("physical", 0.1, yes())])
+    object(vec![
+        ("revision", 0.95, revision()),
+        ("physical", 0.1, yes()),
+    ])
 }
 
 /// Leases that outlive the test, or cannot be granted.
@@ -237,14 +242,19 @@ fn compare() -> BoxedStrategy<Value> {
     let rest = object(vec![
         ("key", 0.98, key()),
         ("range_end", 0.3, range_end()),
-        ("result", 0.8, one_of(&["EQUAL", "GREATER", "LESS", "NOT_EQUAL"])),
+        (
+            "result",
+            0.8,
+            one_of(&["EQUAL", "GREATER", "LESS", "NOT_EQUAL"]),
+        ),
     ]);
-    let fitting = |operand: &Value| match operand.as_object().and_then(|fields| fields.keys().next()) {
-        Some(name) if name == "create_revision" => json!("CREATE"),
-        Some(name) if name == "mod_revision" => json!("MOD"),
-        Some(name) => json!(name.to_uppercase()),
-        None => json!("VERSION"),
-    };
+    let fitting =
+        |operand: &Value| match operand.as_object().and_then(|fields| fields.keys().next()) {
+            Some(name) if name == "create_revision" => json!("CREATE"),
+            Some(name) if name == "mod_revision" => json!("MOD"),
+            Some(name) => json!(name.to_uppercase()),
+            None => json!("VERSION"),
+        };
     (rest, operand, weighted(0.05, target))
         .prop_map(move |(mut compare, mut operand, other_target)| {
             compare["target"] = other_target.unwrap_or_else(|| fitting(&operand));

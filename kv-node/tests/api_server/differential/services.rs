@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use super::{
     requests::{
-        Asked, Step, data, delete_range, key, object, one_of, put, range, range_end, txn, value, yes,
+        Asked, Step, data, delete_range, key, object, one_of, put, range, range_end, txn, value,
+        yes,
     },
     side::{LEADER, MEMBER},
 };
@@ -58,10 +59,13 @@ pub(super) fn lock_or_election() -> BoxedStrategy<Asked> {
     .boxed()
 }
 
-/// Adds and removes members that never start. They are learners, because a voter that does not start would cost
-/// etcd its quorum. Learners are not updated, because etcd would turn them into voters.
+/// Adds and removes members that never start. They are learners, because a voter that does not
+/// start would cost etcd its quorum. Learners are not updated, because etcd would turn them into
+/// voters.
 pub(super) fn members() -> BoxedStrategy<Asked> {
-    let urls = |urls: &'static [&'static [&'static str]]| select(urls).prop_map(|urls| json!(urls)).boxed();
+    let urls = |urls: &'static [&'static [&'static str]]| {
+        select(urls).prop_map(|urls| json!(urls)).boxed()
+    };
     let id = one_of(&[MEMBER, MEMBER, "7"]);
     let some = urls(&[
         &["http://127.0.0.1:1"],
@@ -81,10 +85,17 @@ pub(super) fn members() -> BoxedStrategy<Asked> {
     .boxed()
 }
 
-/// The steps before a sequence with users. They create `root`, who may do everything, and a user with a role.
+/// The steps before a sequence with users. They create `root`, who may do everything, and a user
+/// with a role.
 pub(super) fn users_before() -> Vec<Step> {
-    let add = |name: &str| (Method::UserAdd, json!({"name": name, "password": PASSWORDS[0]}));
-    let grant = |user: &str, role: &str| (Method::UserGrantRole, json!({"user": user, "role": role}));
+    let add = |name: &str| {
+        (
+            Method::UserAdd,
+            json!({"name": name, "password": PASSWORDS[0]}),
+        )
+    };
+    let grant =
+        |user: &str, role: &str| (Method::UserGrantRole, json!({"user": user, "role": role}));
     let authenticate = |name: &str| {
         (
             Method::Authenticate,
@@ -110,18 +121,22 @@ pub(super) fn users_before() -> Vec<Step> {
     .into()
 }
 
-/// Changes users, roles and permissions, and accesses data. `root` always has a password, so that authentication
-/// can be disabled again.
+/// Changes users, roles and permissions, and accesses data. `root` always has a password, so that
+/// authentication can be disabled again.
 pub(super) fn users() -> BoxedStrategy<Asked> {
     let user = || one_of(&["root", "u", "u", "v", ""]);
     let role = || one_of(&["root", "r", "r", "s", ""]);
     let password = || one_of(&PASSWORDS);
-    let pair = |user_field: &'static str| object(vec![(user_field, 1.0, user()), ("role", 1.0, role())]);
+    let pair =
+        |user_field: &'static str| object(vec![(user_field, 1.0, user()), ("role", 1.0, role())]);
     let named = |field: &'static str, name: BoxedStrategy<Value>| object(vec![(field, 1.0, name)]);
     let with_password = || object(vec![("name", 1.0, user()), ("password", 1.0, password())]);
     let nothing = || Just(json!({})).boxed();
-    let range_of_role =
-        || (key(), range_end()).prop_filter("no range", |(key, end)| end == "\0" || text(end) > text(key));
+    let range_of_role = || {
+        (key(), range_end()).prop_filter("no range", |(key, end)| {
+            end == "\0" || text(end) > text(key)
+        })
+    };
     let permission = (
         range_of_role(),
         any::<bool>(),
@@ -134,13 +149,14 @@ pub(super) fn users() -> BoxedStrategy<Asked> {
             }
             permission
         });
-    let revoked = (role(), range_of_role(), any::<bool>()).prop_map(|(role, (key, end), is_range)| {
-        let mut request = json!({"role": role, "key": key});
-        if is_range {
-            request["range_end"] = end;
-        }
-        request
-    });
+    let revoked =
+        (role(), range_of_role(), any::<bool>()).prop_map(|(role, (key, end), is_range)| {
+            let mut request = json!({"role": role, "key": key});
+            if is_range {
+                request["range_end"] = end;
+            }
+            request
+        });
     // Earlier releases give the status only to root, as they do the list.
     let status = if quorate_oracle::is_at_least(7) {
         Method::AuthStatus
@@ -183,8 +199,8 @@ pub(super) fn users() -> BoxedStrategy<Asked> {
     prop_oneof![3 => accounts, 2 => roles, 4 => data].boxed()
 }
 
-/// A transaction whose operations are all checked by etcd. It does not check nested transactions and `prev_kv`, and
-/// accepts every transaction without operations.
+/// A transaction whose operations are all checked by etcd. It does not check nested transactions
+/// and `prev_kv`, and accepts every transaction without operations.
 fn txn_of_users() -> BoxedStrategy<Value> {
     let op = |op: &mut Value| {
         if let Some(Value::Object(put)) = op.get_mut("request_put") {
@@ -209,7 +225,8 @@ fn txn_of_users() -> BoxedStrategy<Value> {
     txn.prop_filter("no operations", has_ops).boxed()
 }
 
-/// Replaces ranges that cannot contain a key by single keys, because etcd allows some of them without permission.
+/// Replaces ranges that cannot contain a key by single keys, because etcd allows some of them
+/// without permission.
 fn fill(request: &mut Value) {
     match request {
         Value::Array(items) => items.iter_mut().for_each(fill),

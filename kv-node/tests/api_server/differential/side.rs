@@ -1,4 +1,5 @@
-//! One of the two servers. Translates requests and responses between the notation of a sequence and the protocol.
+//! One of the two servers. Translates requests and responses between the notation of a sequence and
+//! the protocol.
 
 use std::{
     collections::HashMap,
@@ -33,7 +34,8 @@ const REVISIONS: [&str; 10] = [
     "max_create_revision",
     "rev",
 ];
-/// In a request: the ID of the member that the sequence has added. In a response: stands for that ID.
+/// In a request: the ID of the member that the sequence has added. In a response: stands for that
+/// ID.
 pub(super) const MEMBER: &str = "$member";
 /// Prefix of the URLs of members that a sequence adds. It is followed by 1 or 2.
 const MEMBER_URL: &str = "http://127.0.0.1:";
@@ -75,8 +77,8 @@ impl Side {
         }
     }
 
-    /// Disables authentication, and removes every user, role, lease, key, and member but one. The next sequence
-    /// counts revisions from here, and none of its revisions is compacted.
+    /// Disables authentication, and removes every user, role, lease, key, and member but one. The
+    /// next sequence counts revisions from here, and none of its revisions is compacted.
     ///
     /// # Errors
     /// The request that was rejected.
@@ -92,7 +94,8 @@ impl Side {
         }
         for member in self.list(Method::MemberList, "members").await? {
             if member != SELF {
-                self.done(Method::MemberRemove, json!({"ID": MEMBER})).await?;
+                self.done(Method::MemberRemove, json!({"ID": MEMBER}))
+                    .await?;
             }
         }
         for lease in self.list(Method::LeaseLeases, "leases").await? {
@@ -159,7 +162,12 @@ impl Side {
     }
 
     /// The responses to a stream of requests.
-    pub(super) async fn stream(&self, via: Via, method: Method, requests: &[Value]) -> Conversation {
+    pub(super) async fn stream(
+        &self,
+        via: Via,
+        method: Method,
+        requests: &[Value],
+    ) -> Conversation {
         let requests = requests
             .iter()
             .map(|request| self.absolute(method, request.clone()));
@@ -214,8 +222,8 @@ impl Side {
             } else if name == "peerURLs"
                 && let Some(member) = text.strip_prefix(MEMBER_URL)
             {
-                // etcd derives member IDs from the URLs and the current second, and rejects the IDs of removed
-                // members.
+                // etcd derives member IDs from the URLs and the current second, and rejects the IDs
+                // of removed members.
                 let nth = self.removed.load(Ordering::Relaxed) % MEMBERS_MAX;
                 *text = format!(
                     "{MEMBER_URL}{}",
@@ -281,7 +289,11 @@ fn relative(method: Method, mut value: Value, base: Base) -> Value {
             && let Some(port) = text.strip_prefix(MEMBER_URL)
         {
             // The ports of the server itself are lower.
-            if let Some(above) = port.parse::<u16>().unwrap().checked_sub(MEMBER_PORTS_FROM + 1) {
+            if let Some(above) = port
+                .parse::<u16>()
+                .unwrap()
+                .checked_sub(MEMBER_PORTS_FROM + 1)
+            {
                 *text = format!("{MEMBER_URL}{}", above % 2 + 1);
             }
         } else if text == "etcdserver: member ID already exist" {
@@ -329,7 +341,8 @@ fn remove_leases_of_bare_keys(value: &mut Value) {
     }
 }
 
-/// Masks the remaining time of leases and the IDs of members, and sorts lists without a defined order.
+/// Masks the remaining time of leases and the IDs of members, and sorts lists without a defined
+/// order.
 fn arrange(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(arrange),
@@ -344,7 +357,9 @@ fn arrange(value: &mut Value) {
                         members.sort_by_key(Value::to_string);
                     }
                     ("member", member) => mask_member(member),
-                    ("leases" | "keys" | "perm", Value::Array(items)) => items.sort_by_key(Value::to_string),
+                    ("leases" | "keys" | "perm", Value::Array(items)) => {
+                        items.sort_by_key(Value::to_string)
+                    }
                     (_, value) => arrange(value),
                 }
             }

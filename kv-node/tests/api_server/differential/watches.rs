@@ -1,4 +1,5 @@
-//! Watches during a sequence. Some are created before its first request, others see past events after its end.
+//! Watches during a sequence. Some are created before its first request, others see past events
+//! after its end.
 
 use std::fmt;
 
@@ -40,7 +41,8 @@ pub(super) fn past() -> impl Strategy<Value = Watches> {
 
 fn watches(create: BoxedStrategy<Value>) -> impl Strategy<Value = Watches> {
     let via = select(vec![Via::Grpc, Via::Json]);
-    (via, proptest::collection::vec(create, 0..3)).prop_map(|(via, creates)| Watches { via, creates })
+    (via, proptest::collection::vec(create, 0..3))
+        .prop_map(|(via, creates)| Watches { via, creates })
 }
 
 fn create(start_revision: Option<BoxedStrategy<Value>>) -> BoxedStrategy<Value> {
@@ -88,12 +90,16 @@ pub(super) async fn finish(side: &Side) -> Last {
     ] {
         let answer = side.ask(&Step::json(method, request)).await;
         let header = &answer["json"][0]["header"]["revision"];
-        revision = header.as_str().unwrap_or_else(|| panic!("{answer}")).to_owned();
+        revision = header
+            .as_str()
+            .unwrap_or_else(|| panic!("{answer}"))
+            .to_owned();
     }
     Last(revision.parse().unwrap())
 }
 
-/// The revision of the last write. The last four writes are puts of both keys and then their deletions.
+/// The revision of the last write. The last four writes are puts of both keys and then their
+/// deletions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Last(i64);
 
@@ -143,7 +149,8 @@ impl Watches {
             creates: self.creates.clone(),
             seen: vec![Vec::new(); self.creates.len()],
         };
-        // Each watch is created before it sees events, but it can see events before the next one is created.
+        // Each watch is created before it sees events, but it can see events before the next one is
+        // created.
         while open.seen.iter().any(Vec::is_empty) {
             open.next().await;
         }
@@ -151,8 +158,8 @@ impl Watches {
     }
 }
 
-/// Watches and the events that each has seen. They are collected, because the servers may split them into responses
-/// differently.
+/// Watches and the events that each has seen. They are collected, because the servers may split
+/// them into responses differently.
 pub(super) struct Open {
     conversation: Option<Conversation>,
     creates: Vec<Value>,
@@ -181,7 +188,9 @@ impl Open {
         let answer = conversation.next().await;
         let mut answer =
             answer.unwrap_or_else(|| panic!("{:?} see no more than {:?}", self.creates, self.seen));
-        let id = answer["watch_id"].as_str().map_or(0, |id| id.parse().unwrap());
+        let id = answer["watch_id"]
+            .as_str()
+            .map_or(0, |id| id.parse().unwrap());
         let seen: &mut Vec<Value> = &mut self.seen[id];
         match answer["events"].take() {
             Value::Array(events) => seen.extend(events),

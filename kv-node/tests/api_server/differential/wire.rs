@@ -14,7 +14,9 @@ use futures::{
 };
 use kv_proto::Method;
 use prost::Message;
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions};
+use prost_reflect::{
+    DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
+};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tonic::{
@@ -36,7 +38,8 @@ pub(super) const BROKEN: &str = "broken";
 
 const FORWARDED_FOR: &str = "x-forwarded-for";
 
-/// Returns a new client address each time, because repeated failed logins from one address are delayed.
+/// Returns a new client address each time, because repeated failed logins from one address are
+/// delayed.
 fn new_client_address() -> String {
     static ASKED: AtomicU32 = AtomicU32::new(0);
     Ipv4Addr::from_bits(ASKED.fetch_add(1, Ordering::Relaxed)).to_string()
@@ -85,11 +88,20 @@ impl Wire {
     }
 
     /// The complete response to one request, which is sent with a user's token if there is one.
-    pub(super) async fn ask(&self, via: Via, method: Method, request: &Value, token: Option<&str>) -> Value {
+    pub(super) async fn ask(
+        &self,
+        via: Via,
+        method: Method,
+        request: &Value,
+        token: Option<&str>,
+    ) -> Value {
         match via {
             Via::Grpc => {
                 let requests = stream::iter([read(method, request)]).boxed();
-                let answers = match self.call(self.channel.clone(), method, requests, token).await {
+                let answers = match self
+                    .call(self.channel.clone(), method, requests, token)
+                    .await
+                {
                     Ok(answers) => answers.map_ok(|answer| show(&answer)).try_collect().await,
                     Err(status) => Err(status),
                 };
@@ -115,15 +127,25 @@ impl Wire {
         }
     }
 
-    /// The responses to a stream of requests. The request stream stays open over gRPC, and ends over JSON.
-    pub(super) async fn stream(&self, via: Via, method: Method, requests: Vec<Value>) -> Conversation {
+    /// The responses to a stream of requests. The request stream stays open over gRPC, and ends
+    /// over JSON.
+    pub(super) async fn stream(
+        &self,
+        via: Via,
+        method: Method,
+        requests: Vec<Value>,
+    ) -> Conversation {
         match via {
             Via::Grpc => {
-                let requests: Vec<_> = requests.iter().map(|request| read(method, request)).collect();
+                let requests: Vec<_> = requests
+                    .iter()
+                    .map(|request| read(method, request))
+                    .collect();
                 let (open, end) = oneshot::channel();
                 let kept_open = end.into_stream().filter_map(async |_| None);
                 let requests = stream::iter(requests).chain(kept_open).boxed();
-                // Use a separate connection, because h2 0.4.20 closes connections on which many streams were dropped.
+                // Use a separate connection, because h2 0.4.20 closes connections on which many
+                // streams were dropped.
                 let channel = self.endpoint.connect_lazy();
                 let answers = self.call(channel, method, requests, None).await.unwrap();
                 Conversation {
@@ -134,7 +156,8 @@ impl Wire {
             Via::Json => {
                 let requests: String = requests.iter().map(Value::to_string).collect();
                 let response = self.post(method, requests, None).await.unwrap();
-                let answer = |line: String| serde_json::from_str::<Value>(&line).unwrap()["result"].take();
+                let answer =
+                    |line: String| serde_json::from_str::<Value>(&line).unwrap()["result"].take();
                 Conversation {
                     answers: lines(response).map(answer).boxed(),
                     _requests: None,
@@ -172,7 +195,9 @@ impl Wire {
             .metadata_mut()
             .insert(FORWARDED_FOR, new_client_address().parse().unwrap());
         if let Some(token) = token {
-            request.metadata_mut().insert("token", token.parse().unwrap());
+            request
+                .metadata_mut()
+                .insert("token", token.parse().unwrap());
         }
         let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
         grpc.ready().await.unwrap();
@@ -196,17 +221,20 @@ fn read(method: Method, request: &Value) -> DynamicMessage {
 
 /// The lines of a body that may never end.
 fn lines(response: reqwest::Response) -> BoxStream<'static, String> {
-    stream::unfold((response, String::new()), async |(mut response, mut text)| {
-        loop {
-            if let Some((line, rest)) = text.split_once('\n') {
-                let next = (line.to_owned(), (response, rest.to_owned()));
-                return Some(next);
+    stream::unfold(
+        (response, String::new()),
+        async |(mut response, mut text)| {
+            loop {
+                if let Some((line, rest)) = text.split_once('\n') {
+                    let next = (line.to_owned(), (response, rest.to_owned()));
+                    return Some(next);
+                }
+                let chunk = response.chunk().await.unwrap()?;
+                // Chunks cannot split a character: everything except ASCII is base64 here.
+                text.push_str(std::str::from_utf8(&chunk).unwrap());
             }
-            let chunk = response.chunk().await.unwrap()?;
-            // Chunks cannot split a character: everything except ASCII is base64 here.
-            text.push_str(std::str::from_utf8(&chunk).unwrap());
-        }
-    })
+        },
+    )
     .boxed()
 }
 

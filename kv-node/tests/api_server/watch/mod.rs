@@ -1,5 +1,5 @@
-//! The Watch service, as transcripts. If `ETCD_ENDPOINT` is the URL of an etcd 3.5.24 or later without other clients,
-//! each transcript is also recorded there and must be the same.
+//! The Watch service, as transcripts. If `ETCD_ENDPOINT` is the URL of an etcd 3.5.24 or later
+//! without other clients, each transcript is also recorded there and must be the same.
 
 mod streams;
 mod transcripts;
@@ -16,8 +16,8 @@ use kv_proto::{
     etcdserverpb::{
         self as pb, CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest,
         WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
-        kv_client::KvClient, lease_client::LeaseClient, request_op::Request as Op, watch_client::WatchClient,
-        watch_create_request::FilterType, watch_request::RequestUnion,
+        kv_client::KvClient, lease_client::LeaseClient, request_op::Request as Op,
+        watch_client::WatchClient, watch_create_request::FilterType, watch_request::RequestUnion,
     },
     mvccpb::event::EventType,
 };
@@ -31,7 +31,8 @@ use tonic::{
 use crate::api_server::harness::Server;
 use crate::common::{DEADLINE, until};
 
-/// A client with one watch stream, and its transcript. Revisions are relative to the start of the stream.
+/// A client with one watch stream, and its transcript. Revisions are relative to the start of the
+/// stream.
 struct Talk {
     kv: KvClient<Channel>,
     lease: LeaseClient<Channel>,
@@ -213,7 +214,13 @@ fn describe(answer: &WatchResponse, began: i64) -> String {
             EventType::Put => "put",
             EventType::Delete => "delete",
         };
-        write!(line, "    {kind} {} {:+}", text(&kv.key), kv.mod_revision - began).unwrap();
+        write!(
+            line,
+            "    {kind} {} {:+}",
+            text(&kv.key),
+            kv.mod_revision - began
+        )
+        .unwrap();
         if event.r#type() == EventType::Put
             || kv.version != 0
             || kv.create_revision != 0
@@ -237,7 +244,8 @@ fn describe(answer: &WatchResponse, began: i64) -> String {
     line
 }
 
-/// Runs `talk` on a Quorate node, and on etcd if there is one, and compares the transcripts with `expected`.
+/// Runs `talk` on a Quorate node, and on etcd if there is one, and compares the transcripts with
+/// `expected`.
 async fn compare(talk: impl AsyncFn(Talk) -> String, expected: &str) {
     if let Ok(etcd) = std::env::var("ETCD_ENDPOINT") {
         assert_eq!(talk(Talk::begin(etcd).await).await, expected, "etcd");

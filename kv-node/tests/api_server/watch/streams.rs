@@ -33,7 +33,13 @@ async fn what_is_too_large_for_a_message_comes_in_fragments() {
                 .collect();
             let revision = answer.header.unwrap().revision - talk.began;
             if answer.watch_id == 1 {
-                writeln!(transcript, "{revision:+} {} {}", keys.concat(), answer.fragment).unwrap();
+                writeln!(
+                    transcript,
+                    "{revision:+} {} {}",
+                    keys.concat(),
+                    answer.fragment
+                )
+                .unwrap();
             }
         }
         transcript
@@ -46,7 +52,8 @@ async fn idle_watches_get_progress_notifications() {
     compare(
         async |mut talk| {
             talk.create(of("b")).await;
-            // Created last, because a notification could otherwise precede the response to the other request.
+            // Created last, because a notification could otherwise precede the response to the
+            // other request.
             talk.create(WatchCreateRequest {
                 progress_notify: true,
                 ..of("a")
@@ -225,7 +232,10 @@ async fn a_client_that_never_reads_does_not_block_others() {
             .iter()
             .filter(|event| event.kv.as_ref().unwrap().key == "a")
         {
-            assert_eq!(event.kv.as_ref().unwrap().value[0], b'0' + (heard % 10) as u8);
+            assert_eq!(
+                event.kv.as_ref().unwrap().value[0],
+                b'0' + (heard % 10) as u8
+            );
             heard += 1;
         }
     }
@@ -240,21 +250,31 @@ async fn a_client_that_never_reads_does_not_block_others() {
 async fn more_watches_than_a_stream_may_have_are_refused_one_by_one() {
     const BEYOND: usize = 2000;
     let server = Server::start().await;
-    let channel = Endpoint::from_shared(server.url("")).unwrap().connect_lazy();
+    let channel = Endpoint::from_shared(server.url(""))
+        .unwrap()
+        .connect_lazy();
     let create = || WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(of("a"))),
     };
-    let requests =
-        stream::iter((0..FEED_WATCHES_MAX + BEYOND).map(move |_| create())).chain(stream::pending());
+    let requests = stream::iter((0..FEED_WATCHES_MAX + BEYOND).map(move |_| create()))
+        .chain(stream::pending());
     let answers = WatchClient::new(channel)
         .watch(requests)
         .await
         .unwrap()
         .into_inner();
     let mut answers = answers.map(Result::unwrap);
-    let created: Vec<WatchResponse> = answers.by_ref().take(FEED_WATCHES_MAX + BEYOND).collect().await;
+    let created: Vec<WatchResponse> = answers
+        .by_ref()
+        .take(FEED_WATCHES_MAX + BEYOND)
+        .collect()
+        .await;
     let (taken, refused) = created.split_at(FEED_WATCHES_MAX);
-    assert!(taken.iter().all(|answer| answer.created && !answer.canceled));
+    assert!(
+        taken
+            .iter()
+            .all(|answer| answer.created && !answer.canceled)
+    );
     for answer in refused {
         assert!(answer.created && answer.canceled);
         assert_eq!(

@@ -53,7 +53,11 @@ async fn ids_and_what_is_refused() {
             talk.create(range("", "")).await;
             talk.create(range("", "\0")).await;
             for watch_id in [9, 9, -4, 3] {
-                talk.create(WatchCreateRequest { watch_id, ..of("a") }).await;
+                talk.create(WatchCreateRequest {
+                    watch_id,
+                    ..of("a")
+                })
+                .await;
             }
             talk.create(of("a")).await;
             talk.create(of("a")).await;
@@ -322,12 +326,17 @@ async fn keys_that_may_not_be_read_may_not_be_watched() {
         };
         let mut request = Request::new(stream::iter([create]));
         let token = format!("{prefix}{token}");
-        request.metadata_mut().insert("token", token.parse().unwrap());
+        request
+            .metadata_mut()
+            .insert("token", token.parse().unwrap());
         let mut stream = server.watch().watch(request).await.unwrap().into_inner();
         answers.push(stream.message().await.unwrap().unwrap());
     }
     let revision = answers[0].header.as_ref().unwrap().revision;
-    let answers: Vec<_> = answers.iter().map(|answer| describe(answer, revision)).collect();
+    let answers: Vec<_> = answers
+        .iter()
+        .map(|answer| describe(answer, revision))
+        .collect();
     let denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
     assert_eq!(
         answers,

@@ -21,10 +21,12 @@ pub struct Args {
     #[arg(long, value_name = "URL")]
     #[allow(rustdoc::bare_urls)] // This text is for a terminal.
     address: String,
-    /// The paths under which clients reach the service, such as / or /admin; without one, it is not public
+    /// The paths under which clients reach the service, such as / or /admin; without one, it is not
+    /// public
     #[arg(long = "path", value_name = "PATH", value_delimiter = ',')]
     paths: Vec<String>,
-    /// The path of the health check, which must have a status of 2xx [default: /readyz or /health, if it has one]
+    /// The path of the health check, which must have a status of 2xx [default: /readyz or /health,
+    /// if it has one]
     #[arg(long, value_name = "PATH")]
     health: Option<String>,
     /// The protocol of the instance; gRPC is checked with its health service [default: http]
@@ -77,7 +79,10 @@ pub enum Invalid {
 
 impl Args {
     /// The announcement of an instance on `host`, and what balancers read in it.
-    pub(super) fn announcement(&self, host: &str) -> Result<(Announcement, Seed, Instance), Invalid> {
+    pub(super) fn announcement(
+        &self,
+        host: &str,
+    ) -> Result<(Announcement, Seed, Instance), Invalid> {
         let instance = kv_client::Instance {
             address: self.address.clone(),
             host: host.to_owned(),
@@ -92,7 +97,11 @@ impl Args {
             announcement = announcement.protocol(protocol);
         }
         let (seed, _) = read(&announcement)?;
-        if seed.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
+        if seed
+            .host
+            .parse()
+            .is_ok_and(|ip: IpAddr| ip.is_unspecified())
+        {
             return Err(Invalid::Unspecified(seed, host.to_owned()));
         }
         if seed.host.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -114,11 +123,15 @@ fn read(announcement: &Announcement) -> Result<(Seed, Instance), Invalid> {
         value: announcement.value(),
         ..KeyValue::default()
     };
-    let instance = services::parse(&kv).map_err(|error| Invalid::Announcement(error.to_string()))?;
+    let instance =
+        services::parse(&kv).map_err(|error| Invalid::Announcement(error.to_string()))?;
     if !instance.ignored.is_empty() {
         return Err(Invalid::Announcement(instance.ignored.join("; ")));
     }
-    let seed = instance.seed.clone().expect("only reservations have no address");
+    let seed = instance
+        .seed
+        .clone()
+        .expect("only reservations have no address");
     Ok((seed, instance))
 }
 
@@ -132,7 +145,9 @@ mod tests {
         let command = Args::augment_args(clap::Command::new("announce").no_binary_name(true));
         let matches = command.try_get_matches_from(line.split(' '));
         let args = Args::from_arg_matches(&matches.map_err(|error| error.to_string())?).unwrap();
-        let (announcement, ..) = args.announcement("box").map_err(|error| error.to_string())?;
+        let (announcement, ..) = args
+            .announcement("box")
+            .map_err(|error| error.to_string())?;
         Ok(String::from_utf8(announcement.value().into()).unwrap())
     }
 
@@ -158,7 +173,10 @@ mod tests {
             ("web --address a:1/app", "more than a host and a port"),
             ("web --address 8000", "such as http://127.0.0.1:8000"),
             ("web --address a:0", "not a port"),
-            ("web --address http://0.0.0.0:8000", "such as http://box:8000"),
+            (
+                "web --address http://0.0.0.0:8000",
+                "such as http://box:8000",
+            ),
             ("web --address [::]:8000", "where a server listens"),
             ("web --address a:1 --path admin", "not a valid path"),
             ("web --address a:1 --timeout 5", "not a valid timeout"),

@@ -1,11 +1,13 @@
 //! Manages the announced server's process and its descendants.
 //!
-//! Two things cannot be done between `fork` and `exec` without unsafe code, so this program runs itself as a helper for each:
+//! Two things cannot be done between `fork` and `exec` without unsafe code, so this program runs
+//! itself as a helper for each:
 //!
-//! - The *launcher* starts a session, and then becomes the command. Ctrl-C in a terminal therefore reaches only `quorate announce`. With
-//!   just a process group of its own, the command would be suspended when it reads from the terminal.
-//! - The *guard* ends the command's processes when its standard input is closed, which happens even if `quorate announce` gets SIGKILL.
-//!   Otherwise they would keep the port from the next start.
+//! - The *launcher* starts a session, and then becomes the command. Ctrl-C in a terminal therefore
+//!   reaches only `quorate announce`. With just a process group of its own, the command would be
+//!   suspended when it reads from the terminal.
+//! - The *guard* ends the command's processes when its standard input is closed, which happens even
+//!   if `quorate announce` gets SIGKILL. Otherwise they would keep the port from the next start.
 
 use std::ffi::OsString;
 use std::io::{self, PipeWriter};
@@ -49,8 +51,9 @@ impl Child {
     /// Starts the command, with the standard input, output and error of this process.
     pub(super) fn start(words: &[OsString]) -> io::Result<Child> {
         let endings = unix::signal(SignalKind::child())?;
-        // Orphans of the command then become children of this process, as they do if it is the first one of a container. So no other
-        // process has to reap them before their group is empty. Without that, `end` may only take longer.
+        // Orphans of the command then become children of this process, as they do if it is the
+        // first one of a container. So no other process has to reap them before their group is
+        // empty. Without that, `end` may only take longer.
         #[cfg(target_os = "linux")]
         let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
         let (lifeline, guard) = io::pipe()?;
@@ -71,7 +74,8 @@ impl Child {
         })
     }
 
-    /// Waits until the command has ended, and returns its exit code. Reaps orphans in the meantime. Cancel-safe.
+    /// Waits until the command has ended, and returns its exit code. Reaps orphans in the meantime.
+    /// Cancel-safe.
     pub(super) async fn ended(&mut self) -> u8 {
         loop {
             self.reap();
@@ -94,7 +98,8 @@ impl Child {
 
     /// Sends a signal to the command's own process.
     pub(super) fn signal(&self, signal: Signal) {
-        // Once it has been reaped, its ID may belong to another process. Until then, only missing permission can be an error.
+        // Once it has been reaped, its ID may belong to another process. Until then, only missing
+        // permission can be an error.
         if self.code.is_none()
             && let Err(error) = rustix::process::kill_process(self.pid, signal)
         {
@@ -127,7 +132,8 @@ fn helper(role: &str) -> io::Result<Command> {
 fn exit_code(status: WaitStatus) -> u8 {
     let signaled = status.terminating_signal().map(|signal| SIGNALED + signal);
     let code = status.exit_status().or(signaled);
-    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)
+    code.and_then(|code| u8::try_from(code).ok())
+        .unwrap_or(u8::MAX)
 }
 
 /// Fails if all of its processes have ended.
@@ -137,7 +143,8 @@ fn signal_group(leader: Pid, signal: Signal) -> io::Result<()> {
     Ok(sent.or_else(|_| rustix::process::kill_process(leader, signal))?)
 }
 
-/// Asks all processes of a group to end, and kills those that do not. A process counts until it has been reaped.
+/// Asks all processes of a group to end, and kills those that do not. A process counts until it has
+/// been reaped.
 fn end_group(leader: Pid, mut reap: impl FnMut()) {
     let deadline = Instant::now() + KILL_AFTER;
     let mut is_left = signal_group(leader, Signal::TERM).is_ok();
@@ -147,12 +154,15 @@ fn end_group(leader: Pid, mut reap: impl FnMut()) {
         is_left = rustix::process::test_kill_process_group(leader).is_ok();
     }
     if is_left {
-        tracing::warn!("killing the processes of the command that have not ended within {KILL_AFTER:?}");
+        tracing::warn!(
+            "killing the processes of the command that have not ended within {KILL_AFTER:?}"
+        );
         let _ = signal_group(leader, Signal::KILL);
     }
 }
 
-/// If `quorate announce` has started this process as one of its helpers, does that job and returns the exit code.
+/// If `quorate announce` has started this process as one of its helpers, does that job and returns
+/// the exit code.
 #[must_use]
 pub fn run_helper() -> Option<ExitCode> {
     let mut words = std::env::args_os().skip(1);

@@ -1,7 +1,8 @@
 //! Waits until an instance that has been withdrawn has answered its requests.
 //!
-//! Requests do not pass through this process, and many servers drop theirs on SIGTERM. But a balancer closes its connections to a
-//! withdrawn instance once they are idle, and Linux lists the connections of a port.
+//! Requests do not pass through this process, and many servers drop theirs on SIGTERM. But a
+//! balancer closes its connections to a withdrawn instance once they are idle, and Linux lists the
+//! connections of a port.
 //!
 //! A fixed pause would be too short for slow requests, or delay every restart.
 
@@ -18,7 +19,8 @@ const ESTABLISHED: &str = "01";
 const SYN_RECV: &str = "03";
 const LISTEN: &str = "0A";
 
-/// Waits until `port` has no connections, but no longer than `limit`. If they cannot be seen, it waits that long.
+/// Waits until `port` has no connections, but no longer than `limit`. If they cannot be seen, it
+/// waits that long.
 pub(super) async fn wait(port: u16, limit: Duration) {
     tracing::info!("waiting up to {limit:?} for requests to finish; a second signal skips this");
     let mut open = None;
@@ -36,7 +38,10 @@ pub(super) async fn wait(port: u16, limit: Duration) {
     if timeout(limit, drained).await.is_err()
         && let Some(open @ 1..) = open
     {
-        tracing::info!(open, "some connections are still open after --drain-timeout");
+        tracing::info!(
+            open,
+            "some connections are still open after --drain-timeout"
+        );
     }
 }
 
@@ -46,7 +51,8 @@ async fn sockets() -> String {
     read("/proc/net/tcp").await + &read("/proc/net/tcp6").await
 }
 
-/// How many clients are connected to `port`. `None` if it is not among the sockets, for example because it is forwarded to a container.
+/// How many clients are connected to `port`. `None` if it is not among the sockets, for example
+/// because it is forwarded to a container.
 fn connections(sockets: &str, port: u16) -> Option<usize> {
     let port = format!(":{port:04X}");
     let states = sockets.lines().filter_map(|line| {

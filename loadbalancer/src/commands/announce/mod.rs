@@ -1,7 +1,9 @@
-//! `quorate announce`: runs a server that knows nothing of the store, and announces it to the balancers while it runs.
+//! `quorate announce`: runs a server that knows nothing of the store, and announces it to the
+//! balancers while it runs.
 //!
-//! To stop without losing a request, the order matters: withdraw the announcement, wait until the balancers have let go (`drain`), and
-//! only then ask the server to stop. So the server must not get a stop signal by any other way (`child`).
+//! To stop without losing a request, the order matters: withdraw the announcement, wait until the
+//! balancers have let go (`drain`), and only then ask the server to stop. So the server must not
+//! get a stop signal by any other way (`child`).
 
 mod args;
 mod child;
@@ -65,7 +67,8 @@ impl Announcer {
     /// [`Invalid`].
     pub fn new(args: Args) -> Result<Announcer, Invalid> {
         let system = rustix::system::uname();
-        let (announcement, seed, instance) = args.announcement(&system.nodename().to_string_lossy())?;
+        let (announcement, seed, instance) =
+            args.announcement(&system.nodename().to_string_lossy())?;
         Ok(Announcer {
             announcement,
             seed,
@@ -76,7 +79,8 @@ impl Announcer {
         })
     }
 
-    /// Runs until the command has ended or, without one, until this process is asked to stop. Returns the exit code.
+    /// Runs until the command has ended or, without one, until this process is asked to stop.
+    /// Returns the exit code.
     ///
     /// The program must call [`run_helper`] when it starts, and have no other child processes.
     ///
@@ -126,9 +130,11 @@ impl Announcer {
         }
     }
 
-    /// Announces the instance from when it is healthy until `stop` resolves. Returns whether it has been healthy.
+    /// Announces the instance from when it is healthy until `stop` resolves. Returns whether it has
+    /// been healthy.
     ///
-    /// From then on its health is for the balancers to judge, which need to know the instance to show that it is down.
+    /// From then on its health is for the balancers to judge, which need to know the instance to
+    /// show that it is down.
     async fn announce(
         &self,
         client: Client,
@@ -149,7 +155,8 @@ impl Announcer {
         }
     }
 
-    /// Warns if another service has one of the paths. The store accepts the announcement anyway, and only balancers would say so.
+    /// Warns if another service has one of the paths. The store accepts the announcement anyway,
+    /// and only balancers would say so.
     async fn report_refused_paths(&self, client: &Client) {
         for _ in 0..REPORT_ATTEMPTS_MAX {
             sleep(REPORT_PAUSE).await;

@@ -20,7 +20,8 @@ const CAUGHT: [Signal; 7] = [
 
 pub(super) struct Signals {
     caught: Vec<(Signal, unix::Signal)>,
-    /// Like all our servers, this one can be tied to its parent. The future also completes on the first SIGTERM or SIGINT.
+    /// Like all our servers, this one can be tied to its parent. The future also completes on the
+    /// first SIGTERM or SIGINT.
     lifeline: Option<BoxFuture<'static, ()>>,
 }
 
@@ -29,7 +30,8 @@ impl Signals {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         // Under `nohup`, the command inherits that SIGHUP is ignored, unless it is caught here.
         let is_wanted = |signal: &Signal| *signal != Signal::HUP || !is_ignored(&status, *signal);
-        let listen = |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
+        let listen =
+            |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
         Ok(Signals {
             caught: CAUGHT
                 .into_iter()
@@ -62,7 +64,10 @@ impl Signals {
 
     /// Waits for a signal that ends this process if there is no command to pass it on to.
     pub(super) async fn end(&mut self) {
-        while matches!(self.next().await, Signal::USR1 | Signal::USR2 | Signal::WINCH) {}
+        while matches!(
+            self.next().await,
+            Signal::USR1 | Signal::USR2 | Signal::WINCH
+        ) {}
     }
 }
 

@@ -25,12 +25,16 @@ impl Rig {
         }
     }
 
-    /// Replaces all announcements. Each is given as service, paths and revision; revision 0 stands for a reservation.
+    /// Replaces all announcements. Each is given as service, paths and revision; revision 0 stands
+    /// for a reservation.
     fn announce(&mut self, all: &[(&str, &str, i64)]) {
         let kv = |(at, (service, paths, since)): (usize, &(&str, &str, i64))| {
             let paths: Vec<&str> = paths.split(' ').collect();
             let (key, value) = match since {
-                0 => (format!("services/{service}"), serde_json::json!({"path": paths})),
+                0 => (
+                    format!("services/{service}"),
+                    serde_json::json!({"path": paths}),
+                ),
                 _ => (
                     format!("services/{service}/{at}"),
                     serde_json::json!({"path": paths, "address": "a:1"}),
@@ -80,7 +84,11 @@ async fn a_path_stays_with_its_service_unless_it_is_reserved_for_another() {
     tokio::time::advance(KEPT).await;
     let reserved = ("shop", "/", 0);
     rig.announce(&[late, reserved]);
-    assert_eq!(rig.shown(), ["/ shop 1"], "the reservation counts as an instance");
+    assert_eq!(
+        rig.shown(),
+        ["/ shop 1"],
+        "the reservation counts as an instance"
+    );
     rig.announce(&[late, reserved, shop]);
     assert_eq!(rig.shown(), ["/ shop 2"]);
 }
@@ -173,7 +181,8 @@ fn paths_beyond_the_limit_wait_for_room() {
     );
 }
 
-/// The service and number of announcements for each path, worked out from all announcements and the previous routes.
+/// The service and number of announcements for each path, worked out from all announcements and the
+/// previous routes.
 fn expected(
     all: &[(&str, &str, i64)],
     before: &BTreeMap<Path, (String, usize)>,
@@ -183,7 +192,9 @@ fn expected(
         .map(|(service, path, since)| (*service, path.parse::<Path>().unwrap(), *since));
     let claims: Vec<_> = claims.collect();
     let rank = |(service, path, since): &(&str, Path, i64)| {
-        let is_holder = before.get(path).is_some_and(|(holder, _)| holder == service);
+        let is_holder = before
+            .get(path)
+            .is_some_and(|(holder, _)| holder == service);
         (!is_holder, *since, (*service).to_owned())
     };
     let route = |path: &Path| {

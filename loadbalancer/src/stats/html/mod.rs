@@ -87,14 +87,21 @@ fn open_section(out: &mut String, title: &str, pool: &PoolSnapshot, links: Links
         Text(&address)
     );
     if address != pool.listen {
-        let _ = write!(out, " <span class=\"more\">listening on {}</span>", pool.listen);
+        let _ = write!(
+            out,
+            " <span class=\"more\">listening on {}</span>",
+            pool.listen
+        );
     }
     out.push_str("</small></h2>\n<dl>");
 }
 
 fn overview(out: &mut String, snapshot: &Snapshot, links: Links<'_>) {
     out.push_str("<nav>");
-    let rejected = snapshot.pools.iter().filter_map(|pool| pool.rejections.as_ref());
+    let rejected = snapshot
+        .pools
+        .iter()
+        .filter_map(|pool| pool.rejections.as_ref());
     let count: usize = rejected.clone().map(|summary| summary.count).sum();
     if count > 0 {
         let _ = write!(
@@ -131,7 +138,8 @@ fn overview(out: &mut String, snapshot: &Snapshot, links: Links<'_>) {
     }
 }
 
-/// The backends of a listener itself: the nodes, or the web apps that get all requests without a path.
+/// The backends of a listener itself: the nodes, or the web apps that get all requests without a
+/// path.
 fn listener(out: &mut String, pool: &PoolSnapshot, links: Links<'_>) {
     let (title, what) = match pool.kind {
         Kind::Node => ("Storage nodes", "node"),
@@ -189,10 +197,16 @@ fn one_service(out: &mut String, snapshot: &Snapshot, name: &str) {
         "<nav><a href=\"/\">All services</a></nav>\n<section><h2>{}</h2>",
         Text(name)
     );
-    let is_own = |pool: &&PoolSnapshot| pool.route.as_ref().is_some_and(|route| route.service == name);
+    let is_own = |pool: &&PoolSnapshot| {
+        pool.route
+            .as_ref()
+            .is_some_and(|route| route.service == name)
+    };
     let service = Service::new(snapshot.pools.iter().filter(is_own).collect());
     if service.pools.is_empty() {
-        return out.push_str("<p class=\"notice\">This service has no path at the moment.</p></section>\n");
+        return out.push_str(
+            "<p class=\"notice\">This service has no path at the moment.</p></section>\n",
+        );
     }
     out.push_str("<dl>");
     let up = format!("{} of {}", service.up(), service.instances.len());
@@ -277,7 +291,11 @@ mod tests {
         };
 
         for (console, site, urls) in [
-            (None, None, ["https://box:2379/console/", "http://box:8080/"]),
+            (
+                None,
+                None,
+                ["https://box:2379/console/", "http://box:8080/"],
+            ),
             (
                 Some(9379),
                 Some(9080),
@@ -317,17 +335,24 @@ mod tests {
             published: PublishedPorts::default(),
         };
         let overview = page(&snapshot, &[], links, None);
-        assert_eq!(overview.matches("<th scope=\"row\"").count(), 1, "{overview}");
+        assert_eq!(
+            overview.matches("<th scope=\"row\"").count(),
+            1,
+            "{overview}"
+        );
         let details = page(&snapshot, &[], links, Some("web"));
         for (page, parts) in [
             (overview, ["0 of 1 up", "</bdi> ejected", "circuit open"]),
-            (details, ["10.0.0.1:3000", "state ejected", "for <code>/b</code>"]),
+            (
+                details,
+                ["10.0.0.1:3000", "state ejected", "for <code>/b</code>"],
+            ),
         ] {
-            for part in
-                parts
-                    .into_iter()
-                    .chain(["6/s · peak 6/s", r"&lt;b&gt;\u202eweb", "&lt;script&gt;&amp;"])
-            {
+            for part in parts.into_iter().chain([
+                "6/s · peak 6/s",
+                r"&lt;b&gt;\u202eweb",
+                "&lt;script&gt;&amp;",
+            ]) {
                 assert!(page.contains(part), "{part}: {page}");
             }
         }

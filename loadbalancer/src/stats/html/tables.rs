@@ -1,4 +1,5 @@
-//! The tables of the page. On a narrow screen each row becomes a block, and its cells show their `data-label`.
+//! The tables of the page. On a narrow screen each row becomes a block, and its cells show their
+//! `data-label`.
 
 use std::fmt::Write as _;
 
@@ -29,7 +30,10 @@ pub(super) const COUNTERS: [Column<PoolSnapshot>; 6] = [
 
 /// Writes a table. A heading that begins with `#` is that of a column of numbers.
 fn table(out: &mut String, id: &str, headings: &[&str], rows: impl FnOnce(&mut String)) {
-    let _ = write!(out, "<div class=\"scroll\"><table class=\"{id}\"><thead><tr>");
+    let _ = write!(
+        out,
+        "<div class=\"scroll\"><table class=\"{id}\"><thead><tr>"
+    );
     for heading in headings {
         let _ = match heading.strip_prefix('#') {
             Some(heading) => write!(out, "<th scope=\"col\" class=\"n\">{heading}</th>"),
@@ -62,7 +66,9 @@ fn last_check(out: &mut String, check: Option<&CheckSnapshot>, of: Option<&str>)
         None => out.push_str("<small>none yet</small>"),
         Some(check) => {
             let class = if check.good { "good" } else { "bad" };
-            let of = of.map(|name| format!("{} · ", Text(name))).unwrap_or_default();
+            let of = of
+                .map(|name| format!("{} · ", Text(name)))
+                .unwrap_or_default();
             let text = Text(&check.text);
             let latency = latency(check.latency_us);
             let _ = write!(
@@ -75,7 +81,10 @@ fn last_check(out: &mut String, check: Option<&CheckSnapshot>, of: Option<&str>)
 }
 
 /// One row for each service.
-pub(super) fn services<'a>(out: &mut String, all: impl Iterator<Item = (&'a str, &'a Service<'a>)>) {
+pub(super) fn services<'a>(
+    out: &mut String,
+    all: impl Iterator<Item = (&'a str, &'a Service<'a>)>,
+) {
     let headings = [
         "service",
         "state",
@@ -118,9 +127,16 @@ fn service(out: &mut String, name: &str, service: &Service<'_>) {
     number(
         out,
         "in flight",
-        instances.clone().map(|it| it.sum(|it| it.in_flight as u64)).sum(),
+        instances
+            .clone()
+            .map(|it| it.sum(|it| it.in_flight as u64))
+            .sum(),
     );
-    number(out, "errors", instances.map(|it| it.sum(|it| it.errors)).sum());
+    number(
+        out,
+        "errors",
+        instances.map(|it| it.sum(|it| it.errors)).sum(),
+    );
     number(
         out,
         "not served",
@@ -138,7 +154,9 @@ fn service_state(out: &mut String, service: &Service<'_>) {
     let _ = match (service.up(), service.instances.len()) {
         (_, 0) => write!(out, "<span class=\"state bad\">no instances</span>"),
         (0, all) => write!(out, "<span class=\"state bad\">0 of {all} up</span>"),
-        (up, all) if up < all => write!(out, "<span class=\"state notice\">{up} of {all} up</span>"),
+        (up, all) if up < all => {
+            write!(out, "<span class=\"state notice\">{up} of {all} up</span>")
+        }
         (up, all) => write!(out, "<span class=\"state good\">{up} of {all} up</span>"),
     };
     let tripped = service.pools.iter().filter(|pool| pool.circuit != "closed");
@@ -283,7 +301,10 @@ pub(super) fn rejections(out: &mut String, summary: &Summary) {
         "rejections",
         &["service", "ignored", "key or path", "reason"],
         |out| {
-            summary.causes.iter().for_each(|listed| rejection(out, listed));
+            summary
+                .causes
+                .iter()
+                .for_each(|listed| rejection(out, listed));
         },
     );
     more(out, summary.causes_omitted);
@@ -312,5 +333,9 @@ fn rejection(
         let _ = write!(out, "<code>{}</code> ", Text(subject));
     }
     more(out, count - subjects.len());
-    let _ = writeln!(out, "</td><td class=\"text\">{}</td></tr>", Text(&cause.reason));
+    let _ = writeln!(
+        out,
+        "</td><td class=\"text\">{}</td></tr>",
+        Text(&cause.reason)
+    );
 }

@@ -29,7 +29,8 @@ impl fmt::Display for Text<'_> {
     }
 }
 
-/// A chart of the last minute, newest on the right, followed by the latest rate and the peak, which is its scale.
+/// A chart of the last minute, newest on the right, followed by the latest rate and the peak, which
+/// is its scale.
 pub(super) fn curve(out: &mut String, per_second: &[u32]) {
     let (width, height) = CURVE;
     let peak = per_second.iter().copied().max().unwrap_or(0);

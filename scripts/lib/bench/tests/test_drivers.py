@@ -13,13 +13,19 @@ from launcher.processes import Failure
 
 def row(rate: float = 1000, **changes: float) -> Row:
     latencies = {"p50_ms": 1, "p99_ms": 8, "p999_ms": 9, "max_ms": 12}
-    return {"ops": 50, "ops_per_s": rate, "cpu_us": 100, "switches": 20, "errors": 0} | latencies | changes
+    return (
+        {"ops": 50, "ops_per_s": rate, "cpu_us": 100, "switches": 20, "errors": 0}
+        | latencies
+        | changes
+    )
 
 
 class Comparison(unittest.TestCase):
     def test_the_flags_for_nodes_may_look_like_our_own(self) -> None:
         args = etcd.parse("", ["--flag", "--audit-log=a b", "--flag", "--tls", "--seconds", "0.7"])
-        self.assertEqual((args.flag, args.tls, args.seconds), (["--audit-log=a b", "--tls"], False, "0.7"))
+        self.assertEqual(
+            (args.flag, args.tls, args.seconds), (["--audit-log=a b", "--tls"], False, "0.7")
+        )
 
     def test_each_chosen_load_runs_once_and_in_the_order_of_the_table(self) -> None:
         args = etcd.parse("", ["--loads", "mixed", "--loads", "put, 1", "--loads", "1 client"])
@@ -27,15 +33,25 @@ class Comparison(unittest.TestCase):
         self.assertEqual(etcd.parse("", []).loads, list(etcd.LOADS))
 
     def test_bad_arguments_are_named(self) -> None:
-        for words in (["--rounds", "0"], ["--seconds", "5s"], ["--loads", "nothing"], ["--flag"], ["--inter"]):
+        for words in (
+            ["--rounds", "0"],
+            ["--seconds", "5s"],
+            ["--loads", "nothing"],
+            ["--flag"],
+            ["--inter"],
+        ):
             with self.subTest(words), redirect_stderr(io.StringIO()) as printed:
                 with self.assertRaisesRegex(SystemExit, "^2$"):
                     etcd.parse("", words)
                 self.assertIn(words[-1], printed.getvalue().splitlines()[-1])
 
     def test_the_table_compares_medians_and_single_rounds(self) -> None:
-        other = comparison.Results({"put": [row(1000), row(2000, errors=2), row(6000, errors=1)]}, [10, 30, 90], [40])
-        this = comparison.Results({"put": [row(rate, cpu_us=25) for rate in (4000, 9000, 3000)]}, [5], [6])
+        other = comparison.Results(
+            {"put": [row(1000), row(2000, errors=2), row(6000, errors=1)]}, [10, 30, 90], [40]
+        )
+        this = comparison.Results(
+            {"put": [row(rate, cpu_us=25) for rate in (4000, 9000, 3000)]}, [5], [6]
+        )
         expected = """\
 Medians of 3 rounds, etcd · Quorate:
 
@@ -47,7 +63,9 @@ Memory of the largest node in MB: after 100,000 keys of 256 B 30 · 5, after all
         self.assertEqual(comparison.table("etcd", other, this), expected)
 
     def test_only_the_lone_put_is_compared_with_the_floor(self) -> None:
-        this = comparison.Results({"put": [row(1), row(1)], comparison.LONE_PUT: [row(500), row(1500)]})
+        this = comparison.Results(
+            {"put": [row(1), row(1)], comparison.LONE_PUT: [row(500), row(1500)]}
+        )
         expected = "The floor: 2,500 ops/s, CPU 100 µs/op. A lone put at the leader reaches **0.40** (0.25–0.50) of that."
         self.assertEqual(comparison.against_floor([row(2000), row(3000)], this), expected)
 
@@ -57,7 +75,10 @@ Memory of the largest node in MB: after 100,000 keys of 256 B 30 · 5, after all
         drawn = ElementTree.fromstring(chart.chart("etcd", other, this))
         _, longer, shorter = (bar.get("width", "") for bar in drawn.iterfind("{*}rect"))
         self.assertEqual(int(longer), 3 * int(shorter))
-        self.assertEqual([text.text for text in drawn.iterfind("{*}text")][-4:], ["a & b", "3.0 ×", "<c>", "1.0 ×"])
+        self.assertEqual(
+            [text.text for text in drawn.iterfind("{*}text")][-4:],
+            ["a & b", "3.0 ×", "<c>", "1.0 ×"],
+        )
 
     def test_there_is_no_ratio_to_zero(self) -> None:
         self.assertEqual(comparison.ratio([0, 0, 1], [1, 1, 1]), "–")
@@ -66,7 +87,9 @@ Memory of the largest node in MB: after 100,000 keys of 256 B 30 · 5, after all
 
 class Failover(unittest.TestCase):
     def test_the_median_is_a_gap_that_was_measured(self) -> None:
-        self.assertEqual(failover.summary([1000.2, 90, 300, 210.6]), "4 kills: gap p50 211 ms, max 1000 ms")
+        self.assertEqual(
+            failover.summary([1000.2, 90, 300, 210.6]), "4 kills: gap p50 211 ms, max 1000 ms"
+        )
 
 
 class Growth(unittest.TestCase):
@@ -83,7 +106,13 @@ class Replacement(unittest.TestCase):
     def test_it_ends_when_the_newcomer_votes_and_the_lost_member_is_gone(self) -> None:
         survivors = [{"ID": "1"}, {"ID": "2"}]
         before = [*survivors, {"ID": "3"}]
-        for now in ([], before, survivors, [*before, {"ID": "4"}], [*survivors, {"ID": "4", "isLearner": True}]):
+        for now in (
+            [],
+            before,
+            survivors,
+            [*before, {"ID": "4"}],
+            [*survivors, {"ID": "4", "isLearner": True}],
+        ):
             self.assertFalse(replace.is_replaced(before, now), now)
         self.assertTrue(replace.is_replaced(before, [*survivors, {"ID": "4"}]))
 
@@ -97,7 +126,12 @@ class Replacement(unittest.TestCase):
     50 writes before:    p50  1.0 ms, p99  8.0 ms, p99.9   9.0 ms, max  12 ms
     50 writes meanwhile: p50  1.0 ms, p99 10.0 ms, p99.9   9.0 ms, max  12 ms
 p99 meanwhile is 1.25 times what it was before"""
-        self.assertEqual(replace.summary(replace.live_data(2, None), 3.12, {"before": row(), "meanwhile": row(p99_ms=10)}), expected)
+        self.assertEqual(
+            replace.summary(
+                replace.live_data(2, None), 3.12, {"before": row(), "meanwhile": row(p99_ms=10)}
+            ),
+            expected,
+        )
 
 
 class Web(unittest.TestCase):
@@ -109,7 +143,11 @@ class Web(unittest.TestCase):
 
     def test_failed_requests_are_no_result(self) -> None:
         good = self.WRK.format("1.00ms")
-        for output in (f"{good}  Non-2xx or 3xx responses: 1", f"{good}  Socket errors: connect 1", ""):
+        for output in (
+            f"{good}  Non-2xx or 3xx responses: 1",
+            f"{good}  Socket errors: connect 1",
+            "",
+        ):
             self.assertRaisesRegex(Failure, "page", parse_wrk, "page", output)
 
     def test_rates_are_those_of_many_clients_and_latencies_those_of_one(self) -> None:

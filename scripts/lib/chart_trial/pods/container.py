@@ -21,8 +21,13 @@ GRACE_SECONDS_MIN = 2
 def options(spec: Any, variables: dict[str, str], volumes: dict[str, str]) -> list[str]:
     """The end of `docker run`. A volume that is only for reading ends with `:ro`."""
     security = spec["securityContext"]
-    words = [f"--user={security['runAsUser']}:{security['runAsGroup']}", f"--read-only={security['readOnlyRootFilesystem']}"]
-    words += [f"--security-opt=no-new-privileges={not security['allowPrivilegeEscalation']}".lower()]
+    words = [
+        f"--user={security['runAsUser']}:{security['runAsGroup']}",
+        f"--read-only={security['readOnlyRootFilesystem']}",
+    ]
+    words += [
+        f"--security-opt=no-new-privileges={not security['allowPrivilegeEscalation']}".lower()
+    ]
     words += [f"--cap-drop={name}" for name in security["capabilities"]["drop"]]
     words += [f"--env={name}={value}" for name, value in variables.items()]
     if memory := spec["resources"].get("limits", {}).get("memory"):
@@ -32,9 +37,19 @@ def options(spec: Any, variables: dict[str, str], volumes: dict[str, str]) -> li
             raise Failure(f"subPath is not implemented: {mount}")
         source = volumes[mount["name"]]
         is_read_only = mount.get("readOnly") or source.endswith(":ro")
-        words.append(f"--volume={source.removesuffix(':ro')}:{mount['mountPath']}:{'ro' if is_read_only else 'rw'}")
-    command, arguments = ([expand(word, variables) for word in spec.get(key, [])] for key in ["command", "args"])
-    return [*words, *(f"--entrypoint={program}" for program in command[:1]), spec["image"], *command[1:], *arguments]
+        words.append(
+            f"--volume={source.removesuffix(':ro')}:{mount['mountPath']}:{'ro' if is_read_only else 'rw'}"
+        )
+    command, arguments = (
+        [expand(word, variables) for word in spec.get(key, [])] for key in ["command", "args"]
+    )
+    return [
+        *words,
+        *(f"--entrypoint={program}" for program in command[:1]),
+        spec["image"],
+        *command[1:],
+        *arguments,
+    ]
 
 
 class Container:
@@ -47,7 +62,9 @@ class Container:
         self._address = address
         self._ended = threading.Event()
         with log.open("ab") as file:
-            self._logs = subprocess.Popen([DOCKER, "logs", "--follow", "--timestamps", self.id], stdout=file, stderr=file)
+            self._logs = subprocess.Popen(
+                [DOCKER, "logs", "--follow", "--timestamps", self.id], stdout=file, stderr=file
+            )
         self._waiting = subprocess.Popen([DOCKER, "wait", self.id], stdout=subprocess.PIPE)
 
     def has_exited(self) -> bool:
@@ -74,7 +91,12 @@ class Container:
         deadline = time.monotonic() + grace_seconds
         if hook := self._spec.get("lifecycle", {}).get("preStop"):
             self._execute(hook["exec"]["command"], grace_seconds)
-        docker("stop", "-t", str(max(GRACE_SECONDS_MIN, math.ceil(deadline - time.monotonic()))), self.id)
+        docker(
+            "stop",
+            "-t",
+            str(max(GRACE_SECONDS_MIN, math.ceil(deadline - time.monotonic()))),
+            self.id,
+        )
 
     def remove(self) -> int:
         """Waits for its end, and returns the exit code."""
@@ -103,13 +125,25 @@ class Container:
         if "exec" in probe:
             return self._execute(probe["exec"]["command"], probe["timeoutSeconds"])
         request = probe["httpGet"]
-        port = {port["name"]: port["containerPort"] for port in self._spec["ports"]}[request["port"]]
-        return Client(port, None, probe["timeoutSeconds"], self._address).call_once("GET", request["path"]).is_ok
+        port = {port["name"]: port["containerPort"] for port in self._spec["ports"]}[
+            request["port"]
+        ]
+        return (
+            Client(port, None, probe["timeoutSeconds"], self._address)
+            .call_once("GET", request["path"])
+            .is_ok
+        )
 
     def _execute(self, command: list[str], seconds_max: float) -> bool:
         try:
             return (
-                subprocess.run([DOCKER, "exec", self.id, *command], capture_output=True, timeout=seconds_max, check=False).returncode == 0
+                subprocess.run(
+                    [DOCKER, "exec", self.id, *command],
+                    capture_output=True,
+                    timeout=seconds_max,
+                    check=False,
+                ).returncode
+                == 0
             )
         except subprocess.TimeoutExpired:
             return False

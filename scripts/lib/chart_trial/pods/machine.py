@@ -21,20 +21,37 @@ POLL_SECONDS = 0.3
 
 
 class Machine:
-    def __init__(self, plane: ControlPlane, network: Network, processes: Processes, logs: Path) -> None:
+    def __init__(
+        self, plane: ControlPlane, network: Network, processes: Processes, logs: Path
+    ) -> None:
         """Logs go to the folder of their namespace in `logs`."""
         self._label = f"quorate-chart-trial={os.getpid()}"
         self._plane = plane
         self._workers = Workers()
         self._processes = processes
-        run = ["run", "--detach", "--pull=never", "--no-healthcheck", "--log-driver=json-file", f"--label={self._label}"]
-        self._around = Surroundings(Api(plane), network, run, processes.folder / "pods", logs, self._workers.spawn)
+        run = [
+            "run",
+            "--detach",
+            "--pull=never",
+            "--no-healthcheck",
+            "--log-driver=json-file",
+            f"--label={self._label}",
+        ]
+        self._around = Surroundings(
+            Api(plane), network, run, processes.folder / "pods", logs, self._workers.spawn
+        )
         self._pods: dict[str, tuple[Pod, threading.Thread]] = {}
 
     def start(self) -> None:
         resources = {"cpu": "64", "memory": "256Gi", "pods": "1000"}
-        status = {"capacity": resources, "allocatable": resources, "conditions": [{"type": "Ready", "status": "True"}]}
-        addresses = {"addresses": [{"type": "InternalIP", "address": self._around.network.family.machine}]}
+        status = {
+            "capacity": resources,
+            "allocatable": resources,
+            "conditions": [{"type": "Ready", "status": "True"}],
+        }
+        addresses = {
+            "addresses": [{"type": "InternalIP", "address": self._around.network.family.machine}]
+        }
         metadata = {"name": NAME, "labels": {"kubernetes.io/hostname": NAME}}
         self._plane.create("/api/v1/nodes", {"metadata": metadata, "status": status | addresses})
         self._around.network.serve(self._plane.kubeconfig, NAME)
@@ -43,7 +60,11 @@ class Machine:
         self._workers.repeat(POLL_SECONDS, self._sync_pods)
 
     def container_id(self, namespace: str, name: str, container: str) -> str:
-        return [pod for pod in self._pods_of(namespace) if pod.name == name][-1].containers[container].id
+        return (
+            [pod for pod in self._pods_of(namespace) if pod.name == name][-1]
+            .containers[container]
+            .id
+        )
 
     def restarted(self, namespace: str) -> list[str]:
         """The containers that have ended by themselves or failed a probe, even if their pods are gone."""
@@ -62,7 +83,9 @@ class Machine:
             self._pods[uid] = pod, self._workers.spawn(pod.run)
         for uid, (pod, _) in self._pods.items():
             # One that is gone was deleted by force. Its successor does not wait for it.
-            grace_seconds = listed[uid]["metadata"].get("deletionGracePeriodSeconds") if uid in listed else 0
+            grace_seconds = (
+                listed[uid]["metadata"].get("deletionGracePeriodSeconds") if uid in listed else 0
+            )
             if grace_seconds is not None:
                 pod.end(grace_seconds)
 
@@ -75,5 +98,7 @@ class Machine:
         for pod, _ in list(self._pods.values()):
             pod.end(0)
         # A pod that was starting may add one more.
-        while containers := docker("ps", "--all", "--quiet", f"--filter=label={self._label}").split():
+        while containers := docker(
+            "ps", "--all", "--quiet", f"--filter=label={self._label}"
+        ).split():
             subprocess.run([DOCKER, "rm", "--force", *containers], capture_output=True, check=False)

@@ -35,7 +35,9 @@ class Surroundings:
 
 class Pod:
     def __init__(self, pod: Any, around: Surroundings) -> None:
-        self.namespace, self.name, self._uid = (pod["metadata"][key] for key in ["namespace", "name", "uid"])
+        self.namespace, self.name, self._uid = (
+            pod["metadata"][key] for key in ["namespace", "name", "uid"]
+        )
         self.containers: dict[str, Container] = {}
         self.restarts: list[str] = []
         self._pod = pod
@@ -60,15 +62,22 @@ class Pod:
         self._report("Pending")
         for container in spec.get("initContainers", []):
             self._keep_running(container, until_success=True)
-        threads = [self._around.spawn(partial(self._keep_running, container)) for container in spec["containers"]]
+        threads = [
+            self._around.spawn(partial(self._keep_running, container))
+            for container in spec["containers"]
+        ]
         while any(thread.is_alive() for thread in threads):
             running = [self.containers.get(container["name"]) for container in spec["containers"]]
-            self._report("Running", is_ready=all(container and container.is_ready for container in running))
+            self._report(
+                "Running", is_ready=all(container and container.is_ready for container in running)
+            )
             time.sleep(POLL_SECONDS)
         docker("rm", "--force", sandbox)
         self._report("Failed" if any(self._exit_codes.values()) else "Succeeded")
         self._ending.wait()
-        self._change("DELETE", self._path, {"gracePeriodSeconds": 0, "preconditions": {"uid": self._uid}})
+        self._change(
+            "DELETE", self._path, {"gracePeriodSeconds": 0, "preconditions": {"uid": self._uid}}
+        )
 
     def _create_sandbox(self) -> str:
         """Returns the container that holds the network namespace. It has the pod's image, so none is needed for it."""
@@ -76,13 +85,31 @@ class Pod:
         self._folder.mkdir(parents=True)
         for volume in spec.get("volumes", []):
             suffix = ":ro" if volume.get("persistentVolumeClaim", {}).get("readOnly") else ""
-            self._volumes[volume["name"]] = f"{volumes.prepare(volume, self._pod, self._folder, self._around.api)}{suffix}"
-        words = ["--network=none", f"--hostname={spec.get('hostname', self.name)}", "--sysctl=net.ipv6.conf.all.disable_ipv6=0"]
-        words += ["--sysctl=net.ipv6.conf.default.accept_dad=0", "--entrypoint=sleep", spec["containers"][0]["image"], "infinity"]
+            self._volumes[volume["name"]] = (
+                f"{volumes.prepare(volume, self._pod, self._folder, self._around.api)}{suffix}"
+            )
+        words = [
+            "--network=none",
+            f"--hostname={spec.get('hostname', self.name)}",
+            "--sysctl=net.ipv6.conf.all.disable_ipv6=0",
+        ]
+        words += [
+            "--sysctl=net.ipv6.conf.default.accept_dad=0",
+            "--entrypoint=sleep",
+            spec["containers"][0]["image"],
+            "infinity",
+        ]
         sandbox = docker(*self._around.run, *words)
-        self._address = network.connect(sandbox, int(docker("inspect", "--format={{.State.Pid}}", sandbox)))
-        files = volumes.write_name_files(self._pod, self._address, network.family.machine, self._folder)
-        self._shared = [f"--network=container:{sandbox}", f"--group-add={spec['securityContext']['fsGroup']}"]
+        self._address = network.connect(
+            sandbox, int(docker("inspect", "--format={{.State.Pid}}", sandbox))
+        )
+        files = volumes.write_name_files(
+            self._pod, self._address, network.family.machine, self._folder
+        )
+        self._shared = [
+            f"--network=container:{sandbox}",
+            f"--group-add={spec['securityContext']['fsGroup']}",
+        ]
         self._shared += [f"--volume={file}:{target}:ro" for file, target in files.items()]
         return sandbox
 
@@ -91,20 +118,31 @@ class Pod:
         while not self._ending.wait(pause):
             container = self.containers[name] = self._start(spec)
             container.start_probes(self._around.spawn)
-            while not (container.has_exited() or container.failed_probe or self._ending.wait(POLL_SECONDS)):
+            while not (
+                container.has_exited() or container.failed_probe or self._ending.wait(POLL_SECONDS)
+            ):
                 pass
             reason = container.failed_probe
             if not container.has_exited():
                 container.stop(self._grace_seconds)
             code = self._exit_codes[name] = container.remove()
-            if self._ending.is_set() or self._pod["spec"]["restartPolicy"] == "Never" or (until_success and code == 0):
+            if (
+                self._ending.is_set()
+                or self._pod["spec"]["restartPolicy"] == "Never"
+                or (until_success and code == 0)
+            ):
                 return
             self.restarts.append(f"{name} of {self.name}, after {reason or f'exit code {code}'}")
             pause = RESTART_SECONDS
 
     def _start(self, spec: Any) -> Container:
         around = self._around
-        env = variables.environment(spec, self._pod, self._address, lambda path: around.api.get(f"namespaces/{self.namespace}/{path}"))
+        env = variables.environment(
+            spec,
+            self._pod,
+            self._address,
+            lambda path: around.api.get(f"namespaces/{self.namespace}/{path}"),
+        )
         container_id = docker(*around.run, *self._shared, *options(spec, env, self._volumes))
         log = around.logs / self.namespace / f"{self.name}.{spec['name']}.log"
         return Container(spec, container_id, self._address, log)
@@ -112,12 +150,27 @@ class Pod:
     def _report(self, phase: str, is_ready: bool = False) -> None:
         if (phase, is_ready) != self._reported:
             self._reported = (phase, is_ready)
-            ready = {"type": "Ready", "status": str(is_ready), "lastTransitionTime": time.strftime("%FT%TZ", time.gmtime())}
-            status = {"phase": phase, "podIP": self._address, "podIPs": [{"ip": self._address}], "conditions": [ready]}
-            self._change("PATCH", f"{self._path}/status", {"metadata": {"uid": self._uid}, "status": status})
+            ready = {
+                "type": "Ready",
+                "status": str(is_ready),
+                "lastTransitionTime": time.strftime("%FT%TZ", time.gmtime()),
+            }
+            status = {
+                "phase": phase,
+                "podIP": self._address,
+                "podIPs": [{"ip": self._address}],
+                "conditions": [ready],
+            }
+            self._change(
+                "PATCH", f"{self._path}/status", {"metadata": {"uid": self._uid}, "status": status}
+            )
 
     def _change(self, method: str, path: str, body: object) -> None:
         """The pod may be gone, and its name may be that of its successor."""
         response = self._around.api.call(method, path, body)
-        if not response.is_ok and response.status not in (404, 409) and "metadata.uid" not in response.text:
+        if (
+            not response.is_ok
+            and response.status not in (404, 409)
+            and "metadata.uid" not in response.text
+        ):
             raise Failure(f"{method} {path}: {response}")

@@ -10,15 +10,24 @@ from launcher.processes import Failure
 
 def expand(text: str, variables: dict[str, str]) -> str:
     """$(NAME) stays as it is if there is no such variable, and $$ becomes $."""
-    return re.sub(r"\$\$|\$\(([^)]*)\)", lambda match: "$" if match[0] == "$$" else variables.get(match[1], match[0]), text)
+    return re.sub(
+        r"\$\$|\$\(([^)]*)\)",
+        lambda match: "$" if match[0] == "$$" else variables.get(match[1], match[0]),
+        text,
+    )
 
 
-def environment(container: Any, pod: Any, address: str, get: Callable[[str], Any]) -> dict[str, str]:
+def environment(
+    container: Any, pod: Any, address: str, get: Callable[[str], Any]
+) -> dict[str, str]:
     """`get` reads an object of the pod's namespace."""
 
     def data(kind: str, name: str) -> dict[str, str]:
         if kind.startswith("secret"):
-            return {key: b64decode(value).decode() for key, value in get(f"secrets/{name}")["data"].items()}
+            return {
+                key: b64decode(value).decode()
+                for key, value in get(f"secrets/{name}")["data"].items()
+            }
         return dict(get(f"configmaps/{name}")["data"])
 
     variables: dict[str, str] = {}

@@ -25,7 +25,9 @@ def prepare(volume: Any, pod: Any, folder: Path, api: Api) -> Path:
                 (path / item["path"]).write_bytes(b64decode(data[item["key"]]))
                 (path / item["path"]).chmod(secret["defaultMode"])
         case {"persistentVolumeClaim": claim}:
-            name = api.get(f"{namespace}/persistentvolumeclaims/{claim['claimName']}")["spec"]["volumeName"]
+            name = api.get(f"{namespace}/persistentvolumeclaims/{claim['claimName']}")["spec"][
+                "volumeName"
+            ]
             path = Path(api.get(f"persistentvolumes/{name}")["spec"]["local"]["path"])
             if claim.get("readOnly"):
                 return path
@@ -38,9 +40,15 @@ def prepare(volume: Any, pod: Any, folder: Path, api: Api) -> Path:
 def write_name_files(pod: Any, address: str, nameserver: str, folder: Path) -> dict[Path, str]:
     """Returns where each file is mounted."""
     spec, services = pod["spec"], f"{pod['metadata']['namespace']}.svc.cluster.local"
-    names = f"{spec['hostname']}.{spec['subdomain']}.{services} {spec['hostname']}" if "subdomain" in spec else pod["metadata"]["name"]
+    names = (
+        f"{spec['hostname']}.{spec['subdomain']}.{services} {spec['hostname']}"
+        if "subdomain" in spec
+        else pod["metadata"]["name"]
+    )
     (folder / "hosts").write_text(f"127.0.0.1 localhost\n::1 localhost\n{address} {names}\n")
-    (folder / "resolv.conf").write_text(f"search {services} svc.cluster.local cluster.local\nnameserver {nameserver}\noptions ndots:5\n")
+    (folder / "resolv.conf").write_text(
+        f"search {services} svc.cluster.local cluster.local\nnameserver {nameserver}\noptions ndots:5\n"
+    )
     return {folder / name: f"/etc/{name}" for name in ["hosts", "resolv.conf"]}
 
 

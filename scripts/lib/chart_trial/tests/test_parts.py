@@ -21,14 +21,21 @@ class Node:
 
 def found(**revisions):
     pairs = {encoded(f"p/{name}"): revision for name, revision in revisions.items()}
-    return {"kvs": [{"key": key, "value": key, "create_revision": at, "mod_revision": at, "version": 1} for key, at in pairs.items()]}
+    return {
+        "kvs": [
+            {"key": key, "value": key, "create_revision": at, "mod_revision": at, "version": 1}
+            for key, at in pairs.items()
+        ]
+    }
 
 
 class Writes(unittest.TestCase):
     def setUp(self):
         self.history = History("p/")
         for name, revision in {"a": 2, "b": 3}.items():
-            self.history.put(1, Node(200, {"header": {"revision": revision, "cluster_id": "7"}}), name)
+            self.history.put(
+                1, Node(200, {"header": {"revision": revision, "cluster_id": "7"}}), name
+            )
 
     def test_one_that_is_missing_or_has_moved_is_lost(self):
         self.history.require_writes("n", found(a=2, b=3))
@@ -42,7 +49,10 @@ class Writes(unittest.TestCase):
             self.history.require_writes("n", found(a=2), up_to=3)
 
     def test_only_the_refusal_of_a_standby_is_certain(self):
-        for message, outcome in {"this cluster is a standby": "failed", "request timed out": "unknown"}.items():
+        for message, outcome in {
+            "this cluster is a standby": "failed",
+            "request timed out": "unknown",
+        }.items():
             self.history.put(1, Node(503, {"message": message}), "c")
             self.assertEqual(list(self.history.records[-1]["outcome"]), [outcome])
         self.assertNotIn("p/c", self.history.acknowledged)
@@ -53,6 +63,13 @@ class Variables(unittest.TestCase):
         self.assertEqual(expand("$(A) $$(A) $(B) $A $$ ${A}", {"A": "1"}), "1 $(A) $(B) $A $ ${A}")
 
     def test_a_variable_sees_only_earlier_ones_and_replaces_those_of_a_map(self):
-        variables = [{"name": "A", "value": "$(B)$(C)"}, {"name": "B", "value": "own"}, {"name": "C", "value": "late"}]
+        variables = [
+            {"name": "A", "value": "$(B)$(C)"},
+            {"name": "B", "value": "own"},
+            {"name": "C", "value": "late"},
+        ]
         container = {"envFrom": [{"configMapRef": {"name": "m"}}], "env": variables}
-        self.assertEqual(environment(container, {}, "", lambda _: {"data": {"B": "map"}}), {"A": "map$(C)", "B": "own", "C": "late"})
+        self.assertEqual(
+            environment(container, {}, "", lambda _: {"data": {"B": "map"}}),
+            {"A": "map$(C)", "B": "own", "C": "late"},
+        )

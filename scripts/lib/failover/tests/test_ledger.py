@@ -35,7 +35,9 @@ class Checks(unittest.TestCase):
         self.assertEqual(len(late([key(2, began=10.5)], [], promoted_at=10)), 1)
 
     def test_a_response_of_the_new_primary_proves_the_promotion(self):
-        self.assertEqual(len(late([key(2, began=9.5)], [key(3, "west", began=8)], promoted_at=10)), 1)
+        self.assertEqual(
+            len(late([key(2, began=9.5)], [key(3, "west", began=8)], promoted_at=10)), 1
+        )
 
 
 class Bookkeeping(unittest.TestCase):
@@ -51,7 +53,10 @@ class Bookkeeping(unittest.TestCase):
         self.ledger.write_off(self.ledger.writes("west"), "it was lost")
         kept = self.ledger.writes()
         self.assertEqual(self.ledger.differences(kept, contents(*kept)), [])
-        self.assertEqual(self.ledger.differences([], contents(key(4, "west"))), ["key west/4 is there, although it was lost"])
+        self.assertEqual(
+            self.ledger.differences([], contents(key(4, "west"))),
+            ["key west/4 is there, although it was lost"],
+        )
 
     def test_what_is_in_doubt_may_be_there_or_not(self):
         self.ledger.write_off(self.ledger.writes(), None)

@@ -17,7 +17,9 @@ def allowed():
         Write(Outcome.ACKNOWLEDGED, 8, LAST),
     ]
     reads = [Read(FIRST, known=FIRST), Read(LATE, known=FIRST), Read(LAST, known=LAST)]
-    return History(State(0, -1, 10), writes, reads, [Event(FIRST, 0.9), Event(LATE, 2.5), Event(LAST, 10)])
+    return History(
+        State(0, -1, 10), writes, reads, [Event(FIRST, 0.9), Event(LATE, 2.5), Event(LAST, 10)]
+    )
 
 
 class Violations(unittest.TestCase):
@@ -37,7 +39,9 @@ class Violations(unittest.TestCase):
             self.assert_finds(self.with_events(*states), "missed, repeated or out of order")
 
     def test_a_write_that_is_executed_twice(self):
-        self.assert_finds(self.with_events(FIRST, LATE, LAST, State(4, 4, 21)), "missed, repeated or out of order")
+        self.assert_finds(
+            self.with_events(FIRST, LATE, LAST, State(4, 4, 21)), "missed, repeated or out of order"
+        )
 
     def test_an_acknowledged_write_that_another_one_replaces(self):
         history = allowed()

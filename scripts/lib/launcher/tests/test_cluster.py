@@ -13,18 +13,30 @@ from launcher.processes import HOST, Failure, Processes, Stuck, temporary_proces
 class Commands(unittest.TestCase):
     def cluster(self, credentials: Credentials | None = None, joins: bool = False) -> Cluster:
         processes = Processes(Path("work"))
-        return Cluster(processes, ["node"], [Node.on_fixed_ports(number, processes, credentials) for number in (1, 2)], joins=joins)
+        return Cluster(
+            processes,
+            ["node"],
+            [Node.on_fixed_ports(number, processes, credentials) for number in (1, 2)],
+            joins=joins,
+        )
 
     def test_a_change_replaces_a_flag(self) -> None:
         cluster = self.cluster()
         command = cluster.command_of(cluster.nodes[1], membership.EXISTING)
-        expected = ["--initial-cluster=n1=http://127.0.0.1:21080,n2=http://127.0.0.1:22080", "--initial-cluster-state=existing"]
-        self.assertEqual([word for word in command if word.startswith("--initial-cluster")], expected)
+        expected = [
+            "--initial-cluster=n1=http://127.0.0.1:21080,n2=http://127.0.0.1:22080",
+            "--initial-cluster-state=existing",
+        ]
+        self.assertEqual(
+            [word for word in command if word.startswith("--initial-cluster")], expected
+        )
 
     def test_a_node_that_joins_has_no_static_list(self) -> None:
         cluster = self.cluster(joins=True)
         command = " ".join(cluster.command_of(cluster.nodes[0]))
-        self.assertIn("--join=http://127.0.0.1:21080,http://127.0.0.1:22080 --bootstrap-expect=2", command)
+        self.assertIn(
+            "--join=http://127.0.0.1:21080,http://127.0.0.1:22080 --bootstrap-expect=2", command
+        )
         self.assertNotIn("--initial-cluster", command)
 
     def test_a_client_gets_its_certificate_and_can_avoid_a_node(self) -> None:
@@ -35,7 +47,11 @@ class Commands(unittest.TestCase):
 
 class FailedStarts(unittest.TestCase):
     def cluster(self, processes: Processes, script: str) -> Cluster:
-        return Cluster(processes, ["sh", "-c", script], [Node.on_free_ports(name, processes) for name in ("a", "b")])
+        return Cluster(
+            processes,
+            ["sh", "-c", script],
+            [Node.on_free_ports(name, processes) for name in ("a", "b")],
+        )
 
     def test_nothing_starts_if_a_port_is_taken(self) -> None:
         with temporary_processes("test") as processes:
@@ -47,10 +63,17 @@ class FailedStarts(unittest.TestCase):
 
     def test_an_exit_ends_the_wait_with_the_log(self) -> None:
         with temporary_processes("test") as processes:
-            self.assertRaisesRegex(Failure, "exited with code 3:\nno disk", self.cluster(processes, "echo no disk; exit 3").start)
+            self.assertRaisesRegex(
+                Failure,
+                "exited with code 3:\nno disk",
+                self.cluster(processes, "echo no disk; exit 3").start,
+            )
 
     def test_nodes_that_hang_are_not_left_behind(self) -> None:
-        with self.assertRaisesRegex(Stuck, "until a is ready"), temporary_processes("test") as processes:
+        with (
+            self.assertRaisesRegex(Stuck, "until a is ready"),
+            temporary_processes("test") as processes,
+        ):
             cluster = self.cluster(processes, "exec sleep 600")
             cluster.start_seconds_max = 0
             cluster.start()

@@ -9,15 +9,31 @@ from launcher.processes import ROOT, Failure, output_of, temporary_folder
 class Releases(unittest.TestCase):
     def setUp(self) -> None:
         self.folder = self.enterContext(temporary_folder("test"))
-        self.shell("git init && git config user.name test && git config user.email test@example.com")
-        self.shell("git commit --allow-empty -m release && git tag -a v0.1.5 -m release && git commit --allow-empty -m later")
+        self.shell(
+            "git init && git config user.name test && git config user.email test@example.com"
+        )
+        self.shell(
+            "git commit --allow-empty -m release && git tag -a v0.1.5 -m release && git commit --allow-empty -m later"
+        )
 
     def shell(self, script: str) -> str:
-        command = ["bash", "-c", f'. "$0" && cd "$1" && {script}', ROOT / "scripts/lib-cluster.sh", self.folder]
+        command = [
+            "bash",
+            "-c",
+            f'. "$0" && cd "$1" && {script}',
+            ROOT / "scripts/lib-cluster.sh",
+            self.folder,
+        ]
         return output_of(command, {"PATH": os.environ["PATH"]}).strip()
 
     def test_the_first_releases_need_no_tags(self) -> None:
-        for release, commit in {"0.1.0": "b429a3b", "0.1.1": "6e312c1", "0.1.2": "f8c20ba", "0.1.3": "199d55c", "0.1.4": "18f3d5f"}.items():
+        for release, commit in {
+            "0.1.0": "b429a3b",
+            "0.1.1": "6e312c1",
+            "0.1.2": "f8c20ba",
+            "0.1.3": "199d55c",
+            "0.1.4": "18f3d5f",
+        }.items():
             self.assertRegex(self.shell(f"revision_of {release}"), f"^{commit}[0-9a-f]{{33}}$")
 
     def test_a_release_shares_the_build_of_its_tag_and_its_commit(self) -> None:
@@ -29,4 +45,6 @@ class Releases(unittest.TestCase):
             self.assertEqual(self.shell(f"binary_of {name}"), str(binary))
 
     def test_an_unknown_release_is_refused(self) -> None:
-        self.assertRaisesRegex(Failure, "there is no release or revision 0.1.6", self.shell, "binary_of 0.1.6")
+        self.assertRaisesRegex(
+            Failure, "there is no release or revision 0.1.6", self.shell, "binary_of 0.1.6"
+        )

@@ -14,7 +14,11 @@ class Verdicts(unittest.TestCase):
     def test_only_a_violation_fails_a_drill(self) -> None:
         undecided = [(error, 2) for error in (Failure, Undecided, OSError, SystemExit, KeyError)]
         for error, code in [(None, 0), (Violation("lost:\n  a key"), 1), *undecided]:
-            with self.subTest(error), patch("signal.signal"), redirect_stdout(io.StringIO()) as output:
+            with (
+                self.subTest(error),
+                patch("signal.signal"),
+                redirect_stdout(io.StringIO()) as output,
+            ):
                 verdict = conclude(Mock(side_effect=error))
                 self.assertEqual(verdict, code)
                 self.assertRegex(output.getvalue().splitlines()[-1], f"^{verdict.name}:")

@@ -16,7 +16,14 @@ from nightly.sections import SECTIONS, TESTS_PER_STEP, batches_of
 
 
 def listed(name, length, preparation=()):
-    return Section(name, "", 1, "drills", lambda _: [Step(str(index), []) for index in range(length)], preparation)
+    return Section(
+        name,
+        "",
+        1,
+        "drills",
+        lambda _: [Step(str(index), []) for index in range(length)],
+        preparation,
+    )
 
 
 def endless(name):
@@ -43,7 +50,9 @@ class Scheduling(unittest.TestCase):
         new = Journal("code", 1, None, seconds, {section.name: Record() for section in sections})
         run = journal.load(self.path) if self.path.exists() else new
         run.budget_seconds = seconds
-        Schedule(run, self.folder, is_complete, self.execute, lambda: run.save(self.path)).run(sections)
+        Schedule(run, self.folder, is_complete, self.execute, lambda: run.save(self.path)).run(
+            sections
+        )
         return run
 
     def test_unused_time_passes_on_to_later_sections(self):
@@ -96,10 +105,15 @@ class Scheduling(unittest.TestCase):
 class Results(unittest.TestCase):
     def result_of(self, command, amount=1):
         folder = self.enterContext(temporary_folder("test"))
-        return execute(Context("test", 1, folder, None, lambda: 1), Step("step", command, amount=amount))
+        return execute(
+            Context("test", 1, folder, None, lambda: 1), Step("step", command, amount=amount)
+        )
 
     def test_a_failure_names_its_seeds(self):
-        result = self.result_of(["sh", "-c", "echo 'seed 7: a write is lost'; echo '12 seeds, 1 failed; more'; exit 1"], None)
+        result = self.result_of(
+            ["sh", "-c", "echo 'seed 7: a write is lost'; echo '12 seeds, 1 failed; more'; exit 1"],
+            None,
+        )
         self.assertEqual(result.amount, 12)
         self.assertEqual(result.failures[1:], ["seed 7: a write is lost"])
 
@@ -108,18 +122,25 @@ class Results(unittest.TestCase):
         self.assertIn("cannot be started", self.result_of(["./missing"]).failures[0])
 
     def test_a_step_that_has_done_nothing_fails(self):
-        self.assertIn("has not reported any work", self.result_of(["echo", "0 seeds, 0 failed"], None).failures[0])
+        self.assertIn(
+            "has not reported any work",
+            self.result_of(["echo", "0 seeds, 0 failed"], None).failures[0],
+        )
 
 
 class Batches(unittest.TestCase):
     def test_a_test_in_containers_runs_alone(self):
         others = [f"test(=console::{index})" for index in range(TESTS_PER_STEP + 1)]
         contained = "test(=containers::chaos)"
-        self.assertEqual(batches_of([others[0], contained, *others[1:]]), [others[:-1], [contained], others[-1:]])
+        self.assertEqual(
+            batches_of([others[0], contained, *others[1:]]), [others[:-1], [contained], others[-1:]]
+        )
 
 
 class Budget(unittest.TestCase):
     def test_it_needs_units(self):
-        self.assertEqual([budget(text) for text in ["90s", "20m", "20 min", "1H30m"]], [90, 1200, 1200, 5400])
+        self.assertEqual(
+            [budget(text) for text in ["90s", "20m", "20 min", "1H30m"]], [90, 1200, 1200, 5400]
+        )
         for text in ["", "20", "0s", "-1m", "1.5h", "999h"]:
             self.assertRaises(argparse.ArgumentTypeError, budget, text)

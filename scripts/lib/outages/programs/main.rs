@@ -39,7 +39,9 @@ async fn perform(name: &str) -> Outcome {
     let mut client = Client::connect([env::var("ENDPOINT")?], None).await?;
     let lock_name = format!("/locks/etcd-client-{name}");
     match name {
-        "watch" | "first-event" => watch(client, format!("{lock_name}/key"), name == "watch").await?,
+        "watch" | "first-event" => {
+            watch(client, format!("{lock_name}/key"), name == "watch").await?
+        }
         "lock" => {
             let lease = client.lease_grant(LEASE_TTL_SECONDS, None).await?.id();
             client
@@ -72,7 +74,11 @@ async fn call(client: &mut Client, name: &str, cue: &str) -> Outcome {
             keys == 1
         }
         "read" | "range-stream" => client.get(EXISTING_KEY, None).await?.count() == 1,
-        "write" => client.put(key.as_str(), "new", None).await?.header().is_some(),
+        "write" => client
+            .put(key.as_str(), "new", None)
+            .await?
+            .header()
+            .is_some(),
         "read-txn" => {
             let txn = Txn::new().and_then([TxnOp::get(EXISTING_KEY, None)]);
             client.txn(txn).await?.succeeded()
@@ -114,7 +120,12 @@ async fn renew(mut client: Client, name: &str) -> Outcome {
     for cue in CUES {
         let renewal = async {
             keeper.keep_alive().await?;
-            check_response(stream.message().await?.is_some_and(|response| response.ttl() > 0))
+            check_response(
+                stream
+                    .message()
+                    .await?
+                    .is_some_and(|response| response.ttl() > 0),
+            )
         };
         on_cue(name, cue, renewal).await?;
     }

@@ -22,7 +22,9 @@ CUES = os.environ["CUES"]
 ENDPOINT = os.environ["ENDPOINT"]
 HOST, PORT = ENDPOINT.split(":")
 # These four are only set for a cluster with TLS and users.
-CA, CERT, KEY, PASSWORD = (os.environ.get(f"CLIENT_{name}", "") for name in ["CACERT", "CERT", "KEY", "PASSWORD"])
+CA, CERT, KEY, PASSWORD = (
+    os.environ.get(f"CLIENT_{name}", "") for name in ["CACERT", "CERT", "KEY", "PASSWORD"]
+)
 IS_SECURE = bool(CA)
 HAS_RANGE_STREAM = bool(os.environ["HAS_RANGE_STREAM"])
 # Only set if tokens expire within the trial.
@@ -76,7 +78,9 @@ class Use:
         # A single write keeps the lines of different threads apart.
         os.write(1, f"@ {self.name} {event} {' '.join(detail.split())}\n".encode())
 
-    def call_on_cues(self, call: Callable[[], object], cues: Sequence[str] = ("before", "during", "after")) -> bool:
+    def call_on_cues(
+        self, call: Callable[[], object], cues: Sequence[str] = ("before", "during", "after")
+    ) -> bool:
         for cue in cues:
             _cues[cue].wait()
             self.report("calls", cue)

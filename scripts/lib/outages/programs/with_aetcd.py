@@ -34,10 +34,14 @@ async def next_event(client: Any, key: str) -> Any:
 
 USES: runner.LibraryUses = {
     "read": lambda use, client: use.call_on_cues(lambda: wait(client.get(EXISTING_KEY))),
-    "write": lambda use, client: use.write_on_cues(lambda key: wait(client.put(key.encode(), b"new"))),
+    "write": lambda use, client: use.write_on_cues(
+        lambda key: wait(client.put(key.encode(), b"new"))
+    ),
     "lease": renew,
     "watch": lambda use, client: wait(next_event(client, use.key)),
-    "lock": lambda use, client: wait(client.lock(use.key.encode(), LEASE_TTL_SECONDS).acquire(timeout=None)),
+    "lock": lambda use, client: wait(
+        client.lock(use.key.encode(), LEASE_TTL_SECONDS).acquire(timeout=None)
+    ),
 }
 threading.Thread(target=LOOP.run_forever, daemon=True).start()
 runner.run_library(USES, connect)

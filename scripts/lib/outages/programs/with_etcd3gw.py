@@ -22,10 +22,21 @@ def post(client: Any, method: str, **request: object) -> Any:
 
 
 def connect(use: Use) -> Any:
-    tls = {"protocol": "https", "ca_cert": runner.CA, "cert_cert": runner.CERT, "cert_key": runner.KEY} if runner.IS_SECURE else {}
+    tls = (
+        {
+            "protocol": "https",
+            "ca_cert": runner.CA,
+            "cert_cert": runner.CERT,
+            "cert_key": runner.KEY,
+        }
+        if runner.IS_SECURE
+        else {}
+    )
     client = etcd3gw.client(runner.HOST, int(runner.PORT), api_path="/v3/", **tls)
     if runner.IS_SECURE:
-        client.session.headers["Authorization"] = post(client, "auth/authenticate", name=use.user, password=runner.PASSWORD)["token"]
+        client.session.headers["Authorization"] = post(
+            client, "auth/authenticate", name=use.user, password=runner.PASSWORD
+        )["token"]
     return client
 
 
@@ -35,7 +46,9 @@ def renew(use: Use, client: Any) -> bool:
 
 
 def acquire(use: Use, client: Any, method: str) -> Any:
-    return post(client, method, name=encoded(use.lock_name), lease=client.lease(LEASE_TTL_SECONDS).id)
+    return post(
+        client, method, name=encoded(use.lock_name), lease=client.lease(LEASE_TTL_SECONDS).id
+    )
 
 
 def read_events_and_report_end(response: Any, callback: Callable[[object], None]) -> None:
@@ -62,7 +75,9 @@ USES: runner.LibraryUses = {
     "idle": lambda use, client: use.call_around_fault(lambda: client.get(EXISTING_KEY)),
     "write": lambda use, client: use.write_on_cues(lambda key: client.put(key, "new")),
     "writer": lambda use, client: use.keep_writing(lambda key: client.put(key, "new")),
-    "read-txn": lambda use, client: use.call_on_cues(lambda: client.transaction(READ_TXN)["succeeded"]),
+    "read-txn": lambda use, client: use.call_on_cues(
+        lambda: client.transaction(READ_TXN)["succeeded"]
+    ),
     "write-txn": lambda use, client: use.write_on_cues(lambda key: client.create(key, "new")),
     "lease": renew,
     "watch": watch,
@@ -70,7 +85,9 @@ USES: runner.LibraryUses = {
     "election": lambda use, client: acquire(use, client, "election/campaign")["leader"],
     "login": lambda use, _: use.call_on_cues(lambda: connect(use).get(EXISTING_KEY)),
     "token": lambda use, client: use.call_within_token_ttl(lambda: client.get(EXISTING_KEY)),
-    "auth-read": lambda use, client: use.call_on_cues(lambda: post(client, "auth/role/list")["roles"]),
+    "auth-read": lambda use, client: use.call_on_cues(
+        lambda: post(client, "auth/role/list")["roles"]
+    ),
     "members": lambda use, client: use.call_on_cues(client.members),
     "status": lambda use, client: use.call_on_cues(client.status),
 }

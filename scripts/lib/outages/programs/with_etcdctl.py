@@ -26,9 +26,18 @@ COMMANDS = {
 
 
 def lines(use: Use, command: str, stdin: str = "") -> Iterator[str]:
-    flags = [f"--endpoints={runner.ENDPOINT}", f"--command-timeout={runner.DEADLINE_SECONDS}s", f"--dial-timeout={runner.DEADLINE_SECONDS}s"]
+    flags = [
+        f"--endpoints={runner.ENDPOINT}",
+        f"--command-timeout={runner.DEADLINE_SECONDS}s",
+        f"--dial-timeout={runner.DEADLINE_SECONDS}s",
+    ]
     if runner.IS_SECURE:
-        flags += [f"--cacert={runner.CA}", f"--cert={runner.CERT}", f"--key={runner.KEY}", f"--user={use.user}:{runner.PASSWORD}"]
+        flags += [
+            f"--cacert={runner.CA}",
+            f"--cert={runner.CERT}",
+            f"--key={runner.KEY}",
+            f"--user={use.user}:{runner.PASSWORD}",
+        ]
 
     with tempfile.TemporaryFile("w+") as source, open(f"{runner.CUES}-{use.name}.log", "a+") as log:
         source.write(stdin)
@@ -84,7 +93,9 @@ def add_roles(use: Use) -> bool:
 
 def update_member(use: Use) -> bool:
     member, _, _, peer_url, *_ = output(use, "member list").split(", ")
-    return use.call_on_cues(lambda: "updated" in output(use, f"member update {member} --peer-urls={peer_url}"))
+    return use.call_on_cues(
+        lambda: "updated" in output(use, f"member update {member} --peer-urls={peer_url}")
+    )
 
 
 def read_first_event(use: Use) -> bool:
@@ -104,8 +115,12 @@ if "--stream" in subprocess.check_output([ETCDCTL, "get", "--help"], text=True):
 USES: runner.Uses = {
     **dict.fromkeys(COMMANDS, run_command),
     "write": lambda use: use.write_on_cues(lambda key: "OK" in output(use, f"put {key} new")),
-    "read-txn": lambda use: use.call_on_cues(lambda: EXISTING_KEY in output(use, "txn", f"\nget {EXISTING_KEY}\n\n\n")),
-    "write-txn": lambda use: use.write_on_cues(lambda key: "SUCCESS" in output(use, "txn", f"\nput {key} new\n\n\n")),
+    "read-txn": lambda use: use.call_on_cues(
+        lambda: EXISTING_KEY in output(use, "txn", f"\nget {EXISTING_KEY}\n\n\n")
+    ),
+    "write-txn": lambda use: use.write_on_cues(
+        lambda key: "SUCCESS" in output(use, "txn", f"\nput {key} new\n\n\n")
+    ),
     "lease": keep_alive,
     "lease-ttl": read_lease,
     "lease-revoke": revoke_leases,
@@ -113,7 +128,11 @@ USES: runner.Uses = {
     "member-update": update_member,
     "watch": lambda use: "DELETE\n" in lines(use, f"watch {use.key}"),
     "first-event": read_first_event,
-    "lock": lambda use: next(lines(use, f"lock --ttl={LEASE_TTL_SECONDS} {use.lock_name}")).startswith(use.lock_name),
-    "election": lambda use: next(lines(use, f"elect {use.lock_name} candidate")).startswith(use.lock_name),
+    "lock": lambda use: next(
+        lines(use, f"lock --ttl={LEASE_TTL_SECONDS} {use.lock_name}")
+    ).startswith(use.lock_name),
+    "election": lambda use: next(lines(use, f"elect {use.lock_name} candidate")).startswith(
+        use.lock_name
+    ),
 }
 runner.run(USES)

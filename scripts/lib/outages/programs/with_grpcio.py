@@ -21,18 +21,28 @@ class Connection:
             return
 
         files = [Path(file).read_bytes() for file in [runner.CA, runner.KEY, runner.CERT]]
-        self.channel = grpc.secure_channel(runner.ENDPOINT, grpc.ssl_channel_credentials(*files), runner.OWN_CONNECTION)
-        self.options["metadata"] = [("token", self.call("Auth/Authenticate", name=use.user, password=runner.PASSWORD).token)]
+        self.channel = grpc.secure_channel(
+            runner.ENDPOINT, grpc.ssl_channel_credentials(*files), runner.OWN_CONNECTION
+        )
+        self.options["metadata"] = [
+            ("token", self.call("Auth/Authenticate", name=use.user, password=runner.PASSWORD).token)
+        ]
 
     def call(self, method: str, **fields: object) -> Any:
         service, name = method.split("/")
         types = messages.DESCRIPTOR.services_by_name[service].methods_by_name[name]
         request = getattr(messages, types.input_type.name)(**fields).SerializeToString()
-        response = self.channel.unary_unary(f"/etcdserverpb.{method}")(request, DEADLINE_SECONDS, **self.options)
+        response = self.channel.unary_unary(f"/etcdserverpb.{method}")(
+            request, DEADLINE_SECONDS, **self.options
+        )
         return getattr(messages, types.output_type.name).FromString(response)
 
     def download(self, method: str, request: Any) -> bytes:
-        return b"".join(self.channel.unary_stream(f"/etcdserverpb.{method}")(request.SerializeToString(), DEADLINE_SECONDS, **self.options))
+        return b"".join(
+            self.channel.unary_stream(f"/etcdserverpb.{method}")(
+                request.SerializeToString(), DEADLINE_SECONDS, **self.options
+            )
+        )
 
     def put(self, key: str) -> Any:
         return self.call("KV/Put", key=key.encode())
@@ -47,10 +57,18 @@ class Connection:
 
 def read_first_event(use: Use, connection: Connection) -> bool:
     requests: SimpleQueue[bytes] = SimpleQueue()
-    requests.put(messages.WatchRequest(create_request={"key": use.key.encode()}).SerializeToString())
-    watch = connection.channel.stream_stream("/etcdserverpb.Watch/Watch", response_deserializer=messages.WatchResponse.FromString)
+    requests.put(
+        messages.WatchRequest(create_request={"key": use.key.encode()}).SerializeToString()
+    )
+    watch = connection.channel.stream_stream(
+        "/etcdserverpb.Watch/Watch", response_deserializer=messages.WatchResponse.FromString
+    )
 
-    response = next(response for response in watch(iter(requests.get, None), **connection.options) if not response.created)
+    response = next(
+        response
+        for response in watch(iter(requests.get, None), **connection.options)
+        if not response.created
+    )
     if not response.events:
         raise UseFailed(f"a response without events: {response}")
     return True
@@ -71,18 +89,30 @@ USES: runner.LibraryUses = {
     "range-stream": lambda use, client: use.call_on_cues(client.read_as_stream),
     "write": lambda use, client: use.write_on_cues(client.put),
     "writer": lambda use, client: use.keep_writing(client.put),
-    "read-txn": lambda use, client: use.call_on_cues(lambda: client.call("KV/Txn", success=[{"request_range": RANGE}]).succeeded),
-    "write-txn": lambda use, client: use.write_on_cues(lambda key: client.call("KV/Txn", success=[{"request_put": {"key": key.encode()}}])),
-    "lease-grant": lambda use, client: use.call_on_cues(lambda: client.call("Lease/LeaseGrant", TTL=LEASE_TTL_SECONDS).ID),
+    "read-txn": lambda use, client: use.call_on_cues(
+        lambda: client.call("KV/Txn", success=[{"request_range": RANGE}]).succeeded
+    ),
+    "write-txn": lambda use, client: use.write_on_cues(
+        lambda key: client.call("KV/Txn", success=[{"request_put": {"key": key.encode()}}])
+    ),
+    "lease-grant": lambda use, client: use.call_on_cues(
+        lambda: client.call("Lease/LeaseGrant", TTL=LEASE_TTL_SECONDS).ID
+    ),
     "first-event": read_first_event,
     "lock": lambda use, client: acquire(use, client, "/v3lockpb.Lock/Lock", lease=1),
-    "election": lambda use, client: acquire(use, client, "/v3electionpb.Election/Campaign", lease=2),
+    "election": lambda use, client: acquire(
+        use, client, "/v3electionpb.Election/Campaign", lease=2
+    ),
     "login": lambda use, _: use.call_on_cues(lambda: Connection(use).read()),
     "token": lambda use, client: use.call_within_token_ttl(lambda: client.put(use.key)),
     "auth-read": lambda use, client: use.call_on_cues(lambda: client.call("Auth/RoleList").roles),
-    "members": lambda use, client: use.call_on_cues(lambda: client.call("Cluster/MemberList").members),
+    "members": lambda use, client: use.call_on_cues(
+        lambda: client.call("Cluster/MemberList").members
+    ),
     "alarms": lambda use, client: use.call_on_cues(lambda: client.call("Maintenance/Alarm")),
     "hash": lambda use, client: use.call_on_cues(lambda: client.call("Maintenance/HashKV")),
-    "snapshot": lambda use, client: use.call_on_cues(lambda: client.download("Maintenance/Snapshot", messages.SnapshotRequest())),
+    "snapshot": lambda use, client: use.call_on_cues(
+        lambda: client.download("Maintenance/Snapshot", messages.SnapshotRequest())
+    ),
 }
 runner.run_library(USES, Connection)

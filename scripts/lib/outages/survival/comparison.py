@@ -35,8 +35,14 @@ class TrialResult:
 
 def wrong_writes(versions: Mapping[str, int], acknowledged: Iterable[str]) -> list[str]:
     """Each key was written by a single call, so its version is the number of executions."""
-    repeated = [f"the write of {key} was executed {version} times" for key, version in versions.items() if version > 1]
-    return repeated + [f"the acknowledged write of {key} is lost" for key in acknowledged if key not in versions]
+    repeated = [
+        f"the write of {key} was executed {version} times"
+        for key, version in versions.items()
+        if version > 1
+    ]
+    return repeated + [
+        f"the acknowledged write of {key} is lost" for key in acknowledged if key not in versions
+    ]
 
 
 def required_uses(on_etcd: TrialResult, on_quorate: TrialResult) -> list[str]:
@@ -49,11 +55,16 @@ def required_uses(on_etcd: TrialResult, on_quorate: TrialResult) -> list[str]:
 def violations(on_etcd: TrialResult, on_quorate: TrialResult) -> list[str]:
     """A comparison that shows nothing is a violation too."""
     required = required_uses(on_etcd, on_quorate)
-    lost = [use for use in required if use not in on_quorate.survivors + on_quorate.failed_without_fault]
+    lost = [
+        use for use in required if use not in on_quorate.survivors + on_quorate.failed_without_fault
+    ]
     found = [f"{use} survives only on etcd: {on_quorate.problems[use]}" for use in lost]
 
     for store, result in [("etcd", on_etcd), ("Quorate", on_quorate)]:
-        found += [f"{use} fails on {store} without a fault: {result.problems[use]}" for use in result.failed_without_fault]
+        found += [
+            f"{use} fails on {store} without a fault: {result.problems[use]}"
+            for use in result.failed_without_fault
+        ]
     if not required:
         found.append("nothing survives on etcd")
     return on_quorate.wrong_writes + found

@@ -20,9 +20,14 @@ STATS_PORT = 8404
 # One outage adds a member.
 MEMBERS_MAX = MEMBERS + 1
 GATEWAY_RETRY_SECONDS = 0.2
-# On a busy machine, the TLS handshakes of an unoptimized build take longer than the default timeouts.
+# On a busy machine, the TLS handshakes of an unoptimized build take longer than the default
+# timeouts.
 UNTIMED_NODE_FLAGS: Flags = {"heartbeat-interval": 250, "election-timeout": 2500}
-UNTIMED_BALANCER_FLAGS: Flags = {"check-interval": "1s", "check-timeout": "10s", "connect-timeout": "10s"}
+UNTIMED_BALANCER_FLAGS: Flags = {
+    "check-interval": "1s",
+    "check-timeout": "10s",
+    "connect-timeout": "10s",
+}
 
 
 @dataclass(frozen=True)
@@ -58,7 +63,9 @@ class Deployment(Site):
         self.credentials = self._credentials("client") if setup.is_secure else None
 
         command = [str(self.etcd)] if is_etcd else [str(self._quorate), "node"]
-        super().__init__(processes, command, [f"n{member}" for member in range(MEMBERS)], self.network)
+        super().__init__(
+            processes, command, [f"n{member}" for member in range(MEMBERS)], self.network
+        )
 
     def add(self, name: str) -> Node:
         node = super().add(name)
@@ -118,7 +125,9 @@ class Deployment(Site):
         return json.loads(self.etcdctl(f"{command} --write-out=json"))
 
     def has_range_stream(self) -> bool:
-        return not self.is_etcd or [int(part) for part in binaries.version_of_etcd(self.etcd).split(".")[:2]] >= [3, 7]
+        return not self.is_etcd or [
+            int(part) for part in binaries.version_of_etcd(self.etcd).split(".")[:2]
+        ] >= [3, 7]
 
     def count_watches(self) -> int:
         watches = sum(node.metric("etcd_debugging_mvcc_watcher_total") for node in self.nodes)
@@ -144,24 +153,53 @@ class Deployment(Site):
         """Waits until the balancer uses all members. `etcd gateway` never learns of new ones."""
         if self.setup.has_proxy and not self.is_etcd:
             stats = Client(STATS_PORT, None, self.call_seconds_max, ROUTER)
-            self.wait_until("the balancer uses all members", lambda: stats.metric("quorate_lb_usable_backends") == len(self.nodes))
+            self.wait_until(
+                "the balancer uses all members",
+                lambda: stats.metric("quorate_lb_usable_backends") == len(self.nodes),
+            )
 
-    def _wait_for_health(self, name: str, host: str, port: int, credentials: Credentials | None) -> None:
+    def _wait_for_health(
+        self, name: str, host: str, port: int, credentials: Credentials | None
+    ) -> None:
         # etcd 3.5.1 has no /readyz.
-        client = Client(port, credentials.context if credentials else None, self.call_seconds_max, host)
+        client = Client(
+            port, credentials.context if credentials else None, self.call_seconds_max, host
+        )
         self.wait_until(f"{name} is healthy", lambda: client.call_once("GET", "/health").is_ok)
 
-    def _run_etcdctl(self, command: str, node: Node, stdin: str = "") -> subprocess.CompletedProcess[str]:
-        flags: Flags = {"endpoints": node.client_url, "command-timeout": "60s", "dial-timeout": "60s"}
+    def _run_etcdctl(
+        self, command: str, node: Node, stdin: str = ""
+    ) -> subprocess.CompletedProcess[str]:
+        flags: Flags = {
+            "endpoints": node.client_url,
+            "command-timeout": "60s",
+            "dial-timeout": "60s",
+        }
         if self.setup.is_secure:
             flags |= self._credentials("user-root").flags
 
         # Within the member's namespace, `steer_gateway` has no effect.
-        words = [*self.wrappers[node], str(self.etcd.with_name("etcdctl")), *as_words(flags), *command.split()]
-        return subprocess.run(words, input=stdin, capture_output=True, text=True, timeout=self.start_seconds_max, check=False)
+        words = [
+            *self.wrappers[node],
+            str(self.etcd.with_name("etcdctl")),
+            *as_words(flags),
+            *command.split(),
+        ]
+        return subprocess.run(
+            words,
+            input=stdin,
+            capture_output=True,
+            text=True,
+            timeout=self.start_seconds_max,
+            check=False,
+        )
 
     def _credentials(self, name: str) -> Credentials:
-        return Credentials(self._certs / "client-ca.pem", self._certs / f"{name}.pem", self._certs / f"{name}-key.pem")
+        return Credentials(
+            self._certs / "client-ca.pem",
+            self._certs / f"{name}.pem",
+            self._certs / f"{name}-key.pem",
+        )
 
     def _server_flags(self) -> Flags:
         server = self._credentials("server")
@@ -195,11 +233,19 @@ class Deployment(Site):
     def _start_proxy(self) -> None:
         listen = f"{ROUTER}:{CLIENT_PORT}"
         if self.is_etcd:
-            flags: Flags = {"listen-addr": listen, "endpoints": self.endpoints, "retry-delay": f"{GATEWAY_RETRY_SECONDS}s"}
+            flags: Flags = {
+                "listen-addr": listen,
+                "endpoints": self.endpoints,
+                "retry-delay": f"{GATEWAY_RETRY_SECONDS}s",
+            }
             self.processes.start("gateway", self.etcd, "gateway", "start", *as_words(flags))
             return
 
-        flags = {"listen-client": listen, "listen-stats": f"{ROUTER}:{STATS_PORT}", "seed": self.endpoints}
+        flags = {
+            "listen-client": listen,
+            "listen-stats": f"{ROUTER}:{STATS_PORT}",
+            "seed": self.endpoints,
+        }
         if not self._is_timed:
             flags |= UNTIMED_BALANCER_FLAGS
         if self.credentials:

@@ -25,7 +25,13 @@ class Matrix:
     out: Path
 
     def trials(self) -> list[Trial]:
-        return [Trial(setup, outage, store) for outage in self.outages for setup in self.setups if applies(outage, setup) for store in STORES]
+        return [
+            Trial(setup, outage, store)
+            for outage in self.outages
+            for setup in self.setups
+            if applies(outage, setup)
+            for store in STORES
+        ]
 
     def reuse_etcd_results(self, earlier: Path) -> None:
         if not earlier.is_dir():
@@ -56,14 +62,21 @@ class Matrix:
         violations = []
         for outage, row in rows.items():
             for setup in self.setups:
-                on_etcd, on_quorate = (self._result(Trial(setup, outage, store)) for store in STORES)
+                on_etcd, on_quorate = (
+                    self._result(Trial(setup, outage, store)) for store in STORES
+                )
                 if on_etcd and on_quorate:
-                    violations += [f"{setup}, {outage}: {text}" for text in comparison.violations(on_etcd, on_quorate)]
+                    violations += [
+                        f"{setup}, {outage}: {text}"
+                        for text in comparison.violations(on_etcd, on_quorate)
+                    ]
                     row.append(_cell(on_etcd, on_quorate))
                 else:
                     row.append("no result" if applies(outage, setup) else "")
 
-        print(f"How many of the uses that survive on etcd {binaries.version_of_etcd(binaries.etcd())} also survive on Quorate:\n")
+        print(
+            f"How many of the uses that survive on etcd {binaries.version_of_etcd(binaries.etcd())} also survive on Quorate:\n"
+        )
         print(f"{table([['outage', *self.setups], *rows.values()])}\n\nFiles: {self.out}")
         if violations:
             raise Violation("\n".join(["the rules for clients are violated:", *violations]))
@@ -78,8 +91,19 @@ class Matrix:
         process = processes.add(trial.name)
         process.log = self.out / trial.name / "trial.log"
         process.env["PYTHONPATH"] = str(LIBRARY)
-        arguments = [trial.name, str(self.out), str(self.installed), "timed" if self.is_timed else "untimed", *self.clients]
-        process.command = [*namespaces.python(namespaces.NETWORK_AND_MOUNTS), "-m", Trial.__module__, *arguments]
+        arguments = [
+            trial.name,
+            str(self.out),
+            str(self.installed),
+            "timed" if self.is_timed else "untimed",
+            *self.clients,
+        ]
+        process.command = [
+            *namespaces.python(namespaces.NETWORK_AND_MOUNTS),
+            "-m",
+            Trial.__module__,
+            *arguments,
+        ]
 
         # A trial that is killed at once would leave its members running.
         processes.cleanups.append(process.terminate)

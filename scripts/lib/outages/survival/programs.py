@@ -64,7 +64,11 @@ class Programs:
         self.node = node
         # By client and name, such as "etcdctl read". They are updated during every wait.
         self.uses: dict[str, UseState] = {}
-        self._clients = [client for client in clients if not (deployment.setup.is_secure and client in CLIENTS_WITHOUT_TLS)]
+        self._clients = [
+            client
+            for client in clients
+            if not (deployment.setup.is_secure and client in CLIENTS_WITHOUT_TLS)
+        ]
         self._listed_clients: set[str] = set()
         self._bytes_read: dict[Process, int] = {}
         deployment.processes.checks.append(self._read_reports)
@@ -80,13 +84,17 @@ class Programs:
         variables = {**variables, **self._variables()}
         for client in self._clients:
             self._bytes_read[self._start_client(client, installed, variables)] = 0
-        self.deployment.wait_until("all clients have started", lambda: len(self._listed_clients) == len(self._clients))
+        self.deployment.wait_until(
+            "all clients have started", lambda: len(self._listed_clients) == len(self._clients)
+        )
         self._wait_for_watches(WAITING_SINCE_COMPACTED, other_watches)
         self._compact()
 
         self.cue("before")
         calling = [use for use in self.uses.values() if use.name not in WAITING]
-        self.deployment.wait_until("all uses are served", lambda: all(use.was_served or use.has_ended for use in calling))
+        self.deployment.wait_until(
+            "all uses are served", lambda: all(use.was_served or use.has_ended for use in calling)
+        )
         self._wait_for_watches(WAITING, other_watches)
 
     def cue(self, name: str, clients: Collection[str] = CLIENTS) -> None:
@@ -111,7 +119,9 @@ class Programs:
         acknowledged = [key for use in self.uses.values() for key in use.written_keys]
         stored = self.deployment.etcdctl_json("get /writes/ --prefix").get("kvs", [])
         say(f"{len(acknowledged)} writes were acknowledged, and {len(stored)} executed")
-        return comparison.wrong_writes({b64decode(entry["key"]).decode(): entry["version"] for entry in stored}, acknowledged)
+        return comparison.wrong_writes(
+            {b64decode(entry["key"]).decode(): entry["version"] for entry in stored}, acknowledged
+        )
 
     def _awaited_keys(self) -> list[str]:
         return [f"/locks/{client}-{name}/key" for client in self._clients for name in WAITING]
@@ -120,14 +130,19 @@ class Programs:
         self.deployment.etcdctl("txn", "\n" + "\n".join(operations) + "\n\n\n")
 
     def _compact(self) -> None:
-        revisions = [self.deployment.etcdctl_json("put /other value")["header"]["revision"] for _ in range(3)]
+        revisions = [
+            self.deployment.etcdctl_json("put /other value")["header"]["revision"] for _ in range(3)
+        ]
         self.deployment.etcdctl(f"compaction {revisions[-1]} --physical")
 
     def _wait_for_watches(self, names: list[str], other_watches: int) -> None:
         waiting = [use for use in self.uses.values() if use.name in names]
         self.deployment.wait_until(
             f"these uses wait: {', '.join(names)}",
-            lambda: self.deployment.count_watches() >= other_watches + sum(not use.has_ended for use in waiting),
+            lambda: (
+                self.deployment.count_watches()
+                >= other_watches + sum(not use.has_ended for use in waiting)
+            ),
         )
 
     def _variables(self) -> dict[str, str]:
@@ -143,15 +158,26 @@ class Programs:
             "PYTHONPATH": str(LIBRARY),
         }
         if deployment.credentials:
-            variables |= {f"CLIENT_{name.upper()}": str(file) for name, file in deployment.credentials.flags.items()}
+            variables |= {
+                f"CLIENT_{name.upper()}": str(file)
+                for name, file in deployment.credentials.flags.items()
+            }
             variables["CLIENT_PASSWORD"] = PASSWORD
         return variables
 
     def _start_client(self, client: str, installed: Path, variables: Mapping[str, str]) -> Process:
         processes = self.deployment.processes
-        in_python = [str(installed / "python/bin/python"), "-m", f"outages.programs.with_{client.replace('-', '_')}"]
-        command = [str(installed / "rust/debug/outage-client")] if client == RUST_CLIENT else in_python
-        return processes.start(client, *command, CLIENT=client, CUES=str(processes.folder / client), **variables)
+        in_python = [
+            str(installed / "python/bin/python"),
+            "-m",
+            f"outages.programs.with_{client.replace('-', '_')}",
+        ]
+        command = (
+            [str(installed / "rust/debug/outage-client")] if client == RUST_CLIENT else in_python
+        )
+        return processes.start(
+            client, *command, CLIENT=client, CUES=str(processes.folder / client), **variables
+        )
 
     def _read_reports(self) -> None:
         for process, offset in self._bytes_read.items():

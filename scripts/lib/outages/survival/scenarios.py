@@ -97,7 +97,11 @@ def _restart_in_turn(programs: Programs) -> None:
     # Otherwise, the speed of the machine would decide which calls the next restart interrupts.
     with suppress(Stuck):
         uses = programs.uses.values()
-        deployment.processes.wait_until("all calls have ended", lambda: not any(use.calling for use in uses), seconds_max=CALL_SECONDS_MAX)
+        deployment.processes.wait_until(
+            "all calls have ended",
+            lambda: not any(use.calling for use in uses),
+            seconds_max=CALL_SECONDS_MAX,
+        )
 
     for node in [*_others(programs), programs.node]:
         if node is not leader:
@@ -147,9 +151,14 @@ OUTAGES = {
     CONTROL: Outage(lambda programs: programs.cue("during")),
     "lost-quorum": Outage(_lose_quorum, spares_node=True),
     "cut-off": Outage(_cut_off, traps_new_connections=True),
-    "stalled-disk": Outage(_stall_disk, traps_new_connections=True, needs_disks=True, moves_go_watches=True),
+    "stalled-disk": Outage(
+        _stall_disk, traps_new_connections=True, needs_disks=True, moves_go_watches=True
+    ),
     "rolling-restart": Outage(_restart_in_turn),
-    "restart-without-quorum": Outage(lambda programs: _lose_quorum(programs, restarts=True), session_ttl_seconds=LONG_SESSION_TTL_SECONDS),
+    "restart-without-quorum": Outage(
+        lambda programs: _lose_quorum(programs, restarts=True),
+        session_ttl_seconds=LONG_SESSION_TTL_SECONDS,
+    ),
     "full-restart": Outage(_restart_all, session_ttl_seconds=LONG_SESSION_TTL_SECONDS),
     "staggered-start": Outage(_start_staggered, session_ttl_seconds=LONG_SESSION_TTL_SECONDS),
     "added-node": Outage(_add_node),

@@ -20,7 +20,13 @@ STORES = ["etcd", "quorate"]
 # in a failing run, so it can allow for a busy machine.
 SILENT_SECONDS = {"etcd": 16, "quorate": 40}
 # Other variables could give the programs a proxy, another CA or flags.
-INHERITED_VARIABLES = ["PATH", "LD_LIBRARY_PATH", "TMPDIR", "TOKIO_WORKER_THREADS", "QUORATE_LOG_LEVEL"]
+INHERITED_VARIABLES = [
+    "PATH",
+    "LD_LIBRARY_PATH",
+    "TMPDIR",
+    "TOKIO_WORKER_THREADS",
+    "QUORATE_LOG_LEVEL",
+]
 
 
 @dataclass(frozen=True)
@@ -38,7 +44,9 @@ def _run(trial: Trial, out: Path, installed: Path, clients: list[str], is_timed:
     outage = OUTAGES[trial.outage]
     env = {name: os.environ[name] for name in INHERITED_VARIABLES if name in os.environ}
     with temporary_processes("outage", env, logs=out / trial.name) as processes:
-        deployment = Deployment(processes, SETUPS[trial.setup], is_etcd=trial.store == "etcd", is_timed=is_timed)
+        deployment = Deployment(
+            processes, SETUPS[trial.setup], is_etcd=trial.store == "etcd", is_timed=is_timed
+        )
         programs = _prepare(deployment, outage, installed, clients)
         failed_early = programs.uses.keys() - programs.running_uses()
 
@@ -52,14 +60,24 @@ def _run(trial: Trial, out: Path, installed: Path, clients: list[str], is_timed:
         programs.release()
         reference = out / Trial(trial.setup, trial.outage, "etcd").name
         with suppress(Stuck):
-            processes.wait_until("all uses have ended", lambda: _is_decided(programs, reference), seconds_max=SILENT_SECONDS[trial.store])
+            processes.wait_until(
+                "all uses have ended",
+                lambda: _is_decided(programs, reference),
+                seconds_max=SILENT_SECONDS[trial.store],
+            )
 
         problems = {title: use.problem for title, use in sorted(programs.uses.items())}
-        without_fault = [title for title, problem in problems.items() if problem and (title in failed_early or trial.outage == CONTROL)]
+        without_fault = [
+            title
+            for title, problem in problems.items()
+            if problem and (title in failed_early or trial.outage == CONTROL)
+        ]
         TrialResult(problems, without_fault, programs.wrong_writes()).save(out / trial.name)
 
 
-def _prepare(deployment: Deployment, outage: Outage, installed: Path, clients: list[str]) -> Programs:
+def _prepare(
+    deployment: Deployment, outage: Outage, installed: Path, clients: list[str]
+) -> Programs:
     variables = {"SESSION_TTL_SECONDS": str(outage.session_ttl_seconds)}
     if outage.token_ttl_seconds:
         deployment.flags["auth-token-ttl"] = outage.token_ttl_seconds
@@ -89,7 +107,11 @@ def _is_decided(programs: Programs, reference: Path) -> bool:
 
 def _main() -> int:
     name, out, installed, timing, *clients = sys.argv[1:]
-    return exit_code(partial(_run, Trial(*name.split(".")), Path(out), Path(installed), clients, timing == "timed"))
+    return exit_code(
+        partial(
+            _run, Trial(*name.split(".")), Path(out), Path(installed), clients, timing == "timed"
+        )
+    )
 
 
 if __name__ == "__main__":

@@ -11,13 +11,21 @@ def served(*ranges):
 
 class ResultTest(unittest.TestCase):
     def test_the_pause_is_the_longest_of_any_healthy_member(self):
-        seen = [Seen(has_watch_ended=True), served(range(3), range(4, 21)), served(range(5), range(9, 21))]
+        seen = [
+            Seen(has_watch_ended=True),
+            served(range(3), range(4, 21)),
+            served(range(5), range(9, 21)),
+        ]
         self.assertIsNone(Result.of(seen, [1], 0, 20).violation(3))
-        self.assertEqual(Result.of(seen, [1, 2], 0, 20).violation(3), "clients were not served for 5.0 s")
+        self.assertEqual(
+            Result.of(seen, [1, 2], 0, 20).violation(3), "clients were not served for 5.0 s"
+        )
         self.assertEqual(str(Result.of(seen, [0], 0, 20)), "until the repair")
 
     def test_without_healthy_members_any_may_serve(self):
-        self.assertEqual(str(Result.of([served(range(10)), served(range(10, 21))], [], 0, 20)), "1.0 s")
+        self.assertEqual(
+            str(Result.of([served(range(10)), served(range(10, 21))], [], 0, 20)), "1.0 s"
+        )
 
     def test_a_faulty_member_may_lose_its_lease_but_must_end_its_watch(self):
         faulty = Seen(has_lost_lease=True, last_event=1)

@@ -14,9 +14,14 @@ class ViolationsTest(unittest.TestCase):
         self.assertEqual(violations(ALL, SOME), ["aetcd watch survives only on etcd: is silent"])
 
     def test_an_empty_comparison_fails(self):
-        self.assertEqual(violations(TrialResult({READ: "refused", WATCH: "refused"}), ALL), ["nothing survives on etcd"])
+        self.assertEqual(
+            violations(TrialResult({READ: "refused", WATCH: "refused"}), ALL),
+            ["nothing survives on etcd"],
+        )
         broken = TrialResult(SOME.problems, failed_without_fault=[WATCH])
-        self.assertEqual(violations(broken, SOME), ["aetcd watch fails on etcd without a fault: is silent"])
+        self.assertEqual(
+            violations(broken, SOME), ["aetcd watch fails on etcd without a fault: is silent"]
+        )
 
     def test_a_saved_result_must_cover_all_uses(self):
         only_read = TrialResult({READ: None})
@@ -24,8 +29,13 @@ class ViolationsTest(unittest.TestCase):
         self.assertRaises(Failure, violations, only_read, ALL)
 
     def test_a_repeated_or_lost_write_fails_although_all_uses_survive(self):
-        wrong = wrong_writes({"once": 1, "unacknowledged": 1, "twice": 2}, acknowledged=["once", "missing"])
+        wrong = wrong_writes(
+            {"once": 1, "unacknowledged": 1, "twice": 2}, acknowledged=["once", "missing"]
+        )
         self.assertEqual(
             violations(ALL, TrialResult(ALL.problems, wrong_writes=wrong)),
-            ["the write of twice was executed 2 times", "the acknowledged write of missing is lost"],
+            [
+                "the write of twice was executed 2 times",
+                "the acknowledged write of missing is lost",
+            ],
         )

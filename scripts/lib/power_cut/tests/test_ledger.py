@@ -11,7 +11,11 @@ class LedgerTest(unittest.TestCase):
         self.assertEqual(ledger.compare({"a": "1", "b": "2"}), [])
         self.assertEqual(
             ledger.compare({"b": "1", "c": "1"}),
-            ["a should be 1, but is absent", "b should be 2, but is 1", "c should be absent, but is 1"],
+            [
+                "a should be 1, but is absent",
+                "b should be 2, but is 1",
+                "c should be absent, but is 1",
+            ],
         )
 
     def test_an_unknown_change_may_come_late_but_not_go_again(self) -> None:

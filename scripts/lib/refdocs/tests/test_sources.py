@@ -15,7 +15,11 @@ def edited(crate, old, new):
     """The real sources, with a replacement in one file."""
     target = rust.containing(crate, old)
     changed = replace(target, text=target.text.replace(old, new, 1))
-    return patch.object(rust, "sources", lambda name: [changed if source is target else source for source in REAL(name)])
+    return patch.object(
+        rust,
+        "sources",
+        lambda name: [changed if source is target else source for source in REAL(name)],
+    )
 
 
 class Additions(unittest.TestCase):
@@ -24,29 +28,55 @@ class Additions(unittest.TestCase):
             generator.pages()
 
     def test_an_error_needs_a_remedy(self):
-        self.assert_fails("kv-node", "Error::EmptyKey => invalid(", 'Error::New => invalid("new", "quorate: new"),\n', "node new")
-        self.assert_fails("kv-node", "BodyError::BrokeOff => Problem", 'New => Problem::bad_request("new", "why"),\n', "rest new")
+        self.assert_fails(
+            "kv-node",
+            "Error::EmptyKey => invalid(",
+            'Error::New => invalid("new", "quorate: new"),\n',
+            "node new",
+        )
+        self.assert_fails(
+            "kv-node",
+            "BodyError::BrokeOff => Problem",
+            'New => Problem::bad_request("new", "why"),\n',
+            "rest new",
+        )
         arm = 'ProxyError::New => "new",\n(ProxyError::New, _) => row(Http::GONE, Code::Internal, "unknown", "new"),\n'
         self.assert_fails("loadbalancer", "(ProxyError::Full, _) => row(", arm, "balancer New")
 
     def test_an_error_of_an_unknown_form_is_not_skipped(self):
-        self.assert_fails("kv-node", "Error::EmptyKey => invalid(", 'Error::New => other("new", "text"),\n', "cannot read")
+        self.assert_fails(
+            "kv-node",
+            "Error::EmptyKey => invalid(",
+            'Error::New => other("new", "text"),\n',
+            "cannot read",
+        )
 
     def test_a_metric_needs_a_help_text(self):
-        self.assert_fails("webapp", "metrics::counter!(", 'gauge!("new");\n', "new has no help text")
+        self.assert_fails(
+            "webapp", "metrics::counter!(", 'gauge!("new");\n', "new has no help text"
+        )
 
     def test_a_limit_follows_its_constant(self):
-        with edited("kv-node", "const SNAPSHOTS_MAX: usize = ", "const SNAPSHOTS_MAX: usize = 1234 + 0 * "):
+        with edited(
+            "kv-node", "const SNAPSHOTS_MAX: usize = ", "const SNAPSHOTS_MAX: usize = 1234 + 0 * "
+        ):
             self.assertIn("| 1,234 |", generator.pages()["limits.md"])
 
     def test_a_constant_must_be_unique(self):
-        self.assert_fails("kv-node", "const SNAPSHOTS_MAX:", "const SNAPSHOTS_MAX: usize = 1;\n", "found it 2 times")
+        self.assert_fails(
+            "kv-node",
+            "const SNAPSHOTS_MAX:",
+            "const SNAPSHOTS_MAX: usize = 1;\n",
+            "found it 2 times",
+        )
         with self.assertRaisesRegex(Mismatch, "found it 0 times"):
             rust.constant("kv-node", "MISSING")
 
 
 class Reading(unittest.TestCase):
-    SOURCE = Source("", "lib.rs", 'const A: u32 = 1 << 15;\nconst TEXT: &str = "a; \\"b\\" \\\n    c";\n')
+    SOURCE = Source(
+        "", "lib.rs", 'const A: u32 = 1 << 15;\nconst TEXT: &str = "a; \\"b\\" \\\n    c";\n'
+    )
 
     def test_values(self):
         self.assertEqual(self.SOURCE.number("A as usize / 2 - 1"), 16383)
@@ -56,7 +86,9 @@ class Reading(unittest.TestCase):
             self.SOURCE.number("size_of::<u64>()")
 
     def test_brackets_in_strings_and_comments_end_no_argument(self):
-        self.assertEqual(rust.inner('f("),", // a (\n g(1, 2), \')\',) + h()'), ['"),"', "g(1, 2)", "')'"])
+        self.assertEqual(
+            rust.inner("f(\"),\", // a (\n g(1, 2), ')',) + h()"), ['"),"', "g(1, 2)", "')'"]
+        )
 
     def test_sizes_are_never_rounded(self):
         sizes = [limits.as_bytes(size) for size in (1572864, 1572865, 2 << 30, 512)]

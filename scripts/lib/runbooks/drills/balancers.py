@@ -20,7 +20,9 @@ class Balancer:
     def __init__(self, drill: Drill, flags: Flags | None = None) -> None:
         self._drill = drill
         self.site = drill.site(size=1).start_all()
-        self.client_port, self.http_port, self.stats_port = (drill.processes.reserve_port() for _ in range(3))
+        self.client_port, self.http_port, self.stats_port = (
+            drill.processes.reserve_port() for _ in range(3)
+        )
         ports = {"client": self.client_port, "http": self.http_port, "stats": self.stats_port}
         listeners = {f"listen-{name}": f"{HOST}:{port}" for name, port in ports.items()}
         seed = f"{HOST}:{self.site.nodes[0].client_port}"
@@ -31,20 +33,41 @@ class Balancer:
         return Instance(self._drill, name, release)
 
     def status_of(self, method: str = "GET") -> int:
-        return Client(self.http_port, None, CALL_SECONDS_MAX).call_once(method, "/shop/order").status
+        return (
+            Client(self.http_port, None, CALL_SECONDS_MAX).call_once(method, "/shop/order").status
+        )
 
     def metric(self, name: str, label: str = 'service="shop"') -> float:
         return Client(self.stats_port, None, CALL_SECONDS_MAX).metric(name, label)
 
     def serves(self, instances: int = 1) -> None:
-        self._drill.wait(f"the balancer uses {instances} instances", lambda: self.metric("quorate_lb_usable_backends") == instances)
+        self._drill.wait(
+            f"the balancer uses {instances} instances",
+            lambda: self.metric("quorate_lb_usable_backends") == instances,
+        )
         self._drill.wait("the balancer serves the service", lambda: self.status_of() == 200)
-        self._drill.wait("it serves the store", lambda: self._drill.attempt(f"ETCDCTL_ENDPOINTS={HOST}:{self.client_port} quorate put a b").code == 0)
+        self._drill.wait(
+            "it serves the store",
+            lambda: (
+                self._drill.attempt(
+                    f"ETCDCTL_ENDPOINTS={HOST}:{self.client_port} quorate put a b"
+                ).code
+                == 0
+            ),
+        )
 
     def shows_error_of(self, instance: "Instance") -> None:
         def has_error() -> bool:
-            stats = Client(self.stats_port, None, CALL_SECONDS_MAX).call_once("GET", "/stats.json").json()
-            return any(backend["state"] != "up" and "refused" in str(backend) for backend in _backends(stats) if backend["address"] in instance.url)
+            stats = (
+                Client(self.stats_port, None, CALL_SECONDS_MAX)
+                .call_once("GET", "/stats.json")
+                .json()
+            )
+            return any(
+                backend["state"] != "up" and "refused" in str(backend)
+                for backend in _backends(stats)
+                if backend["address"] in instance.url
+            )
 
         self._drill.wait("the balancer's page has the error", has_error)
 
@@ -52,8 +75,14 @@ class Balancer:
 def _backends(stats: Any) -> list[Any]:
     """Those of all pools and services."""
     if isinstance(stats, dict):
-        return [stats] if "address" in stats and "state" in stats else _backends(list(stats.values()))
-    return [backend for item in stats for backend in _backends(item)] if isinstance(stats, list) else []
+        return (
+            [stats] if "address" in stats and "state" in stats else _backends(list(stats.values()))
+        )
+    return (
+        [backend for item in stats for backend in _backends(item)]
+        if isinstance(stats, list)
+        else []
+    )
 
 
 class Instance:
@@ -126,10 +155,18 @@ def one_of_two_instances_fails(drill: Drill) -> None:
 def a_release_crashes(drill: Drill) -> None:
     balancer = Balancer(drill)
     bad = balancer.announce("shop-1", "crashes")
-    drill.wait("the instance passes its checks", lambda: balancer.metric("quorate_lb_usable_backends") == 1)
-    for method, counter in [("GET", "quorate_lb_undelivered_total"), ("POST", "quorate_lb_broken_total")]:
+    drill.wait(
+        "the instance passes its checks", lambda: balancer.metric("quorate_lb_usable_backends") == 1
+    )
+    for method, counter in [
+        ("GET", "quorate_lb_undelivered_total"),
+        ("POST", "quorate_lb_broken_total"),
+    ]:
         drill.check(balancer.status_of(method) >= 500, f"a {method} has not failed")
-        drill.check(balancer.metric(drill.runbook.quote(counter)) == 1, f"a {method} does not count in {counter}")
+        drill.check(
+            balancer.metric(drill.runbook.quote(counter)) == 1,
+            f"a {method} does not count in {counter}",
+        )
 
     bad.stop()
     balancer.announce("shop-2")

@@ -24,13 +24,19 @@ def leak(drill: Drill, port: int, path: str) -> socket.socket:
 
 def names_leaker(drill: Drill, port: int, link: str | None = None) -> None:
     counts = drill.run(COUNT, {"2379": port}, link=link)
-    drill.check(counts.split()[1:2] == [LEAKER], "the first line is not that of the client with most connections")
+    drill.check(
+        counts.split()[1:2] == [LEAKER],
+        "the first line is not that of the client with most connections",
+    )
 
 
 @scene("QuorateFileDescriptors", "ss", "prlimit")
 def a_client_leaks_connections(drill: Drill) -> None:
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    drill.check(hard_limit >= 2 * DESCRIPTORS, f"this drill needs a hard limit of {2 * DESCRIPTORS} open files")
+    drill.check(
+        hard_limit >= 2 * DESCRIPTORS,
+        f"this drill needs a hard limit of {2 * DESCRIPTORS} open files",
+    )
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     site = drill.site(size=1)
     node = site.nodes[0]

@@ -14,7 +14,13 @@ def the_directory_is_gone(drill: Drill) -> None:
     backups.mkdir()
     site = drill.site({"backup-dir": backups, "backup-interval": "2s"}).start_all()
     backups.rename(drill.folder / "unmounted")
-    drill.wait("a backup has failed", lambda: site.leader().put("key").is_ok and site.leader().metric("quorate_backup_failures_total") > 0)
+    drill.wait(
+        "a backup has failed",
+        lambda: (
+            site.leader().put("key").is_ok
+            and site.leader().metric("quorate_backup_failures_total") > 0
+        ),
+    )
 
     drill.finds("backups-fail")
     drill.shows("quorate status", "cannot save scheduled backups", pattern=str(backups))
@@ -32,13 +38,22 @@ def the_directory_of_the_log_is_gone(drill: Drill) -> None:
     site = drill.site({"audit-log": folder / "audit.jsonl"}, size=1).start_all()
     node = site.nodes[0]
     shutil.rmtree(folder)
-    drill.wait("lines are dropped", lambda: node.put("key").is_ok and node.metric("quorate_audit_dropped_lines_total") > 0)
+    drill.wait(
+        "lines are dropped",
+        lambda: node.put("key").is_ok and node.metric("quorate_audit_dropped_lines_total") > 0,
+    )
 
-    drill.check("No such file" in drill.logged(node.process, "cannot write the audit log"), "the log lacks the reason")
+    drill.check(
+        "No such file" in drill.logged(node.process, "cannot write the audit log"),
+        "the log lacks the reason",
+    )
     drill.run("quorate history KEY", {"KEY": "key"})
 
     folder.mkdir()
-    drill.wait("lines are written again", lambda: node.put("key").is_ok and any(file.stat().st_size for file in folder.iterdir()))
+    drill.wait(
+        "lines are written again",
+        lambda: node.put("key").is_ok and any(file.stat().st_size for file in folder.iterdir()),
+    )
     drill.ends_well(voters=1)
 
 
@@ -111,7 +126,9 @@ def a_client_compacts_during_an_outage(drill: Drill) -> None:
 
     drill.logged(leader.process, "The archive lacks revisions")
     # Two rows: before the gap, and after it.
-    drill.shows("quorate archive list URL", fill={"URL": archive.url}, pattern=r"(?s)\| 1 .*\| 1 +\| \d{4}-")
+    drill.shows(
+        "quorate archive list URL", fill={"URL": archive.url}, pattern=r"(?s)\| 1 .*\| 1 +\| \d{4}-"
+    )
 
     drill.shows("quorate status", "has revision")
     drill.ends_well()
@@ -128,7 +145,10 @@ def _pair(drill: Drill) -> tuple[Site, Site]:
 def _follows(drill: Drill, primary: Site, key: str) -> None:
     primary.wait_until_ready()
     primary.nodes[0].must_put(key)
-    drill.wait(f"the standby has {key}", lambda: drill.attempt(f"quorate get {key} --consistency s").code == 0)
+    drill.wait(
+        f"the standby has {key}",
+        lambda: drill.attempt(f"quorate get {key} --consistency s").code == 0,
+    )
     drill.shows("quorate status", "following", pattern=" 0 behind")
     drill.ends_well(voters=1, takes_writes=False)
 

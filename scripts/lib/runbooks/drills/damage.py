@@ -40,7 +40,11 @@ def _damage_only_copy(drill: Drill) -> tuple[Site, Node]:
     first_segment = min(node.data.glob("wal/*.wal"))
     _write_values(node)
     # The node would rebuild its store from a whole log.
-    drill.wait("the log is purged", lambda: node.put("filler", MEGABYTE).is_ok and not first_segment.exists(), poll_seconds=0)
+    drill.wait(
+        "the log is purged",
+        lambda: node.put("filler", MEGABYTE).is_ok and not first_segment.exists(),
+        poll_seconds=0,
+    )
     _damage(drill, site, node)
     site.start_node(node)
     drill.finds("store-damaged", node)
@@ -67,7 +71,10 @@ def another_member_has_the_value(drill: Drill) -> None:
 @scene("QuorateStoreDamaged", "jq")
 def the_only_copy_is_deleted(drill: Drill) -> None:
     _, node = _damage_only_copy(drill)
-    drill.check("key/0" in drill.logged(node.process, "no other member has supplied"), "the log does not name the key")
+    drill.check(
+        "key/0" in drill.logged(node.process, "no other member has supplied"),
+        "the log does not name the key",
+    )
 
     drill.run("quorate del KEY", {"KEY": "key/0"})
     compact(drill)
@@ -101,8 +108,13 @@ def _write_and_stop(drill: Drill, site: Site, value: str) -> None:
     while first.metric("quorate_raft_last_index") < LAST_INDEX:
         # An entry without a revision.
         first.call("kv/deleterange", {"key": "AA=="}).json()
-    drill.wait("the last member has applied all", lambda: last.metric("etcd_server_proposals_applied_total") >= LAST_INDEX)
-    drill.check(last.metric("quorate_raft_term") == LAST_TERM, "an election has disturbed the forgery")
+    drill.wait(
+        "the last member has applied all",
+        lambda: last.metric("etcd_server_proposals_applied_total") >= LAST_INDEX,
+    )
+    drill.check(
+        last.metric("quorate_raft_term") == LAST_TERM, "an election has disturbed the forgery"
+    )
     site.stop(last)
     site.kill()
 
@@ -138,8 +150,13 @@ def a_member_has_the_store_of_another_past(drill: Drill) -> None:
     drill.shows("quorate status", pattern=f"quorate member remove {culprit}")
     drill.shows("quorate alarm list", "CORRUPT", pattern=str(int(culprit, 16)))
     drill.shows("quorate member list", pattern=f"{culprit} .* {odd.name} ")
-    hashes = dict(re.findall(r"(http://[\d.:]+)\W+(\d+)", drill.run("quorate endpoint hashkv --cluster")))
-    drill.check(len(hashes) == 3 and list(hashes.values()).count(hashes[odd.client_url]) == 1, "the hashes do not single the member out")
+    hashes = dict(
+        re.findall(r"(http://[\d.:]+)\W+(\d+)", drill.run("quorate endpoint hashkv --cluster"))
+    )
+    drill.check(
+        len(hashes) == 3 and list(hashes.values()).count(hashes[odd.client_url]) == 1,
+        "the hashes do not single the member out",
+    )
     drill.instead("dmesg", NO_HARDWARE)
 
     site.stop(odd)
@@ -147,4 +164,7 @@ def a_member_has_the_store_of_another_past(drill: Drill) -> None:
     drill.run("quorate alarm disarm")
     site.replace_disk(odd)
     drill.ends_well()
-    drill.check("right" in drill.do(f"ETCDCTL_ENDPOINTS={odd.client_url} quorate get key"), "the member still has the wrong value")
+    drill.check(
+        "right" in drill.do(f"ETCDCTL_ENDPOINTS={odd.client_url} quorate get key"),
+        "the member still has the wrong value",
+    )

@@ -57,7 +57,10 @@ def _with_log_elsewhere(drill: Drill) -> tuple[Site, Node, Disk]:
 
 
 def _is_not_applying(node: Node) -> bool:
-    return node.metric("etcd_server_proposals_committed_total") > node.metric("etcd_server_proposals_applied_total") + 3
+    return (
+        node.metric("etcd_server_proposals_committed_total")
+        > node.metric("etcd_server_proposals_applied_total") + 3
+    )
 
 
 @scene("QuorateStoreStalled", needs_root=True)
@@ -84,7 +87,11 @@ def the_disk_of_a_store_is_stuck(drill: Drill) -> None:
     site, node, disk = _with_log_elsewhere(drill)
     leader = site.leader()
     disk.freeze()
-    drill.wait("the store applies nothing", lambda: leader.put("large", MEGABYTE).is_ok and _is_not_applying(node), poll_seconds=0)
+    drill.wait(
+        "the store applies nothing",
+        lambda: leader.put("large", MEGABYTE).is_ok and _is_not_applying(node),
+        poll_seconds=0,
+    )
 
     drill.finds("disk-stalled", node)
     drill.instead("dmesg", "a frozen file system leaves no message")
@@ -92,7 +99,9 @@ def the_disk_of_a_store_is_stuck(drill: Drill) -> None:
     node.process.may_exit = True
     node.process.send(signal.SIGKILL)
     drill.finds("member-hangs", node)
-    drill.check(not node.process.has_exited(), "the process has ended although its write has not returned")
+    drill.check(
+        not node.process.has_exited(), "the process has ended although its write has not returned"
+    )
     # This stands for detaching the volume, or a reboot.
     disk.thaw()
     node.process.kill()
@@ -107,9 +116,17 @@ def the_leader_syncs_slowly(drill: Drill) -> None:
     node, other = site.leader(), site.followers()[0]
     # The delay ends with the process, which stands for the faster disk that the next one has.
     delay = ["-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=600ms"]
-    tracer = drill.processes.start("strace", "strace", "-f", "-o", os.devnull, "-p", node.process.pid, *delay)
+    tracer = drill.processes.start(
+        "strace", "strace", "-f", "-o", os.devnull, "-p", node.process.pid, *delay
+    )
     tracer.may_exit = True
-    writer = drill.processes.start("writer", "sh", "-c", "while :; do quorate put key value; sleep 0.2; done", ETCDCTL_ENDPOINTS=other.client_url)
+    writer = drill.processes.start(
+        "writer",
+        "sh",
+        "-c",
+        "while :; do quorate put key value; sleep 0.2; done",
+        ETCDCTL_ENDPOINTS=other.client_url,
+    )
     syncs = "etcd_disk_wal_fsync_duration_seconds"
     drill.wait("syncs are slow", lambda: node.metric(f"{syncs}_sum") > 2)
 
@@ -123,7 +140,15 @@ def the_leader_syncs_slowly(drill: Drill) -> None:
     site.stop(node)
     (drill.folder / "fast").mkdir()
     # A plain `sync` would wait for all files of the machine.
-    places: dict[str, object] = {"/var/lib/quorate": node.data, "/mnt/log": drill.folder / "fast", "&& sync": "&& sync fast"}
-    drill.run("mv /var/lib/quorate/wal /mnt/log/quorate && sync", places, link="disks.md#a-disk-for-the-log")
+    places: dict[str, object] = {
+        "/var/lib/quorate": node.data,
+        "/mnt/log": drill.folder / "fast",
+        "&& sync": "&& sync fast",
+    }
+    drill.run(
+        "mv /var/lib/quorate/wal /mnt/log/quorate && sync",
+        places,
+        link="disks.md#a-disk-for-the-log",
+    )
     site.start_node(node, {"wal-dir": drill.folder / "fast"})
     drill.ends_well()

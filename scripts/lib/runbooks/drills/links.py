@@ -25,7 +25,10 @@ def a_firewall_closes_a_peer_port(drill: Drill) -> None:
     site = drill.site(has_network=True).start_all()
     leader, node = site.leader(), site.followers()[0]
     site.close_peer_port(node)
-    drill.wait("the leader finds a member unhealthy", lambda: leader.metric("quorate_autopilot_healthy") == 0)
+    drill.wait(
+        "the leader finds a member unhealthy",
+        lambda: leader.metric("quorate_autopilot_healthy") == 0,
+    )
 
     drill.finds("peer-port-closed", node)
     drill.shows("quorate cluster autopilot", "unreachable", pattern=f"{node.name} .*unreachable")
@@ -41,7 +44,10 @@ def a_member_no_longer_exists(drill: Drill) -> None:
     site.start_node(gone)
     site.wait_for(gone)
     gone.process.kill()
-    drill.wait("the leader finds a member unhealthy", lambda: site.leader().metric("quorate_autopilot_healthy") == 0)
+    drill.wait(
+        "the leader finds a member unhealthy",
+        lambda: site.leader().metric("quorate_autopilot_healthy") == 0,
+    )
 
     shown = drill.shows("quorate cluster autopilot", "unreachable", pattern=r"\| \w+ .*unreachable")
     drill.run("quorate member remove ID", {"ID": re.findall(r"\| (\w+) .*unreachable", shown)[0]})
@@ -60,7 +66,10 @@ def a_link_loses_packets(drill: Drill) -> None:
     for source in site.nodes[:2]:
         site.impair(source, node, Bursts())
     failures = "etcd_network_peer_sent_failures_total"
-    drill.wait("heartbeats fail", lambda: any(sender.metric(failures, f'To="{to}"') >= 2 for sender in site.nodes[:2]))
+    drill.wait(
+        "heartbeats fail",
+        lambda: any(sender.metric(failures, f'To="{to}"') >= 2 for sender in site.nodes[:2]),
+    )
 
     drill.shows("quorate member list", pattern=f"{to} .* {node.name} ")
     # On the leader's machine.
@@ -112,13 +121,18 @@ def clients_use_a_member_that_is_cut_off(drill: Drill) -> None:
     site.cut_links(node)
 
     def has_failed_calls() -> bool:
-        drill.attempt(f"ETCDCTL_ENDPOINTS={node.client_url} quorate put key value --command-timeout 2s")
+        drill.attempt(
+            f"ETCDCTL_ENDPOINTS={node.client_url} quorate put key value --command-timeout 2s"
+        )
         return node.metric("grpc_server_handled_total", 'grpc_code="Unavailable"') > 0
 
     drill.wait("calls end with Unavailable", has_failed_calls)
     drill.shows("quorate health 'URL/readyz?verbose'", "[-]", fill={"URL": node.client_url})
     drill.finds("member-unreachable", node)
-    drill.check(node.metric(drill.runbook.quote("quorate_requests_waiting_for_memory")) == 0, "requests wait for memory")
+    drill.check(
+        node.metric(drill.runbook.quote("quorate_requests_waiting_for_memory")) == 0,
+        "requests wait for memory",
+    )
 
     site.stop(node)
     drill.do("quorate put moved yes")

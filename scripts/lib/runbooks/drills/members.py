@@ -14,7 +14,12 @@ def two_members_die(drill: Drill) -> None:
     drill.do("quorate put kept yes")
     survivor = site.followers()[0]
     dead = [node for node in site.nodes if node is not survivor]
-    drill.wait("the survivor has the key", lambda: drill.attempt(f"ETCDCTL_ENDPOINTS={survivor.client_url} quorate get kept").code == 0)
+    drill.wait(
+        "the survivor has the key",
+        lambda: (
+            drill.attempt(f"ETCDCTL_ENDPOINTS={survivor.client_url} quorate get kept").code == 0
+        ),
+    )
     for node in dead:
         node.process.kill()
     drill.wait("there is no leader", lambda: survivor.metric("etcd_server_has_leader") == 0)
@@ -35,10 +40,18 @@ def a_machine_is_lost(drill: Drill) -> None:
     site = drill.site().start_all()
     lost = site.nodes[2]
     lost.process.kill()
-    drill.wait("no failure is tolerated", lambda: site.leader().metric("quorate_autopilot_failure_tolerance") == 0)
+    drill.wait(
+        "no failure is tolerated",
+        lambda: site.leader().metric("quorate_autopilot_failure_tolerance") == 0,
+    )
 
     drill.finds("member-down", lost)
-    drill.shows("quorate cluster autopilot", "unreachable", "NEXT", pattern=r"n3 .*unreachable.*\| \w[^|]*\|\n")
+    drill.shows(
+        "quorate cluster autopilot",
+        "unreachable",
+        "NEXT",
+        pattern=r"n3 .*unreachable.*\| \w[^|]*\|\n",
+    )
 
     new = site.add("n4")
     site.start_node(new)
@@ -90,7 +103,9 @@ def a_disk_fails(drill: Drill) -> None:
     node.process.may_exit = True
     # From now on, each operation ends with an I/O error.
     disk.cut()
-    drill.wait("the node has exited", lambda: site.nodes[0].put("key").is_ok and node.process.has_exited())
+    drill.wait(
+        "the node has exited", lambda: site.nodes[0].put("key").is_ok and node.process.has_exited()
+    )
     codes = [node.process.exit_code, site.start_in_vain(node), site.start_in_vain(node)]
 
     drill.check(codes == [1, 1, 1], f"the exit codes after a disk error are {codes}")
@@ -109,7 +124,10 @@ def one_member_has_another_flag(drill: Drill) -> None:
     odd = site.nodes[2]
     site.own_flags[odd] = {"max-txn-ops": 256}
     site.start_all()
-    drill.wait("the metric has the finding", lambda: odd.metric("quorate_findings", 'code="settings-differ"') > 0)
+    drill.wait(
+        "the metric has the finding",
+        lambda: odd.metric("quorate_findings", 'code="settings-differ"') > 0,
+    )
 
     drill.finds("settings-differ")
     drill.shows("quorate status", "--max-txn-ops", pattern=f"256.*{odd.name}|{odd.name}.*256")

@@ -30,12 +30,21 @@ def _without_variables(drill: Drill) -> Iterator[None]:
 
 def _lock_out(drill: Drill, site: Site) -> None:
     site.start_all()
-    drill.do("quorate put kept yes && quorate user add root:forgotten && quorate user grant-role root root && quorate auth enable")
-    drill.check("authentication failed" in drill.attempt(f"quorate get kept --user root:{NEW_PASSWORD}").text, "a wrong password is accepted")
+    drill.do(
+        "quorate put kept yes && quorate user add root:forgotten && quorate user grant-role root root && quorate auth enable"
+    )
+    drill.check(
+        "authentication failed"
+        in drill.attempt(f"quorate get kept --user root:{NEW_PASSWORD}").text,
+        "a wrong password is accepted",
+    )
 
 
 def _is_recovered(drill: Drill) -> None:
-    drill.check("authentication failed" in drill.attempt("quorate get kept --user root:forgotten").text, "the old password still works")
+    drill.check(
+        "authentication failed" in drill.attempt("quorate get kept --user root:forgotten").text,
+        "the old password still works",
+    )
     drill.env["ETCDCTL_USER"] = f"root:{NEW_PASSWORD}"
     drill.ends_well()
     drill.do("quorate get kept")
@@ -46,10 +55,20 @@ def _with_tls(drill: Drill) -> Site:
     """Members and clients need certificates, and the operator has only an application's at hand."""
     certs = drill.folder / "certs"
     drill.do(f"quorate certs certs --host {HOST} --user shop")
-    flags: Flags = {"cert-file": certs / "server.pem", "key-file": certs / "server-key.pem", "trusted-ca-file": certs / "client-ca.pem"}
-    flags |= {"peer-cert-file": certs / "peer.pem", "peer-key-file": certs / "peer-key.pem", "peer-trusted-ca-file": certs / "peer-ca.pem"}
+    flags: Flags = {
+        "cert-file": certs / "server.pem",
+        "key-file": certs / "server-key.pem",
+        "trusted-ca-file": certs / "client-ca.pem",
+    }
+    flags |= {
+        "peer-cert-file": certs / "peer.pem",
+        "peer-key-file": certs / "peer-key.pem",
+        "peer-trusted-ca-file": certs / "peer-ca.pem",
+    }
     site = drill.site(flags | {"client-cert-auth": "true", "peer-client-cert-auth": "true"})
-    credentials = Credentials(certs / "client-ca.pem", certs / "user-shop.pem", certs / "user-shop-key.pem")
+    credentials = Credentials(
+        certs / "client-ca.pem", certs / "user-shop.pem", certs / "user-shop-key.pem"
+    )
     for node in site.nodes:
         node.credentials = credentials
     drill.env |= {f"ETCDCTL_{name.upper()}": str(path) for name, path in credentials.flags.items()}
@@ -62,7 +81,11 @@ def _rescue_flags(drill: Drill, node: Node, port: int) -> Flags:
     flags: Flags = {}
     for line in drill.runbook.block("ini"):
         name, _, value = line.partition("=")
-        value = value.replace(RESCUE, str(drill.folder / "rescue")).replace(":2379", f":{port}").replace("FORMER_URL", node.client_url)
+        value = (
+            value.replace(RESCUE, str(drill.folder / "rescue"))
+            .replace(":2379", f":{port}")
+            .replace("FORMER_URL", node.client_url)
+        )
         flags[name.removeprefix("QUORATE_").lower().replace("_", "-")] = value
     return flags
 
@@ -75,10 +98,17 @@ def _rescue(drill: Drill, site: Site) -> None:
     drill.instead("systemctl restart quorate-node", "the process is restarted")
     site.restart(node, _rescue_flags(drill, node, port))
 
-    listeners = set(re.findall(rf"(\S+) +\S+ +users:.*pid={node.process.pid},", drill.do("ss -Hltnp")))
-    drill.check(listeners == {f"{HOST}:{own}" for own in (port, node.peer_port, node.probe_port)}, f"the member listens on {listeners}")
+    listeners = set(
+        re.findall(rf"(\S+) +\S+ +users:.*pid={node.process.pid},", drill.do("ss -Hltnp"))
+    )
+    drill.check(
+        listeners == {f"{HOST}:{own}" for own in (port, node.peer_port, node.probe_port)},
+        f"the member listens on {listeners}",
+    )
     with _without_variables(drill):
-        stranger = drill.attempt(f"quorate user list --endpoints https://{HOST}:{port} --cacert rescue/client-ca.pem")
+        stranger = drill.attempt(
+            f"quorate user list --endpoints https://{HOST}:{port} --cacert rescue/client-ca.pem"
+        )
         drill.check(stranger.code != 0, "a client without a certificate is served")
         drill.run(PASSWD, here | {":2379": f":{port}"} | NO_TERMINAL, typed=f"{NEW_PASSWORD}\n")
 
@@ -107,7 +137,13 @@ def with_tls_and_without_the_key_of_the_ca(drill: Drill) -> None:
 def with_the_certificate_of_root(drill: Drill) -> None:
     site = _with_tls(drill)
     _lock_out(drill, site)
-    command = "quorate user passwd root --endpoints https://NODE:2379 " + AS_ROOT.replace(RESCUE, "certs")
+    command = "quorate user passwd root --endpoints https://NODE:2379 " + AS_ROOT.replace(
+        RESCUE, "certs"
+    )
     with _without_variables(drill):
-        drill.run(command, {"https://NODE:2379": site.nodes[0].client_url} | NO_TERMINAL, typed=f"{NEW_PASSWORD}\n")
+        drill.run(
+            command,
+            {"https://NODE:2379": site.nodes[0].client_url} | NO_TERMINAL,
+            typed=f"{NEW_PASSWORD}\n",
+        )
     _is_recovered(drill)

@@ -15,7 +15,10 @@ SAVE = "quorate snapshot save /elsewhere/backup.db"
 
 
 def compact(drill: Drill) -> None:
-    drill.run('quorate compact --physical "$(quorate get any --prefix --count-only -w json | jq .header.revision)"', link="sizing.md#freeing-space")
+    drill.run(
+        'quorate compact --physical "$(quorate get any --prefix --count-only -w json | jq .header.revision)"',
+        link="sizing.md#freeing-space",
+    )
 
 
 @scene("QuorateQuotaNearlyFull", "jq")
@@ -26,9 +29,15 @@ def nobody_compacts(drill: Drill) -> None:
 
     drill.finds("quota-fills-up")
     drill.shows("quorate status", "STORE")
-    used = json.loads(drill.run("quorate endpoint status -w json"))[0]["Status"][drill.runbook.quote("dbSizeInUse")]
+    used = json.loads(drill.run("quorate endpoint status -w json"))[0]["Status"][
+        drill.runbook.quote("dbSizeInUse")
+    ]
     drill.check(used > 0.8 * QUOTA_BYTES, f"only {used} bytes are in use")
-    drill.shows("quorate get PREFIX --prefix --count-only -w json", fill={"PREFIX": "app/"}, pattern=r'"count":1\b')
+    drill.shows(
+        "quorate get PREFIX --prefix --count-only -w json",
+        fill={"PREFIX": "app/"},
+        pattern=r'"count":1\b',
+    )
 
     compact(drill)
     site.flags[drill.runbook.quote("--auto-compaction-retention").removeprefix("--")] = "1h"
@@ -41,7 +50,11 @@ def nobody_compacts(drill: Drill) -> None:
 def the_quota_is_used_up(drill: Drill) -> None:
     site = drill.site({"quota-backend-bytes": QUOTA_BYTES}).start_all()
     leader, numbers = site.leader(), count()
-    drill.wait("a write is rejected", lambda: not leader.put(f"junk/{next(numbers)}", MEGABYTE).is_ok, poll_seconds=0)
+    drill.wait(
+        "a write is rejected",
+        lambda: not leader.put(f"junk/{next(numbers)}", MEGABYTE).is_ok,
+        poll_seconds=0,
+    )
 
     drill.shows("quorate alarm list", "NOSPACE")
     drill.finds("quota-full")
@@ -64,8 +77,15 @@ def _with_junk(drill: Drill, megabytes: int) -> tuple[Node, Disk]:
 
 
 def _shows_full_disk(drill: Drill, node: Node) -> None:
-    drill.wait("the alarm is raised", lambda: not node.put("key").is_ok and node.metric("quorate_alarms", "NOSPACE") > 0)
-    drill.check(drill.runbook.quote("database space exceeded") in drill.attempt("quorate put key value").text, "the error is another one")
+    drill.wait(
+        "the alarm is raised",
+        lambda: not node.put("key").is_ok and node.metric("quorate_alarms", "NOSPACE") > 0,
+    )
+    drill.check(
+        drill.runbook.quote("database space exceeded")
+        in drill.attempt("quorate put key value").text,
+        "the error is another one",
+    )
     drill.shows("quorate alarm list", "NOSPACE", pattern=str(int(node.member_id(), 16)))
     drill.finds("disk-full", node)
     drill.shows("df -h DIR", fill={"DIR": node.data}, pattern=r" (9\d|100)% ")

@@ -50,7 +50,8 @@ impl Disks {
         }
     }
 
-    /// The disks that `quorate recover` creates from these, given the hash of the backup that it has written.
+    /// The disks that `quorate recover` creates from these, given the hash of the backup that it
+    /// has written.
     pub(crate) fn recovered(&self, backup_hash: String) -> Disks {
         let survivor = self.identity.lock();
         let identity = survivor.as_ref().map(|survivor| {
@@ -63,7 +64,8 @@ impl Disks {
         }
     }
 
-    /// Opens the log and the store without a node, to read them. `None` if no node has used the disks.
+    /// Opens the log and the store without a node, to read them. `None` if no node has used the
+    /// disks.
     ///
     /// # Errors
     /// If they are damaged.
@@ -75,7 +77,10 @@ impl Disks {
             log_id: identity.node_id,
             ..kv_wal::Options::default()
         };
-        let (wal, _) = Wal::open(self.log.mount(), log_options(cluster.record_bytes_max(), of_log))?;
+        let (wal, _) = Wal::open(
+            self.log.mount(),
+            log_options(cluster.record_bytes_max(), of_log),
+        )?;
         let store = Store::open_simulated(&self.store, store_options(identity.cluster_id))?;
         Ok(Some((wal, store)))
     }

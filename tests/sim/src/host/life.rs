@@ -104,7 +104,8 @@ impl Life {
     }
 }
 
-/// Starts a node. If that fails and it `may_rejoin`, it decides as the program does whether it gives up its membership.
+/// Starts a node. If that fails and it `may_rejoin`, it decides as the program does whether it
+/// gives up its membership.
 async fn start(running: &mut Running, env: &Env, may_rejoin: bool) -> Result<Node, Exit> {
     let error = match running.start(env.clone()).await {
         Ok(node) => return Ok(node),

@@ -1,4 +1,5 @@
-//! A simulated machine, with disks that outlive its processes, and the node process if it is running.
+//! A simulated machine, with disks that outlive its processes, and the node process if it is
+//! running.
 
 pub(crate) mod disks;
 mod life;
@@ -74,7 +75,8 @@ pub(crate) struct Machine {
     is_stopping: Arc<AtomicBool>,
     /// The node was removed from the cluster and does not start again.
     pub is_removed: bool,
-    /// Where the latest process reports its exit, if the machine is supervised. Otherwise the verdict judges an exit.
+    /// Where the latest process reports its exit, if the machine is supervised. Otherwise the
+    /// verdict judges an exit.
     exit: Option<ExitSlot>,
 }
 
@@ -218,7 +220,8 @@ impl Machine {
         let names = settings.names.clone();
         let running = without_ports(settings, DataDir::in_memory(self.identity.clone()))?;
         if has_left {
-            // The node has cleared its data directory to join again, but a directory in memory holds only the identity.
+            // The node has cleared its data directory to join again, but a directory in memory
+            // holds only the identity.
             self.restore_disks(Disks {
                 log: SimDisk::new(),
                 store: SimDir::new(),
@@ -234,7 +237,13 @@ impl Machine {
         let wal = Arc::default();
         Ok(Opened {
             running,
-            env: self.env(process, store_format, names, killed.clone(), Arc::clone(&wal)),
+            env: self.env(
+                process,
+                store_format,
+                names,
+                killed.clone(),
+                Arc::clone(&wal),
+            ),
             process,
             killed,
             disk: self.disk.clone(),
@@ -306,7 +315,8 @@ impl Machine {
             dial: self.net.dial(process, names),
             free_bytes: Arc::new(|_| Ok(u64::MAX)),
             unix_time: Arc::new(move || {
-                let start_ms = START_MS.saturating_add_signed(clock_error_ms.load(Ordering::Relaxed));
+                let start_ms =
+                    START_MS.saturating_add_signed(clock_error_ms.load(Ordering::Relaxed));
                 Duration::from_millis(start_ms) + Duration::from_nanos(trace.now_ns())
             }),
             monotonic: Arc::new(move || {
@@ -355,7 +365,8 @@ impl Machine {
                 self.store.crash(random.below(unsynced + 1) as usize);
             }
         }
-        // The identity is always synced. Remaining tasks of the killed process must not change it any more.
+        // The identity is always synced. Remaining tasks of the killed process must not change it
+        // any more.
         let identity = self.identity.lock().clone();
         self.identity = Arc::new(Mutex::new(identity));
         // The task may have ended already.
@@ -453,7 +464,8 @@ impl Machine {
         identity.as_ref().is_some_and(|identity| identity.removed)
     }
 
-    /// Whether the stored identity says that the member has left, so that the next start empties the disks.
+    /// Whether the stored identity says that the member has left, so that the next start empties
+    /// the disks.
     pub(crate) fn has_left(&self) -> bool {
         self.identity
             .lock()
@@ -465,13 +477,17 @@ impl Machine {
     pub(crate) fn remembers(&self, other: Host) -> bool {
         let url = self.cluster.peer_url(other);
         let identity = self.identity.lock();
-        let mut members = identity.iter().flat_map(|identity| identity.members.values());
+        let mut members = identity
+            .iter()
+            .flat_map(|identity| identity.members.values());
         members.any(|member| member.peer_urls.contains(&url))
     }
 
     /// Keeps the store from writing, or lets it again.
     pub(crate) fn stall_store(&self, is_stalled: bool) {
-        self.disk.is_store_stalled.store(is_stalled, Ordering::Relaxed);
+        self.disk
+            .is_store_stalled
+            .store(is_stalled, Ordering::Relaxed);
     }
 
     /// Blocks all syncs of the log until [`Machine::thaw_disk`].

@@ -61,16 +61,23 @@ pub(super) async fn reports(net: &Arc<Net>, nodes: usize) -> Vec<Option<Report>>
         let response = net.client(HOST, host).oneshot(request).await.ok()?;
         serde_json::from_slice(&response.into_body().collect().await.ok()?.to_bytes()).ok()
     };
-    let asked = (0..nodes).map(|host| async move { timeout(STATUS_TIMEOUT, report(host)).await.ok()? });
+    let asked =
+        (0..nodes).map(|host| async move { timeout(STATUS_TIMEOUT, report(host)).await.ok()? });
     join_all(asked).await
 }
 
 /// Checks that no member has a finding, now and for this time.
-pub(super) async fn stays_empty(net: &Arc<Net>, nodes: usize, time: Duration) -> Result<(), String> {
+pub(super) async fn stays_empty(
+    net: &Arc<Net>,
+    nodes: usize,
+    time: Duration,
+) -> Result<(), String> {
     let end = Instant::now() + time;
     loop {
         for (host, report) in reports(net, nodes).await.iter().enumerate() {
-            let report = report.as_ref().ok_or(format!("node {host} has no status"))?;
+            let report = report
+                .as_ref()
+                .ok_or(format!("node {host} has no status"))?;
             if !report.problems.is_empty() {
                 return Err(format!("node {host} finds {}", report.in_words()));
             }
@@ -90,17 +97,26 @@ pub(super) fn judge(
 ) -> Result<(), String> {
     for node in (0..outage.nodes).filter(|node| !outage.is_down(*node)) {
         let at = host(node);
-        let report = reports[at].as_ref().ok_or(format!("node {at} has no status"))?;
+        let report = reports[at]
+            .as_ref()
+            .ok_or(format!("node {at} has no status"))?;
         let view = View {
             outage,
             report,
-            ids: (0..outage.nodes).map(|node| report.id(host(node))).collect(),
+            ids: (0..outage.nodes)
+                .map(|node| report.id(host(node)))
+                .collect(),
         };
         let is_outside = !outage.is_shared() && !outage.healthy.contains(&node);
         let judged = view
             .blames_no_healthy_member()
             .and_then(|()| if is_outside { Ok(()) } else { view.names_all() });
-        judged.map_err(|what| format!("the status of node {at} {what}: it finds {}", report.in_words()))?;
+        judged.map_err(|what| {
+            format!(
+                "the status of node {at} {what}: it finds {}",
+                report.in_words()
+            )
+        })?;
     }
     Ok(())
 }
@@ -124,7 +140,8 @@ impl View<'_> {
                 return Err("blames a healthy member".to_owned());
             }
             let removed = finding.problem.command.as_deref().unwrap_or_default();
-            let is_removed = |node: &usize| removed.ends_with(&format!("remove {}", self.ids[*node]));
+            let is_removed =
+                |node: &usize| removed.ends_with(&format!("remove {}", self.ids[*node]));
             if (0..self.outage.nodes)
                 .filter(is_removed)
                 .any(|node| self.outage.is_shared() || self.outage.healthy.contains(&node))
@@ -157,7 +174,8 @@ impl View<'_> {
     fn names(&self, fault: Partial) -> bool {
         let of = |node: usize, code: &str| {
             let mut findings = self.report.problems.iter();
-            findings.any(|finding| finding.code == code && finding.culprits == [self.ids[node].clone()])
+            findings
+                .any(|finding| finding.code == code && finding.culprits == [self.ids[node].clone()])
         };
         match fault {
             // A member that cannot be asked cannot tell of its disk.
@@ -178,9 +196,11 @@ impl View<'_> {
         }
     }
 
-    /// A probe stops at the first fault that it meets, so a link with several is named for one of them.
+    /// A probe stops at the first fault that it meets, so a link with several is named for one of
+    /// them.
     fn names_link(&self, (from, to): Link) -> bool {
-        let is_healthy = |node: usize| self.outage.is_shared() || self.outage.healthy.contains(&node);
+        let is_healthy =
+            |node: usize| self.outage.is_shared() || self.outage.healthy.contains(&node);
         let faults: Vec<Partial> = self
             .outage
             .faults
@@ -208,20 +228,24 @@ impl View<'_> {
             }
             _ => true,
         };
-        // No member of the majority can observe a link between two other members. Their evidence cannot cross a link that drops large
-        // packets.
-        let can_tell = |node| is_healthy(node) && (!self.outage.is_shared() || self.has_evidence_of(node));
+        // No member of the majority can observe a link between two other members. Their evidence
+        // cannot cross a link that drops large packets.
+        let can_tell =
+            |node| is_healthy(node) && (!self.outage.is_shared() || self.has_evidence_of(node));
         if !(can_tell(from) || can_tell(to)) || !faults.iter().any(is_harmful) {
             return true;
         }
-        let is_it = |link: &[String; 2]| link.contains(self.ids[from]) && link.contains(self.ids[to]);
+        let is_it =
+            |link: &[String; 2]| link.contains(self.ids[from]) && link.contains(self.ids[to]);
         let mut findings = self.report.problems.iter();
         findings.any(|finding| codes.contains(&&*finding.code) && finding.links.iter().any(is_it))
     }
 
     fn has_evidence_of(&self, node: usize) -> bool {
         let mut members = self.report.members.iter();
-        members.any(|member| member.id == *self.ids[node] && member.age_ms.is_some_and(|ms| ms < 3_000))
+        members.any(|member| {
+            member.id == *self.ids[node] && member.age_ms.is_some_and(|ms| ms < 3_000)
+        })
     }
 
     fn has_flawed_link(&self, node: usize) -> bool {
@@ -231,7 +255,13 @@ impl View<'_> {
 
     fn involves(&self, node: usize) -> bool {
         let mut findings = self.report.problems.iter();
-        findings.any(|finding| finding.links.iter().flatten().any(|id| id == self.ids[node]))
+        findings.any(|finding| {
+            finding
+                .links
+                .iter()
+                .flatten()
+                .any(|id| id == self.ids[node])
+        })
     }
 }
 

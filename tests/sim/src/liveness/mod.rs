@@ -1,5 +1,6 @@
-//! Liveness while faults last. The faults of an [`Outage`] all begin at once, and stay until [`promise`] has judged what the
-//! [`observers`] saw at each member, and [`diagnosis`] what the members say is wrong.
+//! Liveness while faults last. The faults of an [`Outage`] all begin at once, and stay until
+//! [`promise`] has judged what the [`observers`] saw at each member, and [`diagnosis`] what the
+//! members say is wrong.
 
 mod diagnosis;
 mod observers;
@@ -21,10 +22,15 @@ use crate::{
 impl Outage {
     /// Causes the faults, judges what the members do, and ends the faults.
     pub(crate) async fn play(self, injector: Injector, election: Duration) {
-        let observers = Observers::start(&injector.net, self.nodes, self.has_low_bandwidth_link()).await;
+        let observers =
+            Observers::start(&injector.net, self.nodes, self.has_low_bandwidth_link()).await;
         let observers = match observers {
             Ok(observers) => observers,
-            Err(status) => return injector.verdict.violated(format!("without any fault: {status}")),
+            Err(status) => {
+                return injector
+                    .verdict
+                    .violated(format!("without any fault: {status}"));
+            }
         };
         sleep(CALM).await;
         let leader = injector.leader().await.map_or(0, |(host, _)| host);
@@ -33,20 +39,27 @@ impl Outage {
             .trace
             .say(format_args!("counting from node {leader}: {self:?}"));
         if let Err(what) = diagnosis::stays_empty(&injector.net, self.nodes, Duration::ZERO).await {
-            injector.verdict.violated(format!("before any fault, {what}"));
+            injector
+                .verdict
+                .violated(format!("before any fault, {what}"));
         }
         let began = Instant::now();
         for fault in &self.faults {
             fault.begin(&injector, &host).await;
         }
         let lasting = self.wait_out(&injector, &host).await;
-        let (seen, reports) = tokio::join!(observers.finish(), diagnosis::reports(&injector.net, self.nodes));
+        let (seen, reports) = tokio::join!(
+            observers.finish(),
+            diagnosis::reports(&injector.net, self.nodes)
+        );
         if let Err(what) = diagnosis::judge(&lasting, &reports, &host) {
             injector.verdict.violated(what);
         }
         for node in 0..self.nodes {
             if let Err(what) = self.judge(node, &seen[host(node)], began, election) {
-                injector.verdict.violated(format!("node {} {what}", host(node)));
+                injector
+                    .verdict
+                    .violated(format!("node {} {what}", host(node)));
             }
         }
         injector.trace.say(format_args!("the outage ends"));
@@ -56,16 +69,19 @@ impl Outage {
         }
         sleep(LASTS).await;
         if let Err(what) = diagnosis::stays_empty(&injector.net, self.nodes, CALM).await {
-            injector.verdict.violated(format!("after the outage, {what}"));
+            injector
+                .verdict
+                .violated(format!("after the outage, {what}"));
         }
     }
 
-    /// Waits for the end, and returns the faults that have lasted. A simulated store also writes for a caller that waits for it, so its
-    /// stall can be interrupted.
+    /// Waits for the end, and returns the faults that have lasted. A simulated store also writes
+    /// for a caller that waits for it, so its stall can be interrupted.
     async fn wait_out(&self, injector: &Injector, host: &impl Fn(usize) -> Host) -> Outage {
         let written = async || {
             let cluster = injector.cluster.lock().await;
-            let of = |node| Some(kv_store::internals::written(cluster[host(node)].node()?.store()).0);
+            let of =
+                |node| Some(kv_store::internals::written(cluster[host(node)].node()?.store()).0);
             (0..self.nodes).map(of).collect::<Vec<_>>()
         };
         sleep(LASTS / 2).await;
@@ -73,9 +89,9 @@ impl Outage {
         sleep(LASTS / 2).await;
         let after = written().await;
         let mut lasting = self.clone();
-        lasting
-            .faults
-            .retain(|fault| !matches!(*fault, Partial::StoreStalls(node) if before[node] != after[node]));
+        lasting.faults.retain(
+            |fault| !matches!(*fault, Partial::StoreStalls(node) if before[node] != after[node]),
+        );
         lasting
     }
 
@@ -94,12 +110,14 @@ impl Outage {
                 seen.serves(during, (3 * election).max(Duration::from_millis(11 * ms)))
             }
             _ if self.is_shared() => Ok(()),
-            // A killed leader's connections break, so the followers do not wait for the election timeout.
+            // A killed leader's connections break, so the followers do not wait for the election
+            // timeout.
             Some(Partial::Killed(0)) if self.faults.len() == 1 && self.nodes == 3 => {
                 seen.serves(during, election * 3 / 4)
             }
             _ if self.healthy.contains(&node) => seen.serves(during, 3 * election),
-            // The leader may change for three election timeouts, and a member that stores entries too late notices that after five.
+            // The leader may change for three election timeouts, and a member that stores entries
+            // too late notices that after five.
             _ => seen.serves_or_refuses(during, election, 8 * election),
         }
     }

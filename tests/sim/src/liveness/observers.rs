@@ -1,4 +1,5 @@
-//! A writer, a reader, a watch and a lease on every member. Requests go out at a fixed rate, whether or not earlier ones were answered.
+//! A writer, a reader, a watch and a lease on every member. Requests go out at a fixed rate,
+//! whether or not earlier ones were answered.
 
 use std::{sync::Arc, time::Duration};
 
@@ -63,7 +64,10 @@ impl Observers {
         let members: Vec<Member> = (0..nodes).map(member).collect();
         let mut tasks = JoinSet::new();
         for (member, lease) in members.iter().zip(FIRST_LEASE..) {
-            let grant = Request::LeaseGrant { lease, ttl_s: TTL_S };
+            let grant = Request::LeaseGrant {
+                lease,
+                ttl_s: TTL_S,
+            };
             call(member.transport.clone(), &grant).await?;
             let key = format!("{PREFIX}{lease}");
             tasks.spawn(
@@ -86,7 +90,8 @@ impl Observers {
         self.tasks.shutdown().await;
         let mut seen = Vec::new();
         for member in &self.members {
-            let may_watch_be_silent = !member.requires_leader && !member.passes("/readyz/leader").await;
+            let may_watch_be_silent =
+                !member.requires_leader && !member.passes("/readyz/leader").await;
             let read = read(PREFIX.to_owned());
             // The leader may change during the read.
             let is_wrongly_ready = member.passes("/readyz").await
@@ -147,7 +152,9 @@ impl Member {
             let metadata = request.metadata_mut();
             metadata.insert("hasleader", MetadataValue::from_static("true"));
         }
-        let response = WatchClient::new(self.transport.clone()).watch(request).await?;
+        let response = WatchClient::new(self.transport.clone())
+            .watch(request)
+            .await?;
         Ok(response.into_inner())
     }
 
@@ -192,7 +199,12 @@ async fn write_large_values(members: Vec<Member>) {
     let mut pending = JoinSet::new();
     for member in members.into_iter().cycle() {
         sleep(LARGE_PERIOD).await;
-        pending
-            .spawn(async move { call(member.transport, &put("large".to_owned(), LARGE_VALUE_BYTES)).await });
+        pending.spawn(async move {
+            call(
+                member.transport,
+                &put("large".to_owned(), LARGE_VALUE_BYTES),
+            )
+            .await
+        });
     }
 }

@@ -23,7 +23,8 @@ pub(super) struct Seen {
     pub has_lost_lease: bool,
     pub last_event: Option<Instant>,
     pub has_watch_ended: bool,
-    /// Whether the watch has to stay open, as in etcd: it requires no leader, and its member has none at the end of the outage.
+    /// Whether the watch has to stay open, as in etcd: it requires no leader, and its member has
+    /// none at the end of the outage.
     pub may_watch_be_silent: bool,
     /// Whether it was ready at the end of the outage, before and after it failed a read.
     pub is_wrongly_ready: bool,
@@ -45,8 +46,8 @@ impl Seen {
         self.has_no_silent_watch(during.end - pause_max)
     }
 
-    /// Checks a member outside the healthy majority, which must notice its fault within `noticed`. Writes are checked separately, because
-    /// they may be all that fails.
+    /// Checks a member outside the healthy majority, which must notice its fault within `noticed`.
+    /// Writes are checked separately, because they may be all that fails.
     pub(super) fn serves_or_refuses(
         &self,
         during: Range<Instant>,

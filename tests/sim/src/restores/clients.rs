@@ -1,7 +1,9 @@
-//! A client that writes to any member, and one that reads from all members at once and compares their answers.
+//! A client that writes to any member, and one that reads from all members at once and compares
+//! their answers.
 //!
-//! One disagreement is excused: that between members with different memberships, each of which has a quorum of its own. `operator` checks
-//! that it ends if they belong to one cluster, and `forks` that it does not return.
+//! One disagreement is excused: that between members with different memberships, each of which has
+//! a quorum of its own. `operator` checks that it ends if they belong to one cluster, and `forks`
+//! that it does not return.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +27,8 @@ use crate::{
     wire::call,
 };
 
-/// The timeout of a write or a read. It is short, because a member without a leader would keep the client from the others.
+/// The timeout of a write or a read. It is short, because a member without a leader would keep the
+/// client from the others.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 /// The status timeout, as in the command line client.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,7 +55,10 @@ pub(super) struct Membership {
 
 impl Membership {
     pub(super) fn of(node: &Node) -> Membership {
-        let voters = node.members().into_iter().filter(|member| !member.is_learner);
+        let voters = node
+            .members()
+            .into_iter()
+            .filter(|member| !member.is_learner);
         Membership {
             cluster_id: node.identity().cluster_id,
             voters: voters.map(|member| member.id).collect(),
@@ -99,7 +105,10 @@ impl World {
             sleep(READ_PAUSE).await;
             let faults = self.ledger.borrow().faults();
             let expected = self.ledger.borrow().expected();
-            let reads = self.nodes().into_iter().map(|(host, node)| self.read(host, node));
+            let reads = self
+                .nodes()
+                .into_iter()
+                .map(|(host, node)| self.read(host, node));
             let answers: Answers = join_all(reads).await.into_iter().flatten().collect();
             if self.ledger.borrow().faults() != faults {
                 // Some answers may come from disks that no longer exist.
@@ -135,7 +144,10 @@ impl World {
         let answer = Answer {
             member_id: node.identity().member_id,
             membership: Membership::of(&node),
-            history: kvs.iter().filter_map(|kv| write_in(kv.key.as_bytes())).collect(),
+            history: kvs
+                .iter()
+                .filter_map(|kv| write_in(kv.key.as_bytes()))
+                .collect(),
         };
         Some((host, answer))
     }
@@ -144,16 +156,30 @@ impl World {
     pub(super) async fn get(&self, host: Host, path: &str) -> Option<String> {
         let exchange = async {
             let request = http::Request::get(path).body(Body::empty()).ok()?;
-            let response = self.net.client(CLIENTS + 2, host).oneshot(request).await.ok()?;
+            let response = self
+                .net
+                .client(CLIENTS + 2, host)
+                .oneshot(request)
+                .await
+                .ok()?;
             let response = Some(response).filter(|it| it.status().is_success())?;
-            String::from_utf8(response.into_body().collect().await.ok()?.to_bytes().to_vec()).ok()
+            String::from_utf8(
+                response
+                    .into_body()
+                    .collect()
+                    .await
+                    .ok()?
+                    .to_bytes()
+                    .to_vec(),
+            )
+            .ok()
         };
         timeout(STATUS_TIMEOUT, exchange).await.ok()?
     }
 }
 
-/// Checks that the answers of a round belong to one history, and that each has what any of these members returned in the round before.
-/// Returns whether there is a disagreement that is excused.
+/// Checks that the answers of a round belong to one history, and that each has what any of these
+/// members returned in the round before. Returns whether there is a disagreement that is excused.
 fn check_agreement(before: &Answers, now: &Answers) -> Checked<bool> {
     let mut is_split = false;
     for (host, one) in now {
@@ -161,7 +187,8 @@ fn check_agreement(before: &Answers, now: &Answers) -> Checked<bool> {
             .get(host)
             .filter(|earlier| earlier.member_id == one.member_id);
         for (other_host, other) in now {
-            let is_stale = earlier.is_some_and(|earlier| !other.history.starts_with(&earlier.history));
+            let is_stale =
+                earlier.is_some_and(|earlier| !other.history.starts_with(&earlier.history));
             if !is_stale && !diverge(&one.history, &other.history) {
                 continue;
             }
@@ -179,7 +206,10 @@ fn check_agreement(before: &Answers, now: &Answers) -> Checked<bool> {
 
 fn check_complete(expected: &BTreeSet<Write>, answers: &Answers) -> Checked {
     for (host, answer) in answers {
-        if let Some(write) = expected.iter().find(|write| !answer.history.contains(write)) {
+        if let Some(write) = expected
+            .iter()
+            .find(|write| !answer.history.contains(write))
+        {
             return Err(format!(
                 "the acknowledged write {write} is lost on node {host}, although a reachable member had all writes"
             ));

@@ -4,7 +4,8 @@ use kv_core::Range;
 use kv_store::Store;
 use kv_wal::{Position, Wal};
 
-/// The number of a write. Each write puts a key of its own, so a history is a list of these numbers.
+/// The number of a write. Each write puts a key of its own, so a history is a list of these
+/// numbers.
 pub(super) type Write = u32;
 
 /// Long enough not to occur in a log entry by chance.
@@ -81,7 +82,8 @@ impl Contents {
     }
 }
 
-/// The index up to which the log says that it is committed. The mark consists of a term and an index.
+/// The index up to which the log says that it is committed. The mark consists of a term and an
+/// index.
 fn commit_mark(wal: &Wal) -> Option<u64> {
     let mark = wal.committed()?;
     let (term, index) = mark.split_first_chunk()?;

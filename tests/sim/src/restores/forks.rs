@@ -1,4 +1,5 @@
-//! Finds forks by comparing the writes that the nodes have committed, and checks that the status reports them.
+//! Finds forks by comparing the writes that the nodes have committed, and checks that the status
+//! reports them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -45,7 +46,9 @@ pub(super) struct Forks {
 impl Forks {
     pub(super) fn unreported(&self) -> Vec<Host> {
         let hosts = self.current.iter().copied();
-        hosts.filter(|host| !self.reported.contains_key(host)).collect()
+        hosts
+            .filter(|host| !self.reported.contains_key(host))
+            .collect()
     }
 }
 
@@ -56,8 +59,8 @@ impl World {
         Some(status.problems)
     }
 
-    /// Replaces the recorded findings with the current ones. A status includes responses of the last seconds, so the first report of a
-    /// fork can count members that have died since.
+    /// Replaces the recorded findings with the current ones. A status includes responses of the
+    /// last seconds, so the first report of a fork can count members that have died since.
     pub(super) async fn refresh_reports(&self) {
         let hosts: Vec<Host> = self.forks.borrow().reported.keys().copied().collect();
         for host in hosts {
@@ -81,7 +84,8 @@ impl World {
         }
     }
 
-    /// Cuts outvoted nodes that could elect a leader off from the `serving` ones. They must not serve, not even after a crash.
+    /// Cuts outvoted nodes that could elect a leader off from the `serving` ones. They must not
+    /// serve, not even after a crash.
     pub(super) async fn check_verdict_holds(&self, serving: &[Host]) -> Checked {
         let outvoted = self.outvoted_with_quorum();
         if outvoted.is_empty() {
@@ -108,7 +112,10 @@ impl World {
     fn outvoted_with_quorum(&self) -> Vec<Host> {
         let mut nodes = self.nodes();
         nodes.retain(|(_, node)| is_outvoted(node));
-        let ids: BTreeSet<u64> = nodes.iter().map(|(_, node)| node.identity().member_id).collect();
+        let ids: BTreeSet<u64> = nodes
+            .iter()
+            .map(|(_, node)| node.identity().member_id)
+            .collect();
 
         nodes.retain(|(_, node)| {
             let voters = Membership::of(node).voters;
@@ -117,7 +124,8 @@ impl World {
         nodes.into_iter().map(|(host, _)| host).collect()
     }
 
-    /// Notes which nodes have forked from one of their members. Returns the last common revision of each pair that has forked.
+    /// Notes which nodes have forked from one of their members. Returns the last common revision of
+    /// each pair that has forked.
     fn compare_histories(&self) -> Checked<BTreeSet<usize>> {
         let mut nodes = Vec::new();
         for (host, node) in self.nodes() {
@@ -165,15 +173,20 @@ impl World {
         let mut forks = self.forks.borrow_mut();
         match findings.iter().find(is_correct) {
             Some(finding) => {
-                self.trace
-                    .say(format_args!("node {host} reports: {}", finding.problem.text));
+                self.trace.say(format_args!(
+                    "node {host} reports: {}",
+                    finding.problem.text
+                ));
                 if forks.reported.is_empty() {
                     self.count("forks");
                 }
                 forks.reported.insert(host, finding.clone());
             }
             None if forks.since[&host].elapsed() > DEADLINE => {
-                let texts: Vec<_> = findings.iter().map(|finding| &finding.problem.text).collect();
+                let texts: Vec<_> = findings
+                    .iter()
+                    .map(|finding| &finding.problem.text)
+                    .collect();
                 return Err(format!(
                     "the status of node {host} does not report the fork after revision {revisions:?}: {texts:?}"
                 ));

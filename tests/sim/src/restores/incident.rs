@@ -1,7 +1,7 @@
 //! Normal operation, in which images are taken, and the incidents in which they are restored.
 //!
-//! An incident may lose writes if the restored members do not know the address of the intact one, or if an image is from before an incident
-//! that may have lost writes.
+//! An incident may lose writes if the restored members do not know the address of the intact one,
+//! or if an image is from before an incident that may have lost writes.
 
 use std::time::Duration;
 
@@ -32,7 +32,8 @@ struct Incident {
 }
 
 impl World {
-    /// Takes images while members stop, crash, return and join, and the leader changes. A minority may be down at the end.
+    /// Takes images while members stop, crash, return and join, and the leader changes. A minority
+    /// may be down at the end.
     pub(super) async fn run_normally(&self) -> Checked {
         self.take_images(Some(self.epoch.get()));
         if self.size.get() < self.setup.voters {
@@ -82,7 +83,8 @@ impl World {
         }
     }
 
-    /// Replaces disks, starts all machines, and repairs the cluster. Returns `false` if no quorum is left for that.
+    /// Replaces disks, starts all machines, and repairs the cluster. Returns `false` if no quorum
+    /// is left for that.
     pub(super) async fn incident(&self, foreign: Option<(Host, Disks)>) -> Checked<bool> {
         self.count("incidents");
         let stranger = foreign.as_ref().map(|(host, _)| *host);
@@ -121,7 +123,10 @@ impl World {
 
     fn draw_incident(&self, foreign: Option<(Host, Disks)>) -> Incident {
         let stranger = foreign.as_ref().map(|(host, _)| *host);
-        let mut hosts: Vec<Host> = self.hosts().filter(|host| Some(*host) != stranger).collect();
+        let mut hosts: Vec<Host> = self
+            .hosts()
+            .filter(|host| Some(*host) != stranger)
+            .collect();
         self.shuffle(&mut hosts);
         let count = match self.below(5) {
             0..4 if stranger.is_some() => 0,
@@ -131,7 +136,11 @@ impl World {
         };
         let (struck, intact) = hosts.split_at(count.min(hosts.len()));
         let images = self.draw_images(struck);
-        let disks = |image: &Option<Image>| image.as_ref().map_or_else(Disks::empty, |it| it.disks.fork());
+        let disks = |image: &Option<Image>| {
+            image
+                .as_ref()
+                .map_or_else(Disks::empty, |it| it.disks.fork())
+        };
         let replaced = struck.iter().copied().zip(images.iter().map(disks));
 
         let running_percent = if self.percent(65) { 0 } else { 60 };
@@ -158,14 +167,17 @@ impl World {
         }
     }
 
-    /// For each host an image, or `None` for empty disks. Half of the time, the images are as close to one moment as possible.
+    /// For each host an image, or `None` for empty disks. Half of the time, the images are as close
+    /// to one moment as possible.
     fn draw_images(&self, hosts: &[Host]) -> Vec<Option<Image>> {
         let empty_percent = [0, 0, 0, 40, 100][self.below(5)];
         let any = self.pick(&self.servers[0].borrow().images);
         let moment = any.map(|image| image.taken_at).filter(|_| self.percent(50));
         let draw = |host: &Host| {
             let images = &self.servers[*host].borrow().images;
-            let at_moment = images.iter().rposition(|image| Some(image.taken_at) <= moment);
+            let at_moment = images
+                .iter()
+                .rposition(|image| Some(image.taken_at) <= moment);
             let number = at_moment.unwrap_or_else(|| self.below(images.len().max(1)));
             let image = images.get(number).filter(|_| !self.percent(empty_percent));
             match image {
@@ -188,8 +200,13 @@ impl World {
     /// Ends the processes and replaces the disks. Returns whether the incident must lose nothing.
     async fn strike(&self, incident: Incident, stranger: Option<Host>) -> Checked<bool> {
         let orderly_percent = [0, 50, 100][self.below(3)];
-        let running = incident.order.iter().copied().filter(|host| self.is_on(*host));
-        let (stopped, crashed): (Vec<Host>, Vec<Host>) = running.partition(|_| self.percent(orderly_percent));
+        let running = incident
+            .order
+            .iter()
+            .copied()
+            .filter(|host| self.is_on(*host));
+        let (stopped, crashed): (Vec<Host>, Vec<Host>) =
+            running.partition(|_| self.percent(orderly_percent));
         self.stop(&stopped).await?;
         let replaced: Vec<Host> = incident.replaced.iter().map(|(host, _)| *host).collect();
         self.inject(|| {
@@ -212,16 +229,20 @@ impl World {
         Ok(is_protected)
     }
 
-    /// Whether an intact member has all acknowledged writes, runs or starts first, and has an address that the replaced ones know.
+    /// Whether an intact member has all acknowledged writes, runs or starts first, and has an
+    /// address that the replaced ones know.
     fn has_complete_member(&self, replaced: &[Host], order: &[Host]) -> Checked<bool> {
         let is_known = |host: Host| {
             let mut servers = replaced.iter().map(|other| self.servers[*other].borrow());
-            servers.all(|server| self.setup.lists(server.is_founder, host) || server.machine.remembers(host))
+            servers.all(|server| {
+                self.setup.lists(server.is_founder, host) || server.machine.remembers(host)
+            })
         };
         let first = order
             .iter()
             .find(|host| !self.servers[**host].borrow().is_stranger);
-        let is_reachable = |host: &Host| (self.is_on(*host) || first == Some(host)) && is_known(*host);
+        let is_reachable =
+            |host: &Host| (self.is_on(*host) || first == Some(host)) && is_known(*host);
         let intact = self.hosts().filter(|host| !replaced.contains(host));
         let contents = intact.filter(is_reachable).map(|host| self.contents(host));
         let contents = contents.collect::<Checked<Vec<Contents>>>()?;
@@ -229,7 +250,8 @@ impl World {
         Ok(contents.iter().any(|contents| ledger.is_complete(contents)))
     }
 
-    /// Starts machines almost at once, soon after each other, or with enough time for an election and some writes between them.
+    /// Starts machines almost at once, soon after each other, or with enough time for an election
+    /// and some writes between them.
     async fn start_in_order(&self, order: &[Host], late: Option<Host>) {
         let mut delay = Duration::ZERO;
         let mut starts = Vec::new();
@@ -253,7 +275,10 @@ impl World {
             self.transfer_leadership(self.below(self.size.get())).await;
         }
         if self.node(host).is_some_and(|node| node.leader().is_none()) {
-            let evidence = self.get(host, "/v1/cluster/evidence").await.unwrap_or_default();
+            let evidence = self
+                .get(host, "/v1/cluster/evidence")
+                .await
+                .unwrap_or_default();
             if evidence.contains(r#""awaited":""#) {
                 self.count("starts with withheld votes");
             }

@@ -1,7 +1,8 @@
-//! Which writes were acknowledged, which of them must still exist, and which of them reads must return. No I/O.
+//! Which writes were acknowledged, which of them must still exist, and which of them reads must
+//! return. No I/O.
 //!
-//! One loss is excused: that of a write which, after a fault, is only in the log of members that do not know it to be committed. They cannot
-//! tell it from a write that was never acknowledged.
+//! One loss is excused: that of a write which, after a fault, is only in the log of members that do
+//! not know it to be committed. They cannot tell it from a write that was never acknowledged.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +18,13 @@ pub(super) struct Ledger {
     first_after_fault: Write,
     /// The writes that some machine knew to be committed right after the latest fault.
     committed: BTreeSet<Write>,
-    /// The writes that some machine held right after the latest fault, including uncommitted log entries.
+    /// The writes that some machine held right after the latest fault, including uncommitted log
+    /// entries.
     held: BTreeSet<Write>,
     /// What every linearizable read must return, unless `may_lose`.
     expected: BTreeSet<Write>,
-    /// The first write whose acknowledgement adds it to `expected`. Earlier ones were in flight when disks were replaced.
+    /// The first write whose acknowledgement adds it to `expected`. Earlier ones were in flight
+    /// when disks were replaced.
     first_expected: Write,
     may_lose: bool,
     excused: BTreeSet<Write>,
@@ -40,15 +43,21 @@ impl Ledger {
         }
     }
 
-    /// Notes what the machines hold right after a fault. Whatever is missing later was destroyed by a node.
+    /// Notes what the machines hold right after a fault. Whatever is missing later was destroyed by
+    /// a node.
     pub(super) fn note_fault(&mut self, machines: &[Contents]) {
         self.faults += 1;
         self.first_after_fault = self.next;
-        self.committed = machines.iter().flat_map(|it| &it.committed).copied().collect();
+        self.committed = machines
+            .iter()
+            .flat_map(|it| &it.committed)
+            .copied()
+            .collect();
         self.held = machines.iter().flat_map(|it| &it.all).copied().collect();
     }
 
-    /// Checks that each acknowledged write that has survived the latest fault, or came after it, is still on some machine.
+    /// Checks that each acknowledged write that has survived the latest fault, or came after it, is
+    /// still on some machine.
     pub(super) fn check_copies(&mut self, machines: &[Contents]) -> Result<(), String> {
         let held: BTreeSet<Write> = machines.iter().flat_map(|it| &it.all).copied().collect();
         for write in self.acknowledged.difference(&held) {
@@ -66,18 +75,24 @@ impl Ledger {
 
     /// Whether a machine has every write that reads must return.
     pub(super) fn is_complete(&self, machine: &Contents) -> bool {
-        self.expected.iter().all(|write| machine.all.contains(write))
+        self.expected
+            .iter()
+            .all(|write| machine.all.contains(write))
     }
 
-    /// Begins an incident. Nothing may be lost if it `is_protected` by a complete machine that the others can reach when they start.
+    /// Begins an incident. Nothing may be lost if it `is_protected` by a complete machine that the
+    /// others can reach when they start.
     pub(super) fn begin_incident(&mut self, is_protected: bool) {
         self.first_expected = self.next;
         self.may_lose = !is_protected;
     }
 
-    /// Ends an incident: the cluster continues with this history. Returns whether acknowledged writes from before it are missing.
+    /// Ends an incident: the cluster continues with this history. Returns whether acknowledged
+    /// writes from before it are missing.
     pub(super) fn end_incident(&mut self, history: &[Write]) -> bool {
-        let kept = history.iter().filter(|write| self.acknowledged.contains(write));
+        let kept = history
+            .iter()
+            .filter(|write| self.acknowledged.contains(write));
         let before = std::mem::replace(&mut self.expected, kept.copied().collect());
         self.first_expected = self.next;
         self.may_lose = false;

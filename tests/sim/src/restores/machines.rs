@@ -28,7 +28,8 @@ const RESTART_PAUSE: Duration = Duration::from_secs(2);
 /// The time in which a new cluster has stored its members.
 const FOUNDING: Duration = Duration::from_secs(2);
 
-/// Parts of the documented errors with which a node refuses to run on a wrong or outdated disk. Any other exit is a violation.
+/// Parts of the documented errors with which a node refuses to run on a wrong or outdated disk. Any
+/// other exit is a violation.
 const REFUSALS: &[&str] = &[
     "a member must not run twice",
     "the data directory is an older copy",
@@ -76,7 +77,8 @@ pub(super) struct Server {
     pub is_stranger: bool,
     /// When its node last exited with one of the [`REFUSALS`], since the operator started it.
     pub refused_at: Option<Instant>,
-    /// A real, empty directory in the place of the store. A node that sets its store aside renames it.
+    /// A real, empty directory in the place of the store. A node that sets its store aside renames
+    /// it.
     store_dir: PathBuf,
     /// The writes in the stores that its node has set aside.
     set_aside: Vec<Write>,
@@ -134,7 +136,9 @@ impl World {
             .member_hosts()
             .into_iter()
             .filter(|host| !self.servers[*host].borrow().is_stranger);
-        hosts.filter_map(|host| Some((host, self.node(host)?))).collect()
+        hosts
+            .filter_map(|host| Some((host, self.node(host)?)))
+            .collect()
     }
 
     /// The machines that belong to the cluster, whether or not they run.
@@ -228,7 +232,8 @@ impl World {
         server.images.push(image);
     }
 
-    /// Injects faults that may destroy data. What is missing before them, or goes missing after them, is the fault of a node.
+    /// Injects faults that may destroy data. What is missing before them, or goes missing after
+    /// them, is the fault of a node.
     pub(super) fn inject(&self, faults: impl FnOnce()) -> Checked {
         self.check_copies()?;
         faults();
@@ -272,7 +277,8 @@ impl World {
         Ok(all)
     }
 
-    /// Keeps the writes of a store that the node has set aside, before its next start empties the simulated disks.
+    /// Keeps the writes of a store that the node has set aside, before its next start empties the
+    /// simulated disks.
     fn note_set_aside(&self, host: Host) -> Checked {
         let server = &self.servers[host];
         if !server.borrow().machine.has_left() || server.borrow().store_dir.exists() {
@@ -295,7 +301,9 @@ impl World {
                     self.note_exit(host, exit)?;
                 }
                 let mut server = self.servers[host].borrow_mut();
-                let is_due = server.refused_at.is_some_and(|at| at.elapsed() >= RESTART_PAUSE);
+                let is_due = server
+                    .refused_at
+                    .is_some_and(|at| at.elapsed() >= RESTART_PAUSE);
                 if is_due || matches!(exit, Some(Exit::Restart(_))) {
                     server.machine.start();
                 }
@@ -316,7 +324,10 @@ impl World {
             }
             Exit::Error(why) if REFUSALS.iter().any(|part| why.contains(part)) => {
                 self.trace.say(format_args!("node {host} exits: {why}"));
-                let earlier = self.servers[host].borrow_mut().refused_at.replace(Instant::now());
+                let earlier = self.servers[host]
+                    .borrow_mut()
+                    .refused_at
+                    .replace(Instant::now());
                 if earlier.is_none() {
                     self.count("nodes that refuse to run");
                 }
@@ -326,7 +337,8 @@ impl World {
         }
     }
 
-    /// Runs another cluster on a network of its own, if the seed needs one. Returns a host, and the volume that it had in that cluster.
+    /// Runs another cluster on a network of its own, if the seed needs one. Returns a host, and the
+    /// volume that it had in that cluster.
     pub(super) async fn foreign_volume(&self) -> Option<(Host, Disks)> {
         let host = self.setup.stranger?;
         let cluster = ClusterSettings {

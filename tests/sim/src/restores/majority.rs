@@ -1,4 +1,5 @@
-//! The opposite of fork detection: while a majority of the members is intact and connected, it serves and is never called forked.
+//! The opposite of fork detection: while a majority of the members is intact and connected, it
+//! serves and is never called forked.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use super::{
 };
 use crate::{host::Exit, net::Host};
 
-/// The time in which members that were started have compared their logs. Before that, one of them may have met only restored members.
+/// The time in which members that were started have compared their logs. Before that, one of them
+/// may have met only restored members.
 const CONNECTING: Duration = Duration::from_secs(2);
 
 impl World {
@@ -24,14 +26,19 @@ impl World {
             let server = self.servers[*host].borrow();
             server.role == Role::Intact && server.is_on && server.started_at.elapsed() >= uptime
         });
-        if hosts.len() * 2 > size { hosts } else { Vec::new() }
+        if hosts.len() * 2 > size {
+            hosts
+        } else {
+            Vec::new()
+        }
     }
 
     fn are_all_intact(&self) -> bool {
         self.hosts().all(|host| self.role(host) != Role::Affected)
     }
 
-    /// The members that have no reason to stop. If all are intact, it does not matter how many of them run.
+    /// The members that have no reason to stop. If all are intact, it does not matter how many of
+    /// them run.
     fn protected_members(&self) -> Vec<Host> {
         if self.are_all_intact() {
             self.member_hosts()
@@ -40,8 +47,9 @@ impl World {
         }
     }
 
-    /// Stops counting lagging members as intact if a replaced disk starts before an intact majority runs. Together they can elect a
-    /// leader that lacks committed entries, and that is a real fork. `order` lists the machines that are about to start.
+    /// Stops counting lagging members as intact if a replaced disk starts before an intact majority
+    /// runs. Together they can elect a leader that lacks committed entries, and that is a real
+    /// fork. `order` lists the machines that are about to start.
     pub(super) fn exclude_lagging_members(&self, order: &[Host]) -> Checked {
         let is_intact = |host: &Host| self.role(*host) == Role::Intact;
         let running = self.hosts().filter(|host| self.is_on(*host)).count();
@@ -119,7 +127,8 @@ impl World {
         Ok(())
     }
 
-    /// Asks one member of an intact majority for the status, which may blame a fork only on other members.
+    /// Asks one member of an intact majority for the status, which may blame a fork only on other
+    /// members.
     pub(super) async fn check_majority_status(&self) -> Checked {
         let hosts = self.intact_majority(Duration::ZERO);
         let Some(asked) = self.pick(&hosts) else {
@@ -137,10 +146,13 @@ impl World {
             return Ok(());
         };
 
-        let is_blamed = hosts.iter().filter_map(|host| self.node(*host)).any(|node| {
-            let id = format!("{:x}", node.identity().member_id);
-            fork.culprits.contains(&id) || fork.suspects.contains(&id)
-        });
+        let is_blamed = hosts
+            .iter()
+            .filter_map(|host| self.node(*host))
+            .any(|node| {
+                let id = format!("{:x}", node.identity().member_id);
+                fork.culprits.contains(&id) || fork.suspects.contains(&id)
+            });
         if is_blamed || self.are_all_intact() {
             return Err(format!(
                 "an intact majority is called forked: node {asked} reports: {}",

@@ -1,9 +1,11 @@
-//! One cluster whose members lose their disks, or get earlier images of them, and start in any order.
+//! One cluster whose members lose their disks, or get earlier images of them, and start in any
+//! order.
 //!
-//! A run alternates between normal operation, in which images are taken, and an `incident`. An `operator` then replaces the members that do
-//! not serve. The run ends early if no quorum is left.
+//! A run alternates between normal operation, in which images are taken, and an `incident`. An
+//! `operator` then replaces the members that do not serve. The run ends early if no quorum is left.
 //!
-//! About half of the seeds play one of the `situations` instead, in which a second cluster or a false fork could arise.
+//! About half of the seeds play one of the `situations` instead, in which a second cluster or a
+//! false fork could arise.
 //!
 //! | check | module |
 //! | --- | --- |
@@ -48,7 +50,8 @@ use crate::{
     verdict::Verdict,
 };
 
-/// The time in which a fork must be reported, an intact majority must serve, and each step of the operator must succeed.
+/// The time in which a fork must be reported, an intact majority must serve, and each step of the
+/// operator must succeed.
 const DEADLINE: Duration = Duration::from_secs(15);
 /// Pause between two checks of a condition.
 const POLL: Duration = Duration::from_millis(100);
@@ -73,7 +76,8 @@ struct World {
     /// The answers to the latest round of reads.
     answers: RefCell<Answers>,
     forks: RefCell<Forks>,
-    /// Increases whenever the cluster may have given up a history. Images of an earlier epoch may belong to that history.
+    /// Increases whenever the cluster may have given up a history. Images of an earlier epoch may
+    /// belong to that history.
     epoch: Cell<u64>,
     power_cuts: Cell<u64>,
     counts: RefCell<BTreeMap<String, u64>>,
@@ -115,7 +119,10 @@ impl World {
         let server = |host| Server::new(host, &setup, (&net, &trace, &verdict), &outside, seed);
         World {
             seed,
-            servers: (0..2 * setup.voters).map(server).map(RefCell::new).collect(),
+            servers: (0..2 * setup.voters)
+                .map(server)
+                .map(RefCell::new)
+                .collect(),
             size: Cell::new(setup.cluster.nodes),
             files: files.into(),
             random: RefCell::new(random),

@@ -1,4 +1,5 @@
-//! The operator: creates and grows the cluster, waits for the outcome of an incident, and replaces the members that do not serve.
+//! The operator: creates and grows the cluster, waits for the outcome of an incident, and replaces
+//! the members that do not serve.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,8 +17,9 @@ use crate::{
     net::{Host, Net},
 };
 
-/// How long the operator waits for a node that neither serves nor says why. It exceeds the time for which starting nodes wait for entries
-/// that are not committed, and that after which autopilot replaces a member that has returned with a new ID.
+/// How long the operator waits for a node that neither serves nor says why. It exceeds the time for
+/// which starting nodes wait for entries that are not committed, and that after which autopilot
+/// replaces a member that has returned with a new ID.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the status may take to show a change, according to docs/operating/findings.md.
 const STATUS_DELAY: Duration = Duration::from_secs(2);
@@ -35,7 +37,10 @@ pub(super) struct Side {
 fn sides(answers: &Answers) -> Vec<Side> {
     let mut sides: Vec<Side> = Vec::new();
     for (host, answer) in answers {
-        match sides.iter_mut().find(|side| side.membership == answer.membership) {
+        match sides
+            .iter_mut()
+            .find(|side| side.membership == answer.membership)
+        {
             Some(side) => {
                 side.hosts.push(*host);
                 side.member_ids.insert(answer.member_id);
@@ -63,7 +68,8 @@ impl World {
         if self.percent(25) {
             self.take_images(Some(self.epoch.get()));
         }
-        self.until("the founders do not serve", || self.is_whole()).await
+        self.until("the founders do not serve", || self.is_whole())
+            .await
     }
 
     /// Starts the voters that are no founders. With `--join`, they need no command.
@@ -83,17 +89,22 @@ impl World {
             }
             self.take_images(Some(self.epoch.get()));
         }
-        self.until("the cluster does not grow", || self.is_whole()).await
+        self.until("the cluster does not grow", || self.is_whole())
+            .await
     }
 
     /// Whether every machine runs a voter that serves, and there is no other member.
     pub(super) fn is_whole(&self) -> bool {
         let size = self.size.get();
-        let is_complete = |node: kv_node::Node| node.voters() == size && node.members().len() == size;
+        let is_complete =
+            |node: kv_node::Node| node.voters() == size && node.members().len() == size;
         let serves = sides(&self.answers.borrow())
             .iter()
             .any(|side| side.hosts.len() == size);
-        serves && self.hosts().all(|host| self.node(host).is_some_and(is_complete))
+        serves
+            && self
+                .hosts()
+                .all(|host| self.node(host).is_some_and(is_complete))
     }
 
     pub(super) async fn until(&self, otherwise: &str, condition: impl Fn() -> bool) -> Checked {
@@ -107,7 +118,8 @@ impl World {
         Ok(())
     }
 
-    /// Waits, after all machines have started, until it is clear which members serve. `None` if none does.
+    /// Waits, after all machines have started, until it is clear which members serve. `None` if
+    /// none does.
     pub(super) async fn settle(&self, has_intact_majority: bool) -> Checked<Option<Side>> {
         let began = Instant::now();
         let mut serving = None;
@@ -133,8 +145,8 @@ impl World {
             // The advice about a fork depends on which side serves.
             let is_status_current =
                 self.forks.borrow().reported.is_empty() || changed_at.elapsed() >= STATUS_DELAY;
-            let is_clear =
-                (self.is_clear(main.as_ref()) && is_status_current) || began.elapsed() > SETTLE_TIMEOUT;
+            let is_clear = (self.is_clear(main.as_ref()) && is_status_current)
+                || began.elapsed() > SETTLE_TIMEOUT;
             if is_clear && pending.is_none() && self.forks.borrow().unreported().is_empty() {
                 return Ok(main);
             }
@@ -144,7 +156,10 @@ impl World {
     /// The violation if the cluster stays as it is.
     fn pending(&self, sides: &[Side], has_intact_majority: bool) -> Option<&'static str> {
         let serving = sides.first().map_or(0, |side| side.hosts.len());
-        let clusters: BTreeSet<u64> = sides.iter().map(|side| side.membership.cluster_id).collect();
+        let clusters: BTreeSet<u64> = sides
+            .iter()
+            .map(|side| side.membership.cluster_id)
+            .collect();
         // Only a side with a majority names the other one as the culprit.
         let forks = self.forks.borrow();
         let has_prevailed = forks
@@ -162,9 +177,11 @@ impl World {
         }
     }
 
-    /// Whether each node serves or has said why it does not, or too many refuse to run for the others to serve.
+    /// Whether each node serves or has said why it does not, or too many refuse to run for the
+    /// others to serve.
     fn is_clear(&self, main: Option<&Side>) -> bool {
-        let is_refused = |host: &Host| self.servers[*host].borrow().is_stranger || self.has_refused(*host);
+        let is_refused =
+            |host: &Host| self.servers[*host].borrow().is_stranger || self.has_refused(*host);
         let Some(main) = main else {
             return self.hosts().filter(is_refused).count() * 2 > self.size.get();
         };
@@ -174,12 +191,16 @@ impl World {
             .all(|host| main.hosts.contains(&host) || is_explained(host))
     }
 
-    /// Keeps the side that serves: stops the other nodes, moves their data aside, removes their members, and adds them again.
+    /// Keeps the side that serves: stops the other nodes, moves their data aside, removes their
+    /// members, and adds them again.
     pub(super) async fn repair(&self, main: &Side) -> Checked {
         let asked = main.hosts[0];
         let advised = self.advised_removals(main).await?;
         self.check_verdict_holds(&main.hosts).await?;
-        let others: Vec<Host> = self.hosts().filter(|host| !main.hosts.contains(host)).collect();
+        let others: Vec<Host> = self
+            .hosts()
+            .filter(|host| !main.hosts.contains(host))
+            .collect();
         self.trace
             .say(format_args!("the operator replaces the nodes {others:?}"));
         self.stop(&others).await?;
@@ -199,7 +220,8 @@ impl World {
         })
         .await?;
         self.until_no_errors(asked).await?;
-        self.hosts().for_each(|host| self.set_role(host, Role::Intact));
+        self.hosts()
+            .for_each(|host| self.set_role(host, Role::Intact));
         if !advised.is_empty() {
             self.count("forks repaired as the status advises");
         }
@@ -239,7 +261,9 @@ impl World {
         let ids = fix
             .split('`')
             .filter_map(|part| part.strip_prefix("quorate member remove "));
-        let ids: Vec<u64> = ids.filter_map(|id| u64::from_str_radix(id, 16).ok()).collect();
+        let ids: Vec<u64> = ids
+            .filter_map(|id| u64::from_str_radix(id, 16).ok())
+            .collect();
         if ids.is_empty() || ids.iter().any(|id| main.member_ids.contains(id)) {
             return Err(format!(
                 "the status has no commands that keep the serving nodes {:?}: {fix}",
@@ -268,7 +292,9 @@ impl World {
     }
 
     pub(super) fn members(&self, host: Host) -> Vec<MemberInfo> {
-        self.node(host).map(|node| node.members()).unwrap_or_default()
+        self.node(host)
+            .map(|node| node.members())
+            .unwrap_or_default()
     }
 
     pub(super) async fn remove(&self, asked: Host, id: u64) -> Checked {
@@ -279,7 +305,8 @@ impl World {
     /// Adds a voter, starts it with the flags for an existing cluster, and waits until it serves.
     pub(super) async fn add(&self, asked: Host, host: Host) -> Checked {
         let peer_urls = vec![Net::peer_url(host)];
-        let is_done = |members: &[MemberInfo]| members.iter().any(|member| member.peer_urls == peer_urls);
+        let is_done =
+            |members: &[MemberInfo]| members.iter().any(|member| member.peer_urls == peer_urls);
         let change = Change::Add {
             peer_urls: peer_urls.clone(),
             is_learner: false,
@@ -292,8 +319,14 @@ impl World {
             .await
     }
 
-    /// Repeats a command until it has had its effect. The cluster refuses it while it takes a stopped member for a running one.
-    async fn change(&self, asked: Host, change: Change, is_done: impl Fn(&[MemberInfo]) -> bool) -> Checked {
+    /// Repeats a command until it has had its effect. The cluster refuses it while it takes a
+    /// stopped member for a running one.
+    async fn change(
+        &self,
+        asked: Host,
+        change: Change,
+        is_done: impl Fn(&[MemberInfo]) -> bool,
+    ) -> Checked {
         let began = Instant::now();
         loop {
             let node = self
@@ -304,7 +337,12 @@ impl World {
                 .await;
             let changed = changed.map(|changed| changed.id);
             self.trace.say(format_args!("{change:x?}: {changed:x?}"));
-            if is_done(&node.members()) && node.read_barrier(Instant::now() + CHANGE_TIMEOUT).await.is_ok() {
+            if is_done(&node.members())
+                && node
+                    .read_barrier(Instant::now() + CHANGE_TIMEOUT)
+                    .await
+                    .is_ok()
+            {
                 return Ok(());
             }
             if began.elapsed() > DEADLINE {

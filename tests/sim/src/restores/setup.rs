@@ -41,7 +41,8 @@ impl Situation {
         value.get_name().to_owned()
     }
 
-    /// Resolves [`Situation::Any`]. The choice has its own random stream, so naming the result repeats the same run.
+    /// Resolves [`Situation::Any`]. The choice has its own random stream, so naming the result
+    /// repeats the same run.
     pub(super) fn for_seed(self, seed: u64) -> Situation {
         if self != Situation::Any {
             return self;
@@ -79,7 +80,8 @@ impl Situation {
 #[derive(Debug)]
 pub(super) struct Setup {
     pub situation: Situation,
-    /// `cluster.nodes` counts the founders. The other voters join later, so that images from a smaller cluster exist.
+    /// `cluster.nodes` counts the founders. The other voters join later, so that images from a
+    /// smaller cluster exist.
     pub cluster: ClusterSettings,
     pub voters: usize,
     /// Whether the nodes use `--join` instead of `--initial-cluster`.
@@ -123,7 +125,8 @@ impl Setup {
             // With `--join`, a founder would know the addresses of the later members.
             joins: random.percent(50) && situation != Situation::EmptyFounder,
             incidents: *random.pick(&[1, 1, 2, 3]),
-            stranger: (voters > 1 && random.percent(15)).then(|| random.below(voters as u64) as Host),
+            stranger: (voters > 1 && random.percent(15))
+                .then(|| random.below(voters as u64) as Host),
         }
     }
 
@@ -134,14 +137,20 @@ impl Setup {
 
     /// Like [`Setup::flags`], for a cluster on these hosts.
     pub(super) fn flags_listing(&self, hosts: Range<Host>, is_founder: bool) -> String {
-        let list = |entry: fn(Host) -> String| hosts.clone().map(entry).collect::<Vec<_>>().join(",");
+        let list =
+            |entry: fn(Host) -> String| hosts.clone().map(entry).collect::<Vec<_>>().join(",");
         let addresses = list(|host| Net::peer_url(host).replace("http://", ""));
         let members = list(|host| format!("n{host}={}", Net::peer_url(host)));
         match (self.joins, is_founder) {
-            (true, true) => format!("--join={addresses} --bootstrap-expect={}", self.cluster.nodes),
+            (true, true) => format!(
+                "--join={addresses} --bootstrap-expect={}",
+                self.cluster.nodes
+            ),
             (true, false) => format!("--join={addresses}"),
             (false, true) => String::new(),
-            (false, false) => format!("--initial-cluster={members} --initial-cluster-state=existing"),
+            (false, false) => {
+                format!("--initial-cluster={members} --initial-cluster-state=existing")
+            }
         }
     }
 

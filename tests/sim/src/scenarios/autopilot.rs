@@ -21,30 +21,44 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{Cluster, POLL, Up, World, deadline, simulate, stop_all, until, until_equal, until_leader};
+use super::{
+    Cluster, POLL, Up, World, deadline, simulate, stop_all, until, until_equal, until_leader,
+};
 
 /// The shortest time that `--reap-after` accepts.
 const REAP_AFTER: Duration = Duration::from_secs(5);
 
 /// Nodes that discover each other, and soon remove a dead member.
 fn reaping(world: &World, count: usize, founders: usize) -> Cluster {
-    Cluster::joining(world, count, founders).with_flags(&format!("--reap-after={}s", REAP_AFTER.as_secs()))
+    Cluster::joining(world, count, founders)
+        .with_flags(&format!("--reap-after={}s", REAP_AFTER.as_secs()))
 }
 
 impl Up {
     async fn report(&self) -> Report {
-        self.node.membership().ask_for_report(deadline()).await.unwrap()
+        self.node
+            .membership()
+            .ask_for_report(deadline())
+            .await
+            .unwrap()
     }
 
     /// Waits until the report contains what `find` looks for.
-    pub(super) async fn until_reported<T>(&self, what: &str, find: impl Fn(&Report) -> Option<T>) -> T {
+    pub(super) async fn until_reported<T>(
+        &self,
+        what: &str,
+        find: impl Fn(&Report) -> Option<T>,
+    ) -> T {
         let deadline = deadline();
         loop {
             let report = self.report().await;
             if let Some(found) = find(&report) {
                 return found;
             }
-            assert!(Instant::now() < deadline, "not reported: {what}: {report:?}");
+            assert!(
+                Instant::now() < deadline,
+                "not reported: {what}: {report:?}"
+            );
             sleep(POLL * 10).await;
         }
     }
@@ -70,11 +84,14 @@ pub(super) fn silent(report: &Report) -> Option<(u64, Option<Next>)> {
 }
 
 async fn until_members(nodes: &[Up], names: &[&str], voters: usize) {
-    until(&format!("members {names:?}, {voters} of them voters"), || {
-        nodes
-            .iter()
-            .all(|up| up.names() == names && up.node.voters() == voters)
-    })
+    until(
+        &format!("members {names:?}, {voters} of them voters"),
+        || {
+            nodes
+                .iter()
+                .all(|up| up.names() == names && up.node.voters() == voters)
+        },
+    )
     .await;
 }
 
@@ -182,7 +199,10 @@ fn a_dead_voter_is_replaced_by_a_learner_and_the_last_three_stay() {
         until_members(&nodes, &["n1", "n2", "n3"], 3).await;
         load.end(&nodes, "replaced").await;
         let report = nodes[2].report().await;
-        assert!(report.healthy && report.failure_tolerance == 1, "{report:?}");
+        assert!(
+            report.healthy && report.failure_tolerance == 1,
+            "{report:?}"
+        );
         let decisions: Vec<_> = report
             .decisions
             .iter()
@@ -192,7 +212,10 @@ fn a_dead_voter_is_replaced_by_a_learner_and_the_last_three_stay() {
 
         // The dead voter was removed for good, and no more voters can be removed.
         let refused = cluster.refusal(0).await;
-        assert!(refused.contains("was removed from its cluster"), "{refused}");
+        assert!(
+            refused.contains("was removed from its cluster"),
+            "{refused}"
+        );
         nodes.remove(0).stop().await;
         // The leader has had several opportunities to remove the member.
         let long_ms = (REAP_AFTER + Duration::from_secs(1)).as_millis() as u64;
@@ -221,7 +244,8 @@ fn a_leader_that_stops_hands_over_first() {
             writes.until_progress().await;
             leader.stop().await;
             // Without a transfer, there would be no leader until heartbeats have been missed.
-            // `Up::leads` would also require that a quorum has answered the first heartbeat of the new leader.
+            // `Up::leads` would also require that a quorum has answered the first heartbeat of the
+            // new leader.
             let is_elected = |up: &Up| up.node.led().is_some_and(|(_, leader)| leader == up.id());
             assert!(
                 nodes.iter().any(is_elected),
@@ -256,7 +280,13 @@ fn a_member_that_lost_its_data_replaces_itself() {
         until_members(&nodes, &["n0", "n1", "n2"], 3).await;
         let id = nodes[2].id();
         assert_ne!(id, lost_id);
-        assert!(nodes[0].node.members().iter().all(|member| member.id != lost_id));
+        assert!(
+            nodes[0]
+                .node
+                .members()
+                .iter()
+                .all(|member| member.id != lost_id)
+        );
         load.end(&nodes, "wiped").await;
         assert_eq!(nodes[2].get("a").await.unwrap(), "1");
         stop_all(nodes).await;
@@ -385,7 +415,8 @@ fn nodes_that_leave_together_transfer_the_leadership_once() {
         until_equal(&nodes).await;
         let term = nodes[0].node.term();
 
-        let left = futures::future::join_all(nodes.iter().map(|up| up.running.leave(&up.node))).await;
+        let left =
+            futures::future::join_all(nodes.iter().map(|up| up.running.leave(&up.node))).await;
         assert_eq!(left.iter().filter(|has_left| **has_left).count(), 2);
         assert!(nodes.iter().all(|up| up.node.term() <= term + 1));
         stop_all(nodes).await;

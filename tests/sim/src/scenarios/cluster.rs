@@ -151,13 +151,16 @@ impl Cluster {
         self.machines[host].borrow_mut()
     }
 
-    /// Starts the founders, and waits until they know their leader and all have announced themselves.
+    /// Starts the founders, and waits until they know their leader and all have announced
+    /// themselves.
     pub(super) async fn found(&self) -> Vec<Up> {
         let nodes = self.start_all(0..self.founders).await;
         until("all founders have announced themselves", || {
             nodes.iter().all(|up| {
                 let members = up.node.members();
-                let announced = members.iter().filter(|member| !member.client_urls.is_empty());
+                let announced = members
+                    .iter()
+                    .filter(|member| !member.client_urls.is_empty());
                 announced.count() == self.founders && up.node.status().leader.is_some()
             })
         })
@@ -175,13 +178,16 @@ impl Cluster {
         self.try_start(host).await.unwrap()
     }
 
-    /// Runs a node that must end with an error, during its start or afterwards, and returns the message.
+    /// Runs a node that must end with an error, during its start or afterwards, and returns the
+    /// message.
     pub(super) async fn refusal(&self, host: Host) -> String {
         let up = match self.try_start(host).await {
             Ok(up) => up,
             Err(error) => return format!("{error:#}"),
         };
-        let why = timeout(DEADLINE, up.node.failed()).await.expect("the node fails");
+        let why = timeout(DEADLINE, up.node.failed())
+            .await
+            .expect("the node fails");
         up.stop().await;
         why
     }
@@ -194,7 +200,8 @@ impl Cluster {
         Ok(started.expect("the start ends")?)
     }
 
-    /// Cuts the links for which `is_cut(from, to)` is true, and restores all others. Clients still reach every node.
+    /// Cuts the links for which `is_cut(from, to)` is true, and restores all others. Clients still
+    /// reach every node.
     pub(super) fn cut(&self, is_cut: impl Fn(Host, Host) -> bool) {
         self.heal();
         let hosts = || 0..self.machines.len();
@@ -245,7 +252,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until `/readyz` succeeds. It is polled often, so that the caller sees the state in which the node became ready.
+    /// Waits until `/readyz` succeeds. It is polled often, so that the caller sees the state in
+    /// which the node became ready.
     pub(super) async fn until_ready(&self, host: Host) {
         let deadline = deadline();
         loop {
@@ -253,7 +261,11 @@ impl Cluster {
             if response.status().is_success() {
                 return;
             }
-            assert!(Instant::now() < deadline, "not ready: {}", text(response).await);
+            assert!(
+                Instant::now() < deadline,
+                "not ready: {}",
+                text(response).await
+            );
             sleep(POLL).await;
         }
     }

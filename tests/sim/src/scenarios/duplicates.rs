@@ -118,7 +118,8 @@ struct Routes {
 fn follow_routes(env: &mut Env, routes: Arc<Mutex<Routes>>) {
     let dial = env.dial.clone();
     env.dial = Arc::new(move |endpoint, connector| {
-        let endpoints = [0, 1, 2, SPARE].map(|host| Endpoint::from_shared(Net::peer_url(host)).unwrap());
+        let endpoints =
+            [0, 1, 2, SPARE].map(|host| Endpoint::from_shared(Net::peer_url(host)).unwrap());
         let addressee = endpoints
             .iter()
             .position(|it| it.uri() == endpoint.uri())
@@ -128,15 +129,18 @@ fn follow_routes(env: &mut Env, routes: Arc<Mutex<Routes>>) {
 
         Transport::new(service_fn(move |request: Request<Body>| {
             let Routes { raft, control } = *routes.lock();
-            let is_control = request.uri().path().starts_with("/quorate.peer.v1.Control/");
+            let is_control = request
+                .uri()
+                .path()
+                .starts_with("/quorate.peer.v1.Control/");
             let hosts = if is_control { control } else { raft };
             transports[hosts[addressee]].clone().oneshot(request)
         }))
     });
 }
 
-/// A new container gets the directory and the IP address of a killed one. After the leader has connected to it,
-/// the listed host name leads to `new_owner` instead.
+/// A new container gets the directory and the IP address of a killed one. After the leader has
+/// connected to it, the listed host name leads to `new_owner` instead.
 fn member_moves_while_its_host_name_leads_to(new_owner: Host) {
     const KILLED: Host = 2;
     simulate(async |world| {
@@ -146,7 +150,8 @@ fn member_moves_while_its_host_name_leads_to(new_owner: Host) {
             control: direct,
         }));
         let shared = routes.clone();
-        let mut cluster = Cluster::new(world, 4, 3).with_env(move |env| follow_routes(env, shared.clone()));
+        let mut cluster =
+            Cluster::new(world, 4, 3).with_env(move |env| follow_routes(env, shared.clone()));
         let mut nodes = found(&cluster).await;
         nodes.remove(KILLED).kill().await;
         copy_to_spare(&mut cluster, KILLED);
@@ -163,7 +168,10 @@ fn member_moves_while_its_host_name_leads_to(new_owner: Host) {
         routes.lock().control = [0, 1, new_owner, SPARE];
         cluster.until_ready(SPARE).await;
         let members = nodes[until_leader(&nodes).await].node.members();
-        let moved = members.iter().find(|member| member.id == nodes[2].id()).unwrap();
+        let moved = members
+            .iter()
+            .find(|member| member.id == nodes[2].id())
+            .unwrap();
         assert_eq!(moved.peer_urls, [Net::peer_url(SPARE)]);
         stop_all(nodes).await;
     });

@@ -21,7 +21,8 @@ fn a_leader_that_accepts_no_connections_hands_over() {
         }
 
         let follower = &nodes[(leader + 1) % 3];
-        // The outcome of this read depends on how soon the transfer comes, but the read makes the follower notice the fault.
+        // The outcome of this read depends on how soon the transfer comes, but the read makes the
+        // follower notice the fault.
         let _ = follower.node.read_barrier(deadline()).await;
         until("another member leads", || {
             leader_of(&nodes, Some(leader)).is_some()
@@ -68,9 +69,16 @@ fn a_member_whose_disk_is_nearly_full_leads_only_if_all_are() {
             nodes[0].node.leader() == Some(nodes[2].id())
         })
         .await;
-        until("the alarm has ended", || nodes[2].node.status().errors.is_empty()).await;
+        until("the alarm has ended", || {
+            nodes[2].node.status().errors.is_empty()
+        })
+        .await;
         nodes[0].put("key", "value").await;
-        assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
+        assert!(
+            began.elapsed() < Duration::from_secs(3),
+            "{:?}",
+            began.elapsed()
+        );
         // The wait exceeds the cooldown, after which the priority would count again.
         sleep(Duration::from_secs(60)).await;
         assert_eq!(nodes[2].node.term(), term + 1);
@@ -86,7 +94,12 @@ fn a_leader_that_transfers_to_itself_keeps_taking_writes() {
     simulate(async |world| {
         let cluster = Cluster::new(world, 1, 1);
         let nodes = cluster.found().await;
-        assert!(nodes[0].node.transfer_leader(nodes[0].id(), deadline()).await);
+        assert!(
+            nodes[0]
+                .node
+                .transfer_leader(nodes[0].id(), deadline())
+                .await
+        );
         nodes[0].put("key", "value").await;
         stop_all(nodes).await;
     });

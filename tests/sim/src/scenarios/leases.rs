@@ -11,7 +11,8 @@ use super::{Cluster, POLL, Up, World, simulate, until, until_leader};
 
 const TTL: Duration = Duration::from_secs(60);
 
-/// Three nodes. Their leases expire by a clock that only the script advances, so that remaining times are exact.
+/// Three nodes. Their leases expire by a clock that only the script advances, so that remaining
+/// times are exact.
 struct Three {
     cluster: Cluster,
     nodes: Vec<Up>,
@@ -44,7 +45,8 @@ impl Three {
         &self.nodes[until_leader(&self.nodes).await]
     }
 
-    /// Waits until all members know each other's release and have the same log. Returns its term and its last index.
+    /// Waits until all members know each other's release and have the same log. Returns its term
+    /// and its last index.
     async fn settled(&self) -> (u64, u64) {
         let end = |up: &Up| (up.node.term(), up.node.status().last_log_index);
         until("the cluster has settled", || {
@@ -171,7 +173,11 @@ fn renewals_through_any_node_write_nothing() {
         }
         // The leader looks for expired leases twice a second.
         sleep(Duration::from_millis(600)).await;
-        assert_eq!(three.settled().await, before, "the end of the log has moved");
+        assert_eq!(
+            three.settled().await,
+            before,
+            "the end of the log has moved"
+        );
     });
 }
 
@@ -188,7 +194,10 @@ fn a_renewal_outlives_the_leader_that_kept_it() {
         three.kill_leader().await;
         for up in &three.nodes {
             assert_eq!(up.left(7).await, Some(TTL));
-            assert!(up.node.members_are_upgraded(), "a dead member keeps its release");
+            assert!(
+                up.node.members_are_upgraded(),
+                "a dead member keeps its release"
+            );
         }
     });
 }

@@ -21,15 +21,20 @@ async fn cut_off(cluster: &Cluster) {
 }
 
 async fn found(world: &World) -> (Cluster, Vec<Up>) {
-    let cluster = Cluster::new(world, 3, 3).with_flags("--election-timeout=1000 --request-timeout=5000");
+    let cluster =
+        Cluster::new(world, 3, 3).with_flags("--election-timeout=1000 --request-timeout=5000");
     let nodes = cluster.found().await;
     cluster.until_ready(0).await;
     (cluster, nodes)
 }
 
-/// Calls a method with the key or name `a` on the first node. Returns the error, which is empty after a success, and the time taken in tenths of a second.
+/// Calls a method with the key or name `a` on the first node. Returns the error, which is empty
+/// after a success, and the time taken in tenths of a second.
 async fn call(cluster: &Cluster, method: &str, headers: &[(&str, &str)]) -> (String, u128) {
-    let method = Method::ALL.iter().find(|known| known.name() == method).unwrap();
+    let method = Method::ALL
+        .iter()
+        .find(|known| known.name() == method)
+        .unwrap();
     let message: &[u8] = match method {
         // A transaction whose only operation reads the key.
         Method::Txn => b"\0\0\0\0\x07\x12\x05\x0a\x03\x0a\x01a",
@@ -42,7 +47,8 @@ async fn call(cluster: &Cluster, method: &str, headers: &[(&str, &str)]) -> (Str
     }
     let began = Instant::now();
     let response = cluster.send(0, request, message).await;
-    let error = Status::from_header_map(response.headers()).map(|status| status.message().to_owned());
+    let error =
+        Status::from_header_map(response.headers()).map(|status| status.message().to_owned());
     (error.unwrap_or_default(), began.elapsed().as_millis() / 100)
 }
 
@@ -61,7 +67,9 @@ async fn watch(
     };
     let mut requests = tonic::Request::new(stream::iter([create]).chain(stream::pending()));
     for (name, value) in headers {
-        requests.metadata_mut().insert(*name, value.parse().unwrap());
+        requests
+            .metadata_mut()
+            .insert(*name, value.parse().unwrap());
     }
     let responses = WatchClient::new(cluster.client(0)).watch(requests).await;
     let mut responses = responses.unwrap().into_inner();
@@ -88,11 +96,21 @@ fn each_kind_of_client_is_refused_in_the_way_that_suits_it() {
             ("Range", &[GO, ("grpc-timeout", "54500m")], no_leader, 18),
             ("RangeStream", &[GO, ("grpc-timeout", "5S")], no_leader, 49),
             ("Txn", &[GO, ("grpc-timeout", "5S")], try_another, 10),
-            ("Authenticate", &[GO, ("grpc-timeout", "5S")], try_another, 10),
+            (
+                "Authenticate",
+                &[GO, ("grpc-timeout", "5S")],
+                try_another,
+                10,
+            ),
             ("AuthStatus", &[GO, ("grpc-timeout", "5S")], try_another, 10),
             ("MemberAdd", &[GO, ("grpc-timeout", "5S")], try_another, 10),
             ("MemberAdd", &[GRPC], no_leader, 70),
-            ("Put", &[GRPC, ("quorate-balancer-retry", "true")], no_leader, 10),
+            (
+                "Put",
+                &[GRPC, ("quorate-balancer-retry", "true")],
+                no_leader,
+                10,
+            ),
             ("Put", &[GRPC, ("quorate-client", "1")], no_leader, 0),
         ] {
             let expected = (error.to_owned(), tenths);
@@ -143,7 +161,10 @@ fn clients_of_etcd_wait_at_a_member_that_has_restarted_without_a_quorum() {
         sleep(Duration::from_secs(5)).await;
         for (timeout, tenths) in [("5S", 10), ("54500m", 18)] {
             let (error, waited) = call(&cluster, "Put", &[GO, ("grpc-timeout", timeout)]).await;
-            assert_eq!((&*error, waited), ("there is no connection available", tenths));
+            assert_eq!(
+                (&*error, waited),
+                ("there is no connection available", tenths)
+            );
         }
         let heal = async {
             sleep(Duration::from_secs(20)).await;
@@ -177,7 +198,11 @@ fn a_watch_that_requires_a_leader_lasts_as_long_as_it_may_in_etcd() {
         let mut responses = watch(&cluster, "key", &[GO, ("hasleader", "true")]).await;
         let began = Instant::now();
         cluster.cut(|_, _| true);
-        while responses.message().await.is_ok_and(|response| response.is_some()) {}
+        while responses
+            .message()
+            .await
+            .is_ok_and(|response| response.is_some())
+        {}
         let lasted = began.elapsed().as_millis();
         assert!((4_400..5_600).contains(&lasted), "{lasted} ms");
         cluster.heal();

@@ -9,13 +9,19 @@ const EXISTING: &str = "--initial-cluster-state=existing";
 
 impl Up {
     fn member(&self, id: u64) -> Option<MemberInfo> {
-        self.node.members().into_iter().find(|member| member.id == id)
+        self.node
+            .members()
+            .into_iter()
+            .find(|member| member.id == id)
     }
 
-    /// Waits for this number of voters in Raft. The member list for clients also shows members as voters that are
-    /// still catching up.
+    /// Waits for this number of voters in Raft. The member list for clients also shows members as
+    /// voters that are still catching up.
     async fn until_voters(&self, count: usize) {
-        until("the expected number of voters", || self.node.voters() == count).await;
+        until("the expected number of voters", || {
+            self.node.voters() == count
+        })
+        .await;
     }
 }
 
@@ -44,7 +50,11 @@ fn a_member_is_added_takes_its_id_over_and_the_leader_is_removed() {
         let follower = nodes.iter().find(|up| !up.leads()).unwrap();
 
         let added = follower.add(3, false).await.unwrap();
-        let member = added.members.iter().find(|member| member.id == added.id).unwrap();
+        let member = added
+            .members
+            .iter()
+            .find(|member| member.id == added.id)
+            .unwrap();
         assert_eq!((member.name.as_str(), member.is_learner), ("", false));
         // The new member has no vote yet, so the quorum has not changed and nothing waits for it.
         assert_eq!(follower.node.voters(), 3);
@@ -57,7 +67,11 @@ fn a_member_is_added_takes_its_id_over_and_the_leader_is_removed() {
         assert_eq!(nodes[3].get("a").await.unwrap(), "1");
         nodes.pop().unwrap().stop().await;
         nodes.push(cluster.start(3).await);
-        assert_eq!(nodes[3].id(), added.id, "the ID is the same after a restart");
+        assert_eq!(
+            nodes[3].id(),
+            added.id,
+            "the ID is the same after a restart"
+        );
         until("its name is known", || {
             nodes[0].member(added.id).unwrap().name == "n3"
         })
@@ -80,13 +94,17 @@ fn a_member_is_added_takes_its_id_over_and_the_leader_is_removed() {
         nodes.remove(leader).stop().await;
         cluster.add_flags(leader, EXISTING);
         let refused = cluster.refusal(leader).await;
-        assert!(refused.contains("was removed from its cluster"), "{refused}");
+        assert!(
+            refused.contains("was removed from its cluster"),
+            "{refused}"
+        );
         assert_eq!(nodes[0].node.voters(), 3);
         stop_all(nodes).await;
     });
 }
 
-/// The learner lacks a single entry, and has responded a moment ago. With its vote, nothing could be committed any more.
+/// The learner lacks a single entry, and has responded a moment ago. With its vote, nothing could
+/// be committed any more.
 #[test]
 fn a_learner_that_is_behind_is_not_promoted() {
     simulate(async |world| {
@@ -124,11 +142,20 @@ fn a_member_that_lost_its_data_is_removed_and_comes_back_as_another() {
         let unhealthy = Err(ChangeError::Refused(Refusal::Unhealthy));
         assert_eq!(nodes[0].add(3, false).await, unhealthy);
         let survivor = nodes[1].id();
-        assert_eq!(nodes[0].change(Change::Remove { id: survivor }).await, unhealthy);
+        assert_eq!(
+            nodes[0].change(Change::Remove { id: survivor }).await,
+            unhealthy
+        );
 
-        nodes[1].change(Change::Remove { id: lost_id }).await.unwrap();
+        nodes[1]
+            .change(Change::Remove { id: lost_id })
+            .await
+            .unwrap();
         let refused = cluster.refusal(2).await;
-        assert!(refused.contains("was removed from this cluster"), "{refused}");
+        assert!(
+            refused.contains("was removed from this cluster"),
+            "{refused}"
+        );
 
         cluster.machine(2).wipe();
         let added = nodes[0].add(2, false).await.unwrap();

@@ -1,7 +1,9 @@
-//! Scripted tests about the order of events in a cluster, on the simulated clock, network and disks.
+//! Scripted tests about the order of events in a cluster, on the simulated clock, network and
+//! disks.
 //!
-//! A scenario is a `#[test]` that passes its script to [`simulate`]. The script starts nodes with a [`Cluster`], and waits for
-//! events with [`until`]. Its result does not depend on the load of the machine, so it may assert simulated durations.
+//! A scenario is a `#[test]` that passes its script to [`simulate`]. The script starts nodes with a
+//! [`Cluster`], and waits for events with [`until`]. Its result does not depend on the load of the
+//! machine, so it may assert simulated durations.
 //!
 //! | variable | effect |
 //! | --- | --- |

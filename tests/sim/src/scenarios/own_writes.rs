@@ -6,7 +6,8 @@ use tokio::time::timeout;
 
 use super::{Cluster, DEADLINE, Up, deadline, simulate, stop_all};
 
-/// The leader answers a former member with indexes that it never sends there. Its clients must not wait for those.
+/// The leader answers a former member with indexes that it never sends there. Its clients must not
+/// wait for those.
 async fn assert_gives_up(former: &Up, member: &Up) {
     member.put("later", "1").await;
     let put = Command::Put(Put {
@@ -19,11 +20,17 @@ async fn assert_gives_up(former: &Up, member: &Up) {
     );
     // A former leader knows no successor.
     assert!(
-        matches!(read, Err(ReadBarrierError::Stopped | ReadBarrierError::NoLeader)),
+        matches!(
+            read,
+            Err(ReadBarrierError::Stopped | ReadBarrierError::NoLeader)
+        ),
         "{read:?}"
     );
     assert!(
-        matches!(write, Err(ProposeError::ConnectionLost | ProposeError::NoLeader)),
+        matches!(
+            write,
+            Err(ProposeError::ConnectionLost | ProposeError::NoLeader)
+        ),
         "{write:?}"
     );
 }
@@ -31,8 +38,8 @@ async fn assert_gives_up(former: &Up, member: &Up) {
 #[test]
 fn a_node_that_was_removed_or_has_left_does_not_wait_for_entries() {
     simulate(async |world| {
-        let cluster =
-            Cluster::new(world, 5, 5).with_flags("--heartbeat-interval=200 --election-timeout=2000");
+        let cluster = Cluster::new(world, 5, 5)
+            .with_flags("--heartbeat-interval=200 --election-timeout=2000");
         let mut nodes = cluster.found().await;
 
         let removed = nodes.pop().unwrap();

@@ -9,11 +9,12 @@ use super::{Cluster, Up, leader_of, simulate, stop_all, until, until_equal, unti
 use crate::net::Net;
 
 const NODES: usize = 5;
-/// How many milliseconds after the request the leader is cut off. A message or a sync takes one or two, so with the
-/// largest numbers the change is already complete.
+/// How many milliseconds after the request the leader is cut off. A message or a sync takes one or
+/// two, so with the largest numbers the change is already complete.
 const CUT_AFTER_MS: [u64; 8] = [0, 1, 2, 3, 4, 6, 10, 30];
 
-/// Adds a member that never starts, or removes it again: these changes do not depend on another node.
+/// Adds a member that never starts, or removes it again: these changes do not depend on another
+/// node.
 fn next_change(leader: &Up) -> Change {
     let members = leader.node.members();
     match members.iter().find(|member| member.name.is_empty()) {
@@ -42,7 +43,10 @@ async fn interrupt_change(cluster: &Cluster, nodes: &[Up], cut_after_ms: u64) ->
     sleep(Duration::from_millis(cut_after_ms)).await;
     let was_in_progress = !asked.is_finished();
     cluster.cut(|from, to| from == leader || to == leader);
-    until("another leader", || leader_of(nodes, Some(leader)).is_some()).await;
+    until("another leader", || {
+        leader_of(nodes, Some(leader)).is_some()
+    })
+    .await;
     let successor = leader_of(nodes, Some(leader)).unwrap();
     nodes[successor].put("a", &cut_after_ms.to_string()).await;
     cluster.heal();
@@ -70,7 +74,8 @@ fn a_leader_cut_off_in_the_middle_of_a_change_leaves_one_membership() {
                 outcome.as_ref().map(|changed| changed.id)
             );
 
-            // After the partition, all nodes have the same membership, without a joint configuration, and the same state.
+            // After the partition, all nodes have the same membership, without a joint
+            // configuration, and the same state.
             until_equal(&nodes).await;
             until("one membership", || {
                 let first = nodes[0].node.members();

@@ -1,4 +1,5 @@
-//! Runs each scenario in a process of its own, because the seed and the static variables of libraries are global.
+//! Runs each scenario in a process of its own, because the seed and the static variables of
+//! libraries are global.
 
 use std::{env, process::Command, thread, time::Duration};
 
@@ -70,7 +71,8 @@ fn run_script(script: impl AsyncFnOnce(&World)) {
     );
 }
 
-/// Members that discover each other draw random IDs, so the trace shows whether random numbers come from the seed.
+/// Members that discover each other draw random IDs, so the trace shows whether random numbers come
+/// from the seed.
 #[test]
 fn a_scenario_has_the_same_trace_each_time() {
     if env::var_os(IS_CHILD).is_some() {

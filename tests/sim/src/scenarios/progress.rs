@@ -1,4 +1,5 @@
-//! Members that hear the leader but store nothing: what their clients get, and what the leader says about them.
+//! Members that hear the leader but store nothing: what their clients get, and what the leader says
+//! about them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -35,7 +36,9 @@ fn holding(dial: Dial, held: watch::Receiver<Held>) -> Dial {
             let mut held = held.clone();
             let is_heartbeat = request.headers().contains_key("quorate-heartbeats");
             let passes = move |held: &Held| {
-                !is_target || *held == Held::Nothing || (is_heartbeat && *held == Held::AllButHeartbeats)
+                !is_target
+                    || *held == Held::Nothing
+                    || (is_heartbeat && *held == Held::AllButHeartbeats)
             };
             async move {
                 // The sender is only gone at the end of the test.
@@ -64,28 +67,41 @@ impl Three {
             cluster.until_ready(host).await;
         }
         nodes[2].transfer_leadership(&nodes[0]).await;
-        Three { cluster, nodes, held }
+        Three {
+            cluster,
+            nodes,
+            held,
+        }
     }
 
     /// Waits until the last node has this health, and returns the report.
     async fn until_health(&self, wanted: MemberHealth) -> Report {
         let has_it = |text: &str| {
-            let members = serde_json::from_str(text).map_or(Vec::new(), |report: Report| report.members);
+            let members =
+                serde_json::from_str(text).map_or(Vec::new(), |report: Report| report.members);
             members
                 .iter()
                 .any(|member| member.name == "n2" && member.health == wanted)
         };
-        let report = self.cluster.until_says(0, "/v1/cluster/autopilot", has_it).await;
+        let report = self
+            .cluster
+            .until_says(0, "/v1/cluster/autopilot", has_it)
+            .await;
         serde_json::from_str(&report).unwrap()
     }
 
-    /// Puts the key `a` on the last node over gRPC, with exactly these headers. Returns the headers of the response.
+    /// Puts the key `a` on the last node over gRPC, with exactly these headers. Returns the headers
+    /// of the response.
     async fn put(&self, headers: &[(&str, &str)]) -> HeaderMap {
-        let mut request = Request::post("/etcdserverpb.KV/Put").header("content-type", "application/grpc");
+        let mut request =
+            Request::post("/etcdserverpb.KV/Put").header("content-type", "application/grpc");
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let response = self.cluster.send(2, request, b"\0\0\0\0\x03\x0a\x01a").await;
+        let response = self
+            .cluster
+            .send(2, request, b"\0\0\0\0\x03\x0a\x01a")
+            .await;
         response.headers().clone()
     }
 
@@ -102,7 +118,10 @@ impl Three {
 }
 
 /// The headers of etcd's client for Go.
-const GO_CLIENT: [(&str, &str); 2] = [("user-agent", "grpc-go/1.38.0"), ("client-api-version", "3.5.0")];
+const GO_CLIENT: [(&str, &str); 2] = [
+    ("user-agent", "grpc-go/1.38.0"),
+    ("client-api-version", "3.5.0"),
+];
 
 /// Checks that each kind of client gets the error with which it tries another node.
 async fn assert_turns_clients_away(three: &Three) {
@@ -189,7 +208,10 @@ fn a_voter_that_lacks_one_entry_for_good_does_not_count_and_is_replaced() {
     simulate(async |world| {
         let mut three = Three::start(world).await;
         assert_eq!(
-            three.until_health(MemberHealth::Healthy).await.failure_tolerance,
+            three
+                .until_health(MemberHealth::Healthy)
+                .await
+                .failure_tolerance,
             1
         );
         three.cluster.machine(2).set_log_full(true);
@@ -225,12 +247,16 @@ fn a_member_whose_disk_hangs_renews_leases_and_ends_its_watches() {
     simulate(async |world| {
         let three = Three::start(world).await;
         let grant = Request::post("/v3/lease/grant");
-        let granted = three.cluster.send(2, grant, br#"{"ID": 7, "TTL": 600}"#).await;
+        let granted = three
+            .cluster
+            .send(2, grant, br#"{"ID": 7, "TTL": 600}"#)
+            .await;
         assert_eq!(granted.status(), StatusCode::OK);
         let events = three.watch().await;
 
         three.cluster.machine(2).set_log_full(true);
-        // A follower applies committed entries from memory, until too many requests of the leader are unanswered.
+        // A follower applies committed entries from memory, until too many requests of the leader
+        // are unanswered.
         let write = async {
             loop {
                 three.nodes[0].put("other", "1").await;
@@ -294,7 +320,10 @@ fn a_stalled_member_holds_the_watches_of_clients_that_would_not_resume_them() {
         let three = Three::start(world).await;
         let create = br#"{"create_request": {"key": "YQ=="}}"#;
         let resuming = three.cluster.send(2, resuming_watch(), create).await;
-        let held = three.cluster.send(2, Request::post("/v3/watch"), create).await;
+        let held = three
+            .cluster
+            .send(2, Request::post("/v3/watch"), create)
+            .await;
 
         three.cluster.machine(2).set_log_full(true);
         let write = async {
@@ -310,7 +339,9 @@ fn a_stalled_member_holds_the_watches_of_clients_that_would_not_resume_them() {
         };
         // After about a minute, a snapshot lets the member catch up, which restarts the hold.
         let observe = async {
-            timeout(DEADLINE, text(resuming)).await.expect("this watch ends");
+            timeout(DEADLINE, text(resuming))
+                .await
+                .expect("this watch ends");
             timeout(Duration::from_secs(50), text(held)).await
         };
         let ended = tokio::select! {

@@ -6,7 +6,9 @@ use http::Request;
 use kv_node::Change;
 use tokio::time::sleep;
 
-use super::{Cluster, Up, cluster::text, leader_of, simulate, stop_all, until, until_equal, until_leader};
+use super::{
+    Cluster, Up, cluster::text, leader_of, simulate, stop_all, until, until_equal, until_leader,
+};
 
 /// Longer than a starting node waits for entries that are not known to be committed.
 const BEYOND_GRACE: Duration = Duration::from_secs(6);
@@ -33,7 +35,8 @@ fn restored_voters_elect_no_leader_until_a_learner_with_committed_entries_is_sto
             learner.node.store().revision() == 3
         })
         .await;
-        // A restart makes the learner forget how far it has seen the voters get. Otherwise they would refuse to start.
+        // A restart makes the learner forget how far it has seen the voters get. Otherwise they
+        // would refuse to start.
         learner.stop().await;
         stop_all(nodes).await;
         for (host, copy) in copies.into_iter().enumerate() {
@@ -92,7 +95,10 @@ fn a_single_founder_that_starts_empty_gives_way_to_the_members_that_have_joined(
             (0, ["this member serves no client", "Resolve the fork"]),
             (
                 1,
-                ["2 of 3 voters agree", "recover DATA_DIR --into NEW_DIR` on n0"],
+                [
+                    "2 of 3 voters agree",
+                    "recover DATA_DIR --into NEW_DIR` on n0",
+                ],
             ),
         ] {
             let has_all = |status: &str| parts.iter().all(|part| status.contains(part));
@@ -125,7 +131,8 @@ fn a_single_founder_that_starts_empty_gives_way_to_the_members_that_have_joined(
     });
 }
 
-/// The others have caught up long ago, so only the refusal of their heartbeats makes them ask for the founder's log.
+/// The others have caught up long ago, so only the refusal of their heartbeats makes them ask for
+/// the founder's log.
 #[test]
 fn a_single_founder_that_starts_empty_gives_way_to_members_that_kept_running() {
     simulate(async |world| {
@@ -224,7 +231,12 @@ fn a_cluster_has_a_lineage_although_a_founder_never_starts() {
         let nodes = cluster.start_all(0..2).await;
         nodes[0].put("a", "1").await;
         assert_eq!(nodes[1].get("a").await.unwrap(), "1");
-        let evidence = text(cluster.send(0, Request::get("/v1/cluster/evidence"), b"").await).await;
+        let evidence = text(
+            cluster
+                .send(0, Request::get("/v1/cluster/evidence"), b"")
+                .await,
+        )
+        .await;
         let values = evidence.split(r#""lineage":"#).skip(1);
         let lineages: Vec<Option<u64>> = values
             .map(|rest| rest.split([',', '}']).next()?.parse().ok())
@@ -244,7 +256,8 @@ async fn pass_many_terms(nodes: &[Up]) {
     }
 }
 
-/// The member starts behind a partition, so the leader's snapshot could arrive before it has compared any log.
+/// The member starts behind a partition, so the leader's snapshot could arrive before it has
+/// compared any log.
 #[test]
 fn a_fork_is_found_after_many_terms_and_a_restart() {
     simulate(async |world| {
@@ -268,7 +281,8 @@ fn a_fork_is_found_after_many_terms_and_a_restart() {
         sleep(BEYOND_GRACE).await;
         cluster.heal();
         for host in [0, 2] {
-            let finding = "The history of n2 has forked from the history of n0 and n1 after revision 1.";
+            let finding =
+                "The history of n2 has forked from the history of n0 and n1 after revision 1.";
             cluster
                 .until_says(host, "/v1/cluster", |status| status.contains(finding))
                 .await;

@@ -4,7 +4,8 @@ use kv_node::RunError;
 
 use super::{Cluster, Up, simulate, stop_all, until_leader};
 
-/// Stops the second and the third node, and resets the disks of the third to before its latest writes. Returns its ID.
+/// Stops the second and the third node, and resets the disks of the third to before its latest
+/// writes. Returns its ID.
 async fn roll_back(cluster: &Cluster, nodes: &mut Vec<Up>) -> u64 {
     nodes[2].put("before", "the copy").await;
     nodes.pop().unwrap().stop().await;

@@ -1,4 +1,5 @@
-//! A follower that asks for a read index confirms the leader itself, but only if the two are a quorum.
+//! A follower that asks for a read index confirms the leader itself, but only if the two are a
+//! quorum.
 
 use kv_proto::peer::{ReadIndexRequest, peer_client::PeerClient};
 
@@ -27,7 +28,11 @@ fn one_term_ack_of_three_voters_replaces_the_heartbeats() {
         };
         let follower = nodes[(leader + 1) % 3].id();
         let stranger = follower ^ 1;
-        let answers = tokio::join!(ask(follower, term), ask(follower, term + 1), ask(stranger, term));
+        let answers = tokio::join!(
+            ask(follower, term),
+            ask(follower, term + 1),
+            ask(stranger, term)
+        );
         assert_eq!(answers, (true, false, false));
         cluster.heal();
         stop_all(nodes).await;

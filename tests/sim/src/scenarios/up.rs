@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::{Command, Put, Range};
-use kv_node::{Change, ChangeError, Changed, Node, ProposeError, ReadBarrierError, RunError, Running};
+use kv_node::{
+    Change, ChangeError, Changed, Node, ProposeError, ReadBarrierError, RunError, Running,
+};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 

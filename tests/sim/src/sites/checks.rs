@@ -16,7 +16,8 @@ use super::{
 const AUDITED_WITHIN: Duration = Duration::from_secs(90);
 
 impl World {
-    /// Returns only if a cluster that has said "Promoted" stops accepting writes without being asked to.
+    /// Returns only if a cluster that has said "Promoted" stops accepting writes without being
+    /// asked to.
     pub(super) async fn keep_checking(&self) -> String {
         loop {
             sleep(Duration::from_secs(1)).await;
@@ -33,7 +34,8 @@ impl World {
         }
     }
 
-    /// Waits until production's status calls a new write safe, and until the default restore has it. Faults must be paused. Returns its revision.
+    /// Waits until production's status calls a new write safe, and until the default restore has
+    /// it. Faults must be paused. Returns its revision.
     pub(super) async fn check_archive(&self) -> Checked<i64> {
         let safe = self.archived().await?;
         let read = async || {
@@ -64,7 +66,9 @@ impl World {
     /// Production has everything, and so have its archive and its standby, which can take over.
     pub(super) async fn check_end(&self) -> Checked {
         let primary = until("a leader", async || self.primary().current().await).await?;
-        self.ledger.borrow().check_whole(&Contents::of_node(&primary))?;
+        self.ledger
+            .borrow()
+            .check_whole(&Contents::of_node(&primary))?;
         self.check_archive().await?;
         self.catch_up(self.standby()).await?;
         self.ask_promotion(self.standby(), false).await?;

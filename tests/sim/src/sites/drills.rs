@@ -1,5 +1,5 @@
-//! Drills: incidents in production, and the operator's response to each. Background faults continue, except where a guarantee depends on
-//! their absence.
+//! Drills: incidents in production, and the operator's response to each. Background faults
+//! continue, except where a guarantee depends on their absence.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ const SLOW_LINK: Condition = Condition {
     conflicts_once: false,
 };
 
-/// An incident and the operator's response. A run begins with the drill in [`Drill::ALL`] at its seed modulo their number.
+/// An incident and the operator's response. A run begins with the drill in [`Drill::ALL`] at its
+/// seed modulo their number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Drill {
     /// A planned promotion, which may be early, repeated or interrupted.
@@ -91,12 +92,13 @@ impl Drill {
         Drill::OlderDisks,
     ];
 
-    /// Whether the standby must follow the archive in a run that begins with this drill; `None` if either source will do.
+    /// Whether the standby must follow the archive in a run that begins with this drill; `None` if
+    /// either source will do.
     pub(super) fn follows_archive(self) -> Option<bool> {
         match self {
-            Drill::DisasterAfterSwitchover | Drill::DisasterOverSlowLink | Drill::DisasterWithoutKey => {
-                Some(true)
-            }
+            Drill::DisasterAfterSwitchover
+            | Drill::DisasterOverSlowLink
+            | Drill::DisasterWithoutKey => Some(true),
             Drill::DisasterWhileSeeding | Drill::OlderDisks => Some(false),
             _ => None,
         }
@@ -164,7 +166,8 @@ impl World {
         })
     }
 
-    /// Restarts both clusters, each with the flags to follow the other. That also ends requests that hang.
+    /// Restarts both clusters, each with the flags to follow the other. That also ends requests
+    /// that hang.
     async fn pair_up(&self) {
         self.restart(self.primary(), &self.standby_flags(self.standby()))
             .await;
@@ -184,7 +187,8 @@ impl World {
         Ok(())
     }
 
-    /// The newest revision that a standby could get from production's timeline, now that production is down.
+    /// The newest revision that a standby could get from production's timeline, now that production
+    /// is down.
     async fn reachable(&self, timeline: Option<u32>) -> i64 {
         match timeline.filter(|_| self.setup.follows_archive) {
             Some(_) => self
@@ -195,7 +199,8 @@ impl World {
         }
     }
 
-    /// Kills production, and promotes the standby by force, which must take all that the archive has. Faults must be paused.
+    /// Kills production, and promotes the standby by force, which must take all that the archive
+    /// has. Faults must be paused.
     async fn lose_primary(&self) -> Checked {
         let timeline = self
             .primary()
@@ -284,7 +289,8 @@ impl World {
         standby.start();
         let is_halfway = |node: kv_node::Node| {
             node.store().with_state(|state| {
-                matches!(role(state), Role::Seeding { .. }) && state.keys() > before.values.len() + 30
+                matches!(role(state), Role::Seeding { .. })
+                    && state.keys() > before.values.len() + 30
             })
         };
         for _ in 0..5_000 {
@@ -309,7 +315,8 @@ impl World {
                 .filter(|key| key.starts_with(b"ballast/"))
                 .count()
         };
-        if was_seeding && !self.setup.follows_archive && has_ballast(&after) != has_ballast(&before) {
+        if was_seeding && !self.setup.follows_archive && has_ballast(&after) != has_ballast(&before)
+        {
             return Err("the promoted cluster has a part of a backup".to_owned());
         }
         self.delete("ballast/").await;
@@ -329,7 +336,9 @@ impl World {
         self.primary().kill();
         self.ask_promotion(standby, false).await?;
         if self.await_promotion(standby).await?.is_some() {
-            return Err("a promotion without force succeeds although the primary is down".to_owned());
+            return Err(
+                "a promotion without force succeeds although the primary is down".to_owned(),
+            );
         }
         self.must_force(standby, 0).await?;
         self.restart(standby, &flags).await;
@@ -341,7 +350,8 @@ impl World {
         let standby = self.standby();
         self.catch_up(standby).await?;
         self.ask_promotion(standby, false).await?;
-        let is_fenced = |node: kv_node::Node| matches!(node.store().with_state(role), Role::Fenced { .. });
+        let is_fenced =
+            |node: kv_node::Node| matches!(node.store().with_state(role), Role::Fenced { .. });
         for _ in 0..5_000 {
             if primary.leader().is_some_and(is_fenced) {
                 break;
@@ -422,9 +432,12 @@ impl World {
         let _faults_paused = self.fault_lock.write().await;
         // An error of an earlier fault must not count.
         sleep(Duration::from_secs(35)).await;
-        within(NOTICED_WITHIN, is_honest)
-            .await
-            .ok_or_else(|| format!("a standby that was left behind says {:?}", site.status().standby))
+        within(NOTICED_WITHIN, is_honest).await.ok_or_else(|| {
+            format!(
+                "a standby that was left behind says {:?}",
+                site.status().standby
+            )
+        })
     }
 
     async fn practice_restore(&self) -> Checked {
@@ -512,10 +525,19 @@ impl World {
     async fn missing_flags(&self) -> Checked {
         let primary = self.primary();
         self.archived().await?;
-        let without_key = self.setup.recipient.as_ref().map(|_| format!("--archive {URL}"));
+        let without_key = self
+            .setup
+            .recipient
+            .as_ref()
+            .map(|_| format!("--archive {URL}"));
         for flags in [Some(String::new()), without_key].into_iter().flatten() {
             self.restart(primary, &flags).await;
-            let warns = async || primary.status().archive.filter(|archive| archive.is_refused);
+            let warns = async || {
+                primary
+                    .status()
+                    .archive
+                    .filter(|archive| archive.is_refused)
+            };
             until(&format!("a leader with the flags '{flags}' warns"), warns).await?;
             self.pause(0..5_000).await;
         }
@@ -547,7 +569,9 @@ impl World {
         // A short retention can remove segments before they are merged.
         let problems = async || {
             self.archive.timelines().await.map_or(0, |all| {
-                all.iter().map(|timeline| timeline.problems.len()).sum::<usize>()
+                all.iter()
+                    .map(|timeline| timeline.problems.len())
+                    .sum::<usize>()
             })
         };
         let before = problems().await;

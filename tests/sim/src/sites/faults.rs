@@ -45,7 +45,10 @@ impl World {
                     )
                     .await
                 }
-                3 => self.cut(&self.sites[0].hosts(), &self.sites[1].hosts()).await,
+                3 => {
+                    self.cut(&self.sites[0].hosts(), &self.sites[1].hosts())
+                        .await
+                }
                 4 => self.storm().await,
                 5 => self.slow_disk(site, at).await,
                 6 => self.wrong_clock(site, at).await,
@@ -78,8 +81,11 @@ impl World {
             .iter()
             .flat_map(|from| other.iter().map(|to| (*from, *to)))
             .filter(|(from, to)| from != to);
-        let links: Vec<_> = pairs.flat_map(|(from, to)| [(from, to), (to, from)]).collect();
-        self.trace.say(format_args!("{one:?} is cut off from {other:?}"));
+        let links: Vec<_> = pairs
+            .flat_map(|(from, to)| [(from, to), (to, from)])
+            .collect();
+        self.trace
+            .say(format_args!("{one:?} is cut off from {other:?}"));
         self.cut_links(&links).await;
     }
 
@@ -90,9 +96,16 @@ impl World {
             .iter()
             .flat_map(Site::hosts)
             .filter(|other| *other != host);
-        let link = |other| if is_deaf { (other, host) } else { (host, other) };
+        let link = |other| {
+            if is_deaf {
+                (other, host)
+            } else {
+                (host, other)
+            }
+        };
         let links: Vec<_> = others.map(link).collect();
-        self.trace.say(format_args!("these links are cut: {links:?}"));
+        self.trace
+            .say(format_args!("these links are cut: {links:?}"));
         self.cut_links(&links).await;
     }
 
@@ -129,7 +142,9 @@ impl World {
         if to != leader.identity().member_id {
             self.trace
                 .say(format_args!("{to:x} is to lead site {}", site.number));
-            leader.transfer_leader(to, Instant::now() + CHANGE_TIMEOUT).await;
+            leader
+                .transfer_leader(to, Instant::now() + CHANGE_TIMEOUT)
+                .await;
         }
     }
 
@@ -165,9 +180,13 @@ impl World {
         let Some((leader, host)) = site.leader().zip(host) else {
             return;
         };
-        let Some(id) = id_of(&leader, host) else { return };
+        let Some(id) = id_of(&leader, host) else {
+            return;
+        };
         let deadline = Instant::now() + CHANGE_TIMEOUT;
-        let changed = leader.change_members(Change::Promote { id }, deadline).await;
+        let changed = leader
+            .change_members(Change::Promote { id }, deadline)
+            .await;
         self.trace.say(format_args!(
             "promotion of node {host}: {:?}",
             changed.as_ref().err()
@@ -216,7 +235,11 @@ impl World {
 
     /// Removes a segment or a backup, or the description of one.
     pub(super) async fn lose_object(&self) {
-        let folder = if self.percent(50) { "/log/" } else { "/backup/" };
+        let folder = if self.percent(50) {
+            "/log/"
+        } else {
+            "/backup/"
+        };
         let paths = self.objects.find(folder).await;
         if self.may_lose_objects.get() && !paths.is_empty() {
             // The newest ones matter most.

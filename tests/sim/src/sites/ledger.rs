@@ -1,4 +1,5 @@
-//! Records the writes that production has acknowledged, and compares them with the contents of a cluster or a restore.
+//! Records the writes that production has acknowledged, and compares them with the contents of a
+//! cluster or a restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +44,12 @@ impl Contents {
         let read = node.store().range(&all).expect("no store is damaged here");
         Contents {
             revision: node.store().revision(),
-            values: read.result.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect(),
+            values: read
+                .result
+                .kvs
+                .into_iter()
+                .map(|kv| (kv.key, kv.value))
+                .collect(),
             metadata: node.store().with_state(|state| facts(state.metadata())),
         }
     }
@@ -91,15 +97,21 @@ impl Ledger {
     /// Fails unless nothing is missing.
     pub(super) fn check_whole(&self, contents: &Contents) -> Checked {
         match self.facts.iter().find(|(_, fact)| !contents.has(fact)) {
-            Some((revision, fact)) => Err(format!("{fact:?}, acknowledged at revision {revision}, is lost")),
+            Some((revision, fact)) => Err(format!(
+                "{fact:?}, acknowledged at revision {revision}, is lost"
+            )),
             None => Ok(()),
         }
     }
 
     /// Fails unless it has all keys up to a revision, and lacks none before the last that it has.
     pub(super) fn check_keys(&self, contents: &Contents, least: i64) -> Checked {
-        let keys = self.facts.iter().filter(|(_, fact)| matches!(fact, Fact::Key(_)));
-        // What a cluster has written since a forced promotion says nothing about the writes before it.
+        let keys = self
+            .facts
+            .iter()
+            .filter(|(_, fact)| matches!(fact, Fact::Key(_)));
+        // What a cluster has written since a forced promotion says nothing about the writes before
+        // it.
         let has_gap = |revision: i64| least < Epoch::of(revision).first_revision();
         let through = keys
             .clone()

@@ -1,7 +1,9 @@
 //! Clients that write to every cluster that lets them.
 
 use bytes::Bytes;
-use kv_core::{AuthCommand, Command, Compact, DeleteRange, LeaseGrant, Op, Put, Txn, internals::Role};
+use kv_core::{
+    AuthCommand, Command, Compact, DeleteRange, LeaseGrant, Op, Put, Txn, internals::Role,
+};
 
 use super::{World, ledger::Fact, site::Site};
 
@@ -16,8 +18,12 @@ pub(super) fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Put {
 impl World {
     pub(super) async fn load(&self) {
         let write = async |site| loop {
-            self.pause(if self.is_busy.get() { 5..60 } else { 100..1_100 })
-                .await;
+            self.pause(if self.is_busy.get() {
+                5..60
+            } else {
+                100..1_100
+            })
+            .await;
             self.write(site).await;
         };
         futures::future::join_all(self.sites.iter().map(write)).await;
@@ -76,7 +82,9 @@ impl World {
     async fn record(&self, site: &Site, command: Command, fact: Option<Fact>) -> Option<i64> {
         let generation = site.generation.get();
         let revision = site.ask(command).await?.revision;
-        if let Some(fact) = fact.filter(|_| !site.is_outcast.get() && site.generation.get() == generation) {
+        if let Some(fact) =
+            fact.filter(|_| !site.is_outcast.get() && site.generation.get() == generation)
+        {
             self.ledger.borrow_mut().add(revision, fact);
         }
         Some(revision)
@@ -85,8 +93,12 @@ impl World {
     /// Writes a new key. Returns its revision, if that was acknowledged.
     pub(super) async fn write_key(&self, site: &Site) -> Option<i64> {
         let key = Bytes::from(format!("key/{}", self.next_number()));
-        self.record(site, Command::Put(put(key.clone(), "v")), Some(Fact::Key(key)))
-            .await
+        self.record(
+            site,
+            Command::Put(put(key.clone(), "v")),
+            Some(Fact::Key(key)),
+        )
+        .await
     }
 
     pub(super) async fn compact(&self, site: &Site) {
@@ -101,7 +113,9 @@ impl World {
         for _ in 0..transactions {
             let op = |_| {
                 let key = format!("{prefix}{:0key_bytes$}", self.next_number());
-                let value: Vec<u8> = (key_bytes..1000).map(|_| self.among(0..256) as u8).collect();
+                let value: Vec<u8> = (key_bytes..1000)
+                    .map(|_| self.among(0..256) as u8)
+                    .collect();
                 Op::Put(put(key, value))
             };
             let txn = Txn {

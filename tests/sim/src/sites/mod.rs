@@ -1,8 +1,11 @@
-//! Three sites and an object store: a primary with an archive, its standby, and room for a third cluster.
+//! Three sites and an object store: a primary with an archive, its standby, and room for a third
+//! cluster.
 //!
-//! While `load` writes to every cluster that takes writes, and `faults` strike nodes, links, clocks and the object store, an operator does
-//! some `drills`: the steps of the manual, and the wrong ones that people take. The `ledger` knows what production must have, without asking
-//! the product which history is which. In the end, the manual's steps must lead back to a primary with a standby and an archive.
+//! While `load` writes to every cluster that takes writes, and `faults` strike nodes, links, clocks
+//! and the object store, an operator does some `drills`: the steps of the manual, and the wrong
+//! ones that people take. The `ledger` knows what production must have, without asking the product
+//! which history is which. In the end, the manual's steps must lead back to a primary with a
+//! standby and an archive.
 
 mod checks;
 mod drills;
@@ -71,7 +74,8 @@ struct World {
     ledger: RefCell<Ledger>,
     /// The site whose cluster the operator takes for the primary.
     production: Cell<usize>,
-    /// Whether production has said "Promoted", or was started as a primary, and nobody has asked another cluster to take over since.
+    /// Whether production has said "Promoted", or was started as a primary, and nobody has asked
+    /// another cluster to take over since.
     must_stay_writable: Cell<bool>,
     /// Each fault holds a read lock. A step takes the write lock to pause all faults.
     fault_lock: RwLock<()>,
@@ -155,7 +159,14 @@ impl World {
             } else {
                 1
             };
-            Site::new(number, nodes, &weather, (&net, &trace, &verdict), &outside, seed)
+            Site::new(
+                number,
+                nodes,
+                &weather,
+                (&net, &trace, &verdict),
+                &outside,
+                seed,
+            )
         };
         Ok(World {
             sites: (0..SITES).map(site).collect(),

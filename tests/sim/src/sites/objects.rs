@@ -1,5 +1,5 @@
-//! A simulated object store with the faults that providers document: errors, throttling, delays, lost responses, late execution and
-//! spurious conflicts.
+//! A simulated object store with the faults that providers document: errors, throttling, delays,
+//! lost responses, late execution and spurious conflicts.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -8,9 +8,9 @@ use futures::{
     stream::{self, BoxStream},
 };
 use object_store::{
-    CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta,
-    ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
-    UploadPart, memory::InMemory, path::Path,
+    CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload,
+    ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions, PutOptions, PutPayload,
+    PutResult, Result, UploadPart, memory::InMemory, path::Path,
 };
 use parking_lot::Mutex;
 use tokio::time::sleep;
@@ -136,8 +136,12 @@ impl Link {
                 .iter()
                 .any(|bytes| bytes.windows(text.len()).any(|window| window == text))
         };
-        if self.objects.is_encrypted && (path.extension() == Some("db") || has(b"\"is_encrypted\":false")) {
-            self.objects.verdict.violated(format!("{path} is not encrypted"));
+        if self.objects.is_encrypted
+            && (path.extension() == Some("db") || has(b"\"is_encrypted\":false"))
+        {
+            self.objects
+                .verdict
+                .violated(format!("{path} is not encrypted"));
         }
     }
 
@@ -164,7 +168,12 @@ impl fmt::Debug for Link {
 
 #[async_trait::async_trait]
 impl ObjectStore for Link {
-    async fn put_opts(&self, path: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
+    async fn put_opts(
+        &self,
+        path: &Path,
+        payload: PutPayload,
+        options: PutOptions,
+    ) -> Result<PutResult> {
         self.check_encrypted(path, &payload);
         self.arrive(payload.content_length()).await?;
         let store = self.objects.store.clone();
@@ -194,7 +203,9 @@ impl ObjectStore for Link {
             }
             // The answer is lost, and the library sends the request again.
             Some(3) => {
-                store.put_opts(path, payload.clone(), options.clone()).await?;
+                store
+                    .put_opts(path, payload.clone(), options.clone())
+                    .await?;
                 store.put_opts(path, payload, options).await
             }
             _ => store.put_opts(path, payload, options).await,
@@ -239,13 +250,18 @@ impl ObjectStore for Link {
         })
     }
 
-    fn delete_stream(&self, paths: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
+    fn delete_stream(
+        &self,
+        paths: BoxStream<'static, Result<Path>>,
+    ) -> BoxStream<'static, Result<Path>> {
         let link = self.clone();
         let reaches = move |path| {
             let link = link.clone();
             async move { link.arrive(0).await.map(|()| path) }
         };
-        self.objects.store.delete_stream(paths.and_then(reaches).boxed())
+        self.objects
+            .store
+            .delete_stream(paths.and_then(reaches).boxed())
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {

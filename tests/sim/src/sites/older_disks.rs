@@ -1,4 +1,5 @@
-//! The drill in which all disks of the primary are rolled back, so that the standby has writes that the primary lacks.
+//! The drill in which all disks of the primary are rolled back, so that the standby has writes that
+//! the primary lacks.
 
 use kv_core::Command;
 
@@ -16,11 +17,12 @@ impl World {
         self.restart(standby, &self.standby_flags(primary)).await;
         let copied = self.roll_back_primary().await?;
 
-        // With its archive, the primary would notice the rollback itself, and begin another lineage. If it only lacked the flag, it
-        // would keep the compacted revisions.
+        // With its archive, the primary would notice the rollback itself, and begin another
+        // lineage. If it only lacked the flag, it would keep the compacted revisions.
         primary.set_flags("--archive none");
         primary.start();
-        // Otherwise the standby never sees the primary behind it, and only the terms of the log reveal the rollback.
+        // Otherwise the standby never sees the primary behind it, and only the terms of the log
+        // reveal the rollback.
         if self.percent(50) {
             until("a leader", async || primary.current().await).await?;
             self.pause(20_000..25_000).await;

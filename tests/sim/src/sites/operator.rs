@@ -49,7 +49,10 @@ impl World {
 
     pub(super) fn standby_flags(&self, of: &Site) -> String {
         let source = if self.setup.follows_archive {
-            format!("{URL} --standby-identity {}", self.files.join("key").display())
+            format!(
+                "{URL} --standby-identity {}",
+                self.files.join("key").display()
+            )
         } else {
             of.client_urls()
         };
@@ -59,7 +62,10 @@ impl World {
     pub(super) async fn set_up(&self) -> Checked {
         self.primary().set_flags(&self.archive_flags());
         self.primary().start();
-        until("the first write", async || self.write_key(self.primary()).await).await?;
+        until("the first write", async || {
+            self.write_key(self.primary()).await
+        })
+        .await?;
         self.start_standby(self.standby());
         if self.percent(70) {
             self.restart(self.primary(), &self.standby_flags(self.standby()))
@@ -98,12 +104,14 @@ impl World {
             .map_err(|what| format!("{what}: {:?}", site.status().standby))
     }
 
-    /// Waits until the status says that a write that is made now can be restored. Returns its revision.
+    /// Waits until the status says that a write that is made now can be restored. Returns its
+    /// revision.
     pub(super) async fn archived(&self) -> Checked<i64> {
         let written = until("a write", async || self.write_key(self.primary()).await).await?;
         let is_safe = async || {
             let archive = self.primary().status().archive?;
-            (archive.backup_unix_ms.is_some() && archive.revision >= Some(written)).then_some(written)
+            (archive.backup_unix_ms.is_some() && archive.revision >= Some(written))
+                .then_some(written)
         };
         until("the archive has a write", is_safe)
             .await
@@ -168,7 +176,8 @@ impl World {
         Ok(true)
     }
 
-    /// Promotes by force. All keys up to `safe` must survive, and so must all that the cluster has. Returns whether it has succeeded.
+    /// Promotes by force. All keys up to `safe` must survive, and so must all that the cluster has.
+    /// Returns whether it has succeeded.
     pub(super) async fn force(&self, site: &Site, safe: i64) -> Checked<bool> {
         let before = until("a leader", async || site.current().await).await?;
         let (revision, was_complete) = before.store().with_state(|state| {
@@ -190,9 +199,14 @@ impl World {
         };
         if Epoch::of(contents.revision) > Epoch::of(revision) {
             self.sites[1 - site.number].is_outcast.set(true);
-            self.ledger
-                .borrow()
-                .check_keys(&contents, if was_complete { safe.max(revision) } else { safe })?;
+            self.ledger.borrow().check_keys(
+                &contents,
+                if was_complete {
+                    safe.max(revision)
+                } else {
+                    safe
+                },
+            )?;
             self.ledger.borrow_mut().write_off(&contents);
         }
         self.ledger.borrow().check_whole(&contents)?;
@@ -201,7 +215,8 @@ impl World {
     }
 
     fn declare(&self, site: &Site) {
-        self.trace.say(format_args!("site {} is production", site.number));
+        self.trace
+            .say(format_args!("site {} is production", site.number));
         self.production.set(site.number);
         self.must_stay_writable.set(true);
     }
@@ -220,7 +235,12 @@ impl World {
     }
 
     /// `snapshot restore` on each machine of a site, with empty disks.
-    pub(super) fn restore(&self, site: &Site, restored: &Restored, revisions_skipped: i64) -> Checked {
+    pub(super) fn restore(
+        &self,
+        site: &Site,
+        restored: &Restored,
+        revisions_skipped: i64,
+    ) -> Checked {
         self.trace.say(format_args!(
             "site {} is restored to revision {} of timeline {}",
             site.number, restored.reached.revision, restored.timeline
@@ -229,7 +249,10 @@ impl World {
         let write = |host| -> anyhow::Result<()> {
             let dir = self.files.join(format!("{host}"));
             std::fs::create_dir_all(&dir)?;
-            restored.write(File::create(dir.join(kv_backup::RESTORE_FILE))?, &|_, _, _| {})?;
+            restored.write(
+                File::create(dir.join(kv_backup::RESTORE_FILE))?,
+                &|_, _, _| {},
+            )?;
             restored.parent().save(&dir)?;
             Ok(kv_backup::Changes { revisions_skipped }.save(&dir)?)
         };
@@ -248,7 +271,11 @@ impl World {
         let contents = Contents::of_restore(&restored).map_err(|error| error.to_string())?;
         self.ledger.borrow().check_keys(&contents, safe)?;
         let site = self.primary();
-        self.restore(site, &restored, if self.percent(50) { 1_000_000 } else { 0 })?;
+        self.restore(
+            site,
+            &restored,
+            if self.percent(50) { 1_000_000 } else { 0 },
+        )?;
         self.ledger.borrow_mut().write_off(&contents);
         site.is_outcast.set(false);
         site.set_flags(&self.archive_flags());
@@ -286,7 +313,8 @@ impl World {
             self.archived().await?;
             self.start_standby(standby);
         } else if state != Some(StandbyState::Following) {
-            self.restart(standby, &self.standby_flags(self.primary())).await;
+            self.restart(standby, &self.standby_flags(self.primary()))
+                .await;
         }
         self.catch_up(standby).await.map(drop)
     }

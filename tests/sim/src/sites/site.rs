@@ -142,7 +142,10 @@ impl Site {
 
     pub(super) fn start(&self) {
         self.is_on.set(true);
-        self.machines.borrow_mut().iter_mut().for_each(Machine::start);
+        self.machines
+            .borrow_mut()
+            .iter_mut()
+            .for_each(Machine::start);
     }
 
     pub(super) fn kill(&self) {
@@ -170,7 +173,10 @@ impl Site {
         self.kill();
         self.drop_added_node();
         self.generation.set(self.generation.get() + 1);
-        self.machines.borrow_mut().iter_mut().for_each(Machine::wipe);
+        self.machines
+            .borrow_mut()
+            .iter_mut()
+            .for_each(Machine::wipe);
     }
 
     pub(super) fn leader(&self) -> Option<Node> {

@@ -100,7 +100,10 @@ fn a_standby_follows_an_archive_or_a_cluster_in_the_same_way_each_time() {
         assert_eq!(outcome.trace, run_with(21, 10, &flags).trace, "{source}");
     }
     let without_archive = run_with(21, 1, &["--standby-flags", "--standby-of s3://bucket/a"]);
-    assert_eq!(without_archive.violations, ["the standby does not catch up"]);
+    assert_eq!(
+        without_archive.violations,
+        ["the standby does not catch up"]
+    );
 }
 
 #[test]
@@ -111,7 +114,10 @@ fn nodes_take_the_flags_of_real_ones() {
         "--compatible-with 0.1.1 --auto-compaction-retention 1h --wal-dir /log --audit-log {}",
         audit.display()
     );
-    assert_eq!(run_with(22, 10, &["--node-flags", &flags]).violations, [""; 0]);
+    assert_eq!(
+        run_with(22, 10, &["--node-flags", &flags]).violations,
+        [""; 0]
+    );
     let lines = std::fs::read_to_string(audit).expect("the nodes have written it");
     assert!(lines.contains(r#""action":"put""#), "{lines}");
 }
@@ -127,8 +133,8 @@ fn a_busy_machine_keeps_its_leader() {
 
 #[test]
 fn a_healthy_majority_serves_while_faults_last() {
-    // In 114, a renewal waits for a quorum for longer than its lease has left. In 210, the leader has a slow link and a broken one.
-    // In 48, each probe of a low-bandwidth link takes seconds.
+    // In 114, a renewal waits for a quorum for longer than its lease has left. In 210, the leader
+    // has a slow link and a broken one. In 48, each probe of a low-bandwidth link takes seconds.
     for seed in (0..6).chain([48, 114, 210]) {
         let outcome = run_with(seed, 0, &["--outage"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");

@@ -1,4 +1,5 @@
-//! Replays the plans that have found a bug. `build.rs` generates one test for each file in `regressions`.
+//! Replays the plans that have found a bug. `build.rs` generates one test for each file in
+//! `regressions`.
 
 use std::path::Path;
 
@@ -15,8 +16,8 @@ fn replay(file: &str) {
         .output()
         .expect("the simulation starts");
 
-    let outcome: Outcome =
-        serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"));
+    let outcome: Outcome = serde_json::from_slice(&output.stdout)
+        .unwrap_or_else(|error| panic!("{error}: {output:?}"));
     assert_eq!(outcome.violations, [""; 0], "{outcome:?}");
 }
 

@@ -4,7 +4,8 @@ use std::{collections::BTreeMap, ops::Range};
 
 use crate::run_with;
 
-/// Seeds that together reach all cases. Any change in timing changes what a seed does, and then further seeds run.
+/// Seeds that together reach all cases. Any change in timing changes what a seed does, and then
+/// further seeds run.
 const SEEDS: [u64; 2] = [7, 29];
 const FURTHER_SEEDS: Range<u64> = 100..160;
 
@@ -36,8 +37,8 @@ fn seeds_hold_and_reach_each_case() {
     panic!("some cases are not reached: {counts:?}");
 }
 
-/// The seeds have a member that is outvoted before the rest of its side starts, three histories, a copy with fewer voters than its
-/// side has, and a majority that loses a member.
+/// The seeds have a member that is outvoted before the rest of its side starts, three histories, a
+/// copy with fewer voters than its side has, and a majority that loses a member.
 #[test]
 fn a_side_with_the_majority_serves() {
     for seed in [430_157, 430_127, 500_898, 500_959] {

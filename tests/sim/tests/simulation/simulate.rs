@@ -39,7 +39,9 @@ fn a_planted_mistake_fails_and_its_plans_are_kept() {
         "{printed}"
     );
 
-    let path = printed.lines().find_map(|line| line.strip_prefix("  plan: "));
+    let path = printed
+        .lines()
+        .find_map(|line| line.strip_prefix("  plan: "));
     let path = Path::new(path.expect("a plan is named"));
     let (is_success, printed) = command("run 0 --plant flushed-early --plan", Some(path));
     assert!(
@@ -60,7 +62,8 @@ fn a_run_that_times_out_fails_and_the_others_still_run() {
             "{printed}"
         );
         assert_summary(&printed, "3 seeds, 3 failed");
-        let kept = fs::read_to_string(dir.path().join(format!("{mode}-9.json"))).expect("the plan is kept");
+        let kept = fs::read_to_string(dir.path().join(format!("{mode}-9.json")))
+            .expect("the plan is kept");
         assert_eq!(kept, command(&format!("plan 9 --{mode}"), None).1);
         assert_ne!(kept, command("plan 9", None).1);
     }
@@ -76,6 +79,10 @@ fn wrong_arguments_are_refused_before_any_seed_runs() {
         "--seeds 0",
     ] {
         let refused = (false, String::new());
-        assert_eq!(command(&format!("simulate {flags}"), None), refused, "{flags}");
+        assert_eq!(
+            command(&format!("simulate {flags}"), None),
+            refused,
+            "{flags}"
+        );
     }
 }

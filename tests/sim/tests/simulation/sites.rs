@@ -40,14 +40,16 @@ fn the_same_seed_gives_the_same_trace() {
 }
 
 fn finds(mistake: &str, drill: Drill, by: &str) {
-    let mut violations = (0..SEEDS_MAX).flat_map(|round| run(drill, round, &["--plant", mistake]).violations);
+    let mut violations =
+        (0..SEEDS_MAX).flat_map(|round| run(drill, round, &["--plant", mistake]).violations);
     assert!(
         violations.any(|violation| violation.contains(by)),
         "{mistake} is not found"
     );
 }
 
-/// Makes a test for each mistake, from its name, the drill that finds it, and a part of the violation. `TESTED` lists the names.
+/// Makes a test for each mistake, from its name, the drill that finds it, and a part of the
+/// violation. `TESTED` lists the names.
 macro_rules! found {
     ($($mistake:ident $drill:ident $by:literal;)*) => {
         $(
@@ -61,7 +63,8 @@ macro_rules! found {
     };
 }
 
-/// Every run of the tests includes this module. The other mistakes are left to `scripts/test nightly`.
+/// Every run of the tests includes this module. The other mistakes are left to
+/// `scripts/test nightly`.
 mod every_run {
     use quorate_planted::OF_SITES;
 

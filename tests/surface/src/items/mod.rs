@@ -1,4 +1,5 @@
-//! The entries for the public items of a library: the public path of a module or type, and then one thing that it has.
+//! The entries for the public items of a library: the public path of a module or type, and then one
+//! thing that it has.
 //!
 //! ```text
 //! kv_wal struct Wal
@@ -20,7 +21,8 @@ use crate::Entries;
 use crate::folding::IMPLEMENTS;
 use crate::shapes::IS;
 
-/// Traits that the compiler implements unasked, and that are unstable or change with any private field.
+/// Traits that the compiler implements unasked, and that are unstable or change with any private
+/// field.
 const INCIDENTAL: [&str; 6] = [
     "Freeze",
     "RefUnwindSafe",
@@ -50,7 +52,8 @@ pub fn of_library(json: &Path) -> anyhow::Result<Entries> {
     Ok(entries)
 }
 
-/// The shapes of the exhaustive types and the traits of that library, under each of their public paths.
+/// The shapes of the exhaustive types and the traits of that library, under each of their public
+/// paths.
 ///
 /// # Errors
 /// If the file cannot be read.
@@ -125,14 +128,19 @@ fn entries_of(item: &PublicItem, owner: &Owner) -> Vec<String> {
 fn entry_of_impl(text: &str, owner: &Owner) -> Option<String> {
     let Some((head, target)) = text.split_once(" for ") else {
         // Without a trait, only the bounds say anything.
-        return text.contains(": ").then(|| format!("{} {text}", owner.path));
+        return text
+            .contains(": ")
+            .then(|| format!("{} {text}", owner.path));
     };
     let last_word = head.rsplit(' ').next().unwrap_or_default();
     if last_word.starts_with('!') || INCIDENTAL.contains(&last_word) {
         return None;
     }
     Some(
-        match head.strip_prefix("impl ").filter(|_| target == owner.name()) {
+        match head
+            .strip_prefix("impl ")
+            .filter(|_| target == owner.name())
+        {
             Some(name) => format!("{}{IMPLEMENTS}{name}", owner.path),
             None => format!("{} {text}", owner.path),
         },

@@ -15,7 +15,8 @@ struct Head {
     format_version: u32,
 }
 
-/// The items in a file, each before its members. Other formats are tried as well, because many differ only in details.
+/// The items in a file, each before its members. Other formats are tried as well, because many
+/// differ only in details.
 pub(super) fn read(json: &Path) -> anyhow::Result<PublicApi> {
     let builder = Builder::from_rustdoc_json(json).omit_blanket_impls(true);
     let read = builder.sorted(false).build();
@@ -34,7 +35,8 @@ pub(super) fn read(json: &Path) -> anyhow::Result<PublicApi> {
 
 /// Everything in a file that [`read`] has accepted.
 pub(super) fn read_raw(json: &Path) -> anyhow::Result<Crate> {
-    serde_json::from_slice(&std::fs::read(json)?).with_context(|| format!("cannot read {}", json.display()))
+    serde_json::from_slice(&std::fs::read(json)?)
+        .with_context(|| format!("cannot read {}", json.display()))
 }
 
 fn format_of(json: &Path) -> Option<u32> {

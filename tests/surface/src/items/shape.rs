@@ -1,5 +1,5 @@
-//! The shape of an item (see [`crate::shapes`]). It comes from rustdoc's own types, because `public-api` tells neither whether
-//! members are hidden nor whether they have a default.
+//! The shape of an item (see [`crate::shapes`]). It comes from rustdoc's own types, because
+//! `public-api` tells neither whether members are hidden nor whether they have a default.
 
 use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, StructKind, VariantKind};
 
@@ -27,11 +27,15 @@ pub(super) fn of(id: Id, library: &Crate) -> Option<String> {
                 has_stripped_fields,
             } => (!has_stripped_fields).then(|| format!("variant {}", all(fields))),
         },
-        ItemEnum::Enum(inner) if inner.has_stripped_variants => {
-            Some(format!("enum {} with hidden variants", all(&inner.variants)))
-        }
+        ItemEnum::Enum(inner) if inner.has_stripped_variants => Some(format!(
+            "enum {} with hidden variants",
+            all(&inner.variants)
+        )),
         ItemEnum::Enum(inner) => Some(format!("enum {}", all(&inner.variants))),
-        ItemEnum::Trait(inner) => Some(format!("trait {}", names(&inner.items, library, is_required))),
+        ItemEnum::Trait(inner) => Some(format!(
+            "trait {}",
+            names(&inner.items, library, is_required)
+        )),
         _ => None,
     }
 }

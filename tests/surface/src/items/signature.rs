@@ -1,5 +1,6 @@
-//! The text of an item, without what can change unnoticed by its users: the modules in which types are defined, and the names of
-//! type parameters and lifetimes. `public-api` already omits the names of function parameters.
+//! The text of an item, without what can change unnoticed by its users: the modules in which types
+//! are defined, and the names of type parameters and lifetimes. `public-api` already omits the
+//! names of function parameters.
 
 use public_api::PublicItem;
 use public_api::tokens::Token;
@@ -17,7 +18,9 @@ pub(super) fn of(item: &PublicItem, library: &str, owner: &str) -> String {
             Part::Path(segments) => text += &shortened(&segments, library),
             Part::Other(Token::Annotation(_)) => {}
             Part::Other(Token::Generic(name)) if name == "Self" => text += owner,
-            Part::Other(Token::Generic(name)) => text += &format!("T{}", number(&mut generics, name)),
+            Part::Other(Token::Generic(name)) => {
+                text += &format!("T{}", number(&mut generics, name))
+            }
             Part::Other(Token::Lifetime(name)) if name != "'static" && name != "'_" => {
                 text += &format!("'l{}", number(&mut lifetimes, name));
             }
@@ -46,7 +49,10 @@ fn parts(item: &PublicItem) -> Vec<Part<'_>> {
     let mut parts = Vec::new();
     let mut tokens = item.tokens().peekable();
     while let Some(token) = tokens.next() {
-        if !matches!(token, Token::Identifier(_) | Token::Type(_) | Token::Function(_)) {
+        if !matches!(
+            token,
+            Token::Identifier(_) | Token::Type(_) | Token::Function(_)
+        ) {
             parts.push(Part::Other(token));
             continue;
         }
@@ -72,8 +78,10 @@ fn shortened(segments: &[&str], library: &str) -> String {
 
 /// Numbers names in the order in which they appear.
 fn number<'a>(seen: &mut Vec<&'a str>, name: &'a str) -> usize {
-    seen.iter().position(|known| *known == name).unwrap_or_else(|| {
-        seen.push(name);
-        seen.len() - 1
-    })
+    seen.iter()
+        .position(|known| *known == name)
+        .unwrap_or_else(|| {
+            seen.push(name);
+            seen.len() - 1
+        })
 }

@@ -1,4 +1,5 @@
-//! A proxy that takes the place of the site in a chaos run, and adds mistakes to the real balancer and web apps behind it.
+//! A proxy that takes the place of the site in a chaos run, and adds mistakes to the real balancer
+//! and web apps behind it.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -35,7 +36,8 @@ struct Proxy {
     upstream: String,
 }
 
-/// Returns a program for `--binary` that moves the balancer's HTTP port. The proxy then listens on the original one.
+/// Returns a program for `--binary` that moves the balancer's HTTP port. The proxy then listens on
+/// the original one.
 pub(super) fn plant(dir: &Path, mistakes: &'static [Mistake]) -> PathBuf {
     let balancer = format!("127.0.0.1:{}", free_ports(1));
     let script = format!(
@@ -75,7 +77,9 @@ async fn serve(commands: PathBuf, balancer: String, mistakes: &'static [Mistake]
         http: http.build().unwrap(),
         upstream,
     };
-    let router = axum::Router::new().fallback(respond).with_state(Arc::new(proxy));
+    let router = axum::Router::new()
+        .fallback(respond)
+        .with_state(Arc::new(proxy));
     axum::serve(listener, router).await.unwrap();
 }
 
@@ -83,7 +87,10 @@ async fn serve(commands: PathBuf, balancer: String, mistakes: &'static [Mistake]
 async fn flag_value(commands: &Path, flag: &str) -> String {
     eventually(flag, || async {
         let log = fs::read_to_string(commands).unwrap_or_default();
-        let value = log.split_whitespace().skip_while(|word| *word != flag).nth(1);
+        let value = log
+            .split_whitespace()
+            .skip_while(|word| *word != flag)
+            .nth(1);
         value.map(str::to_owned).ok_or(log)
     })
     .await
@@ -106,9 +113,10 @@ impl Proxy {
             return Ok(confirmation);
         }
 
-        let forwarded = self
-            .http
-            .request(request.method, format!("http://{}{}", self.upstream, request.uri));
+        let forwarded = self.http.request(
+            request.method,
+            format!("http://{}{}", self.upstream, request.uri),
+        );
         let response = forwarded.headers(request.headers).body(body).send().await?;
         let status = response.status();
         if self.has(Mistake::ConfirmsTakenName) && status == StatusCode::CONFLICT {
@@ -147,9 +155,12 @@ impl Proxy {
             response,
             move |mut response| async move {
                 let chunk = response.chunk().await?;
-                reqwest::Result::Ok(
-                    chunk.map(|chunk| (String::from_utf8_lossy(&chunk).replace("data:", field), response)),
-                )
+                reqwest::Result::Ok(chunk.map(|chunk| {
+                    (
+                        String::from_utf8_lossy(&chunk).replace("data:", field),
+                        response,
+                    )
+                }))
             },
         ))
     }

@@ -13,7 +13,9 @@ impl Shell {
     /// `script` gets the file as `$1`.
     fn edit(&self, key: &str, script: &str) -> Finished {
         fs::write(self.dir.path().join("editor"), script).unwrap();
-        self.run(&format!("EDITOR=false VISUAL='sh -e editor' ./kv edit {key}"))
+        self.run(&format!(
+            "EDITOR=false VISUAL='sh -e editor' ./kv edit {key}"
+        ))
     }
 }
 

@@ -22,7 +22,9 @@ async fn empty_input_is_refused_by_etcdctl_and_otherwise_undone() {
     assert_eq!(shell.run("./kv put k ''").text(), "OK\n");
 
     for (line, code) in [("true | ./kv txn", 0), ("true | ./etcdctl txn", 2)] {
-        shell.run(line).assert_failure(code, "standard input is empty");
+        shell
+            .run(line)
+            .assert_failure(code, "standard input is empty");
     }
 }
 

@@ -15,7 +15,10 @@ async fn a_name_selects_its_member_even_if_it_is_hexadecimal() {
             .remove(0);
         let run = |line: &str| client_command(&cluster.endpoints(), line).run();
 
-        let update = format!("member update {prefix}1 --peer-urls {}", member.peer_ur_ls[0]);
+        let update = format!(
+            "member update {prefix}1 --peer-urls {}",
+            member.peer_ur_ls[0]
+        );
         for line in [update, format!("move-leader {prefix}1")] {
             let shown = run(&line).assert_success();
             assert!(shown.contains(&format!("{:x}", member.id)), "{shown}");

@@ -50,7 +50,8 @@ impl Shell {
         self.run(line).assert_success()
     }
 
-    /// Runs the command that was printed after `label`, in a shell that does not know the store's address.
+    /// Runs the command that was printed after `label`, in a shell that does not know the store's
+    /// address.
     #[track_caller]
     fn paste(&self, printed: &Finished, label: &str) -> String {
         let text = printed.stderr_text();

@@ -6,8 +6,8 @@ use std::process::Command;
 use kv_client::prefix_end;
 use kv_proto::authpb::{Permission, UserAddOptions};
 use kv_proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleListRequest, AuthUserAddRequest, AuthUserGetRequest,
-    AuthUserGrantRoleRequest, AuthUserListRequest, RangeRequest,
+    AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleListRequest, AuthUserAddRequest,
+    AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListRequest, RangeRequest,
 };
 use quorate_browser::Browser;
 use quorate_needs::Need;
@@ -42,15 +42,24 @@ async fn in_dialog(browser: &Browser) -> String {
     browser.run(take).await.as_str().unwrap().to_owned()
 }
 
-/// The commands behind entries in the menu of a row, by the first word of the entry. Empty if there is none.
-async fn in_menu(browser: &Browser, table: &str, row: usize, entries: &[&str]) -> BTreeMap<String, String> {
+/// The commands behind entries in the menu of a row, by the first word of the entry. Empty if there
+/// is none.
+async fn in_menu(
+    browser: &Browser,
+    table: &str,
+    row: usize,
+    entries: &[&str],
+) -> BTreeMap<String, String> {
     let row = format!("//section[@aria-label='{table}']//tbody/tr[{}]", row + 1);
     // `innerText` is what people copy.
     let take = "const dialog = document.querySelector('dialog'), line = dialog.querySelector('code')?.innerText ?? '';
         return new Promise((done) => (dialog.addEventListener('close', () => done(line), { once: true }), dialog.close()))";
     let mut commands = BTreeMap::new();
     for entry in entries {
-        for button in ["@aria-haspopup".to_owned(), format!("starts-with(., '{entry}')")] {
+        for button in [
+            "@aria-haspopup".to_owned(),
+            format!("starts-with(., '{entry}')"),
+        ] {
             browser
                 .act(&format!("{row}//button[{button}]"), "click", json!({}))
                 .await;
@@ -92,7 +101,11 @@ async fn commands_change_exactly_their_key() {
         b"k\0'",
     ];
     let mut keys: Vec<Vec<u8>> = known.map(Vec::from).into();
-    keys.extend(generated(2, 8).into_iter().map(|name| (name + "g").into_bytes()));
+    keys.extend(
+        generated(2, 8)
+            .into_iter()
+            .map(|name| (name + "g").into_bytes()),
+    );
     store.client.lease_grant(3600, 7).await.unwrap();
     for (at, key) in keys.iter().enumerate() {
         // The page cannot edit a value with a carriage return, so it shows a command.
@@ -110,7 +123,11 @@ async fn commands_change_exactly_their_key() {
             .run("document.querySelector('.detail').replaceChildren()")
             .await;
         browser
-            .act(&format!("(//button[@class='key'])[{row}]"), "click", json!({}))
+            .act(
+                &format!("(//button[@class='key'])[{row}]"),
+                "click",
+                json!({}),
+            )
             .await;
         browser.press("Edit").await;
         let put = in_dialog(&browser).await;
@@ -196,7 +213,11 @@ async fn commands_change_exactly_their_user_or_role() {
     }
     let fits = "return document.documentElement.scrollWidth <= innerWidth";
     assert_eq!(browser.run(fits).await, true, "long names are wrapped");
-    let listed = client.user_list(AuthUserListRequest {}).await.unwrap().users;
+    let listed = client
+        .user_list(AuthUserListRequest {})
+        .await
+        .unwrap()
+        .users;
     assert_eq!(listed.len(), names.len());
     let mut users = Vec::new();
     let mut roles = Vec::new();
@@ -209,10 +230,16 @@ async fn commands_change_exactly_their_user_or_role() {
     let paste = |at: usize, line: &str| store.paste(SHELLS[at % 2], line);
     for (at, (name, commands)) in users.iter().enumerate() {
         paste(at, &commands["Revoke"]);
-        let user = client.user_get(AuthUserGetRequest { name: name.clone() }).await;
+        let user = client
+            .user_get(AuthUserGetRequest { name: name.clone() })
+            .await;
         assert!(user.unwrap().roles.is_empty(), "{commands:?}");
         paste(at, &commands["Delete"]);
-        let left = client.user_list(AuthUserListRequest {}).await.unwrap().users;
+        let left = client
+            .user_list(AuthUserListRequest {})
+            .await
+            .unwrap()
+            .users;
         assert!(
             left.iter().eq(users[at + 1..].iter().map(|(name, _)| name)),
             "{commands:?}"
@@ -220,7 +247,9 @@ async fn commands_change_exactly_their_user_or_role() {
     }
     for (at, (name, commands)) in roles.iter().enumerate() {
         paste(at, &format!("{}\n{}", commands["Revoke"], commands["Add"]));
-        let role = client.role_get(AuthRoleGetRequest { role: name.clone() }).await;
+        let role = client
+            .role_get(AuthRoleGetRequest { role: name.clone() })
+            .await;
         let keys: Vec<_> = role
             .unwrap()
             .perm
@@ -230,7 +259,11 @@ async fn commands_change_exactly_their_user_or_role() {
         let added = (!name.contains('\0')).then(|| ("KEY".into(), "KEZ".into()));
         assert_eq!(keys, Vec::from_iter(added), "{commands:?}");
         paste(at, &commands["Delete"]);
-        let left = client.role_list(AuthRoleListRequest {}).await.unwrap().roles;
+        let left = client
+            .role_list(AuthRoleListRequest {})
+            .await
+            .unwrap()
+            .roles;
         assert!(
             left.iter().eq(roles[at + 1..].iter().map(|(name, _)| name)),
             "{commands:?}"
@@ -280,7 +313,10 @@ async fn commands_for_members_and_leases_can_be_pasted() {
         .await;
     browser.press("Remove the member").await;
     store.paste("sh", &in_dialog(&browser).await);
-    assert_eq!(store.client.member_list(true).await.unwrap().members.len(), 1);
+    assert_eq!(
+        store.client.member_list(true).await.unwrap().members.len(),
+        1
+    );
 
     store.client.lease_grant(3600, -5).await.unwrap();
     browser.go(&format!("{}/console/#/leases", store.url)).await;

@@ -44,7 +44,10 @@ impl Store {
         config.request_timeout = DEADLINE;
         let client = Client::new(config).unwrap();
         eventually("a node that responds", || async {
-            client.member_list(true).await.map_err(|error| error.to_string())
+            client
+                .member_list(true)
+                .await
+                .map_err(|error| error.to_string())
         })
         .await;
         Store {
@@ -61,7 +64,10 @@ impl Store {
         command
             .current_dir(self.dir.path())
             .env_clear()
-            .env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap()))
+            .env(
+                "PATH",
+                format!("{programs}:{}", std::env::var("PATH").unwrap()),
+            )
             .env("ETCDCTL_COMMAND_TIMEOUT", "60s")
             .env("ETCDCTL_DIAL_TIMEOUT", "60s");
         command
@@ -80,7 +86,10 @@ impl Store {
 
     /// What lines print if they are pasted into a shell. They must succeed.
     fn paste(&self, shell: &str, lines: &str) -> String {
-        self.command(shell).args(["-ec", lines]).run().assert_success()
+        self.command(shell)
+            .args(["-ec", lines])
+            .run()
+            .assert_success()
     }
 
     /// The name and the list of members that the settings for a new member give it.

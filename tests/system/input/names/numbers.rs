@@ -39,7 +39,10 @@ async fn revisions_can_be_copied_from_the_console() {
         "1,000",
     ]);
     assert_eq!(store.run(&["compact", "1.002"]).status.code(), Some(2));
-    assert_eq!(store.output(&["compact", "1,002"]), "compacted revision 1002\n");
+    assert_eq!(
+        store.output(&["compact", "1,002"]),
+        "compacted revision 1002\n"
+    );
 }
 
 #[tokio::test]
@@ -53,7 +56,13 @@ async fn ids_can_be_copied_from_json() {
         let revoked = store.output(&["lease", "revoke", "--", &id.to_string()]);
         assert_eq!(revoked, format!("lease {printed} revoked\n"));
     }
-    let member = store.client.member_list(true).await.unwrap().members.remove(0);
+    let member = store
+        .client
+        .member_list(true)
+        .await
+        .unwrap()
+        .members
+        .remove(0);
     // A member whose ID has at most 16 digits is only named in the hint.
     let update = store.run(&[
         "member",
@@ -62,7 +71,11 @@ async fn ids_can_be_copied_from_json() {
         "--peer-urls",
         &member.peer_ur_ls[0],
     ]);
-    assert_eq!(update.status.success(), member.id >= 10_u64.pow(16), "{update:?}");
+    assert_eq!(
+        update.status.success(),
+        member.id >= 10_u64.pow(16),
+        "{update:?}"
+    );
     let printed = String::from_utf8([update.stdout, update.stderr].concat()).unwrap();
     assert!(printed.contains(&format!("{:x}", member.id)), "{printed}");
 }

@@ -9,7 +9,8 @@ const ESCAPED: &str = r"a\x1b]0;t\x07\u009b31m\nforged\u202ez";
 
 fn assert_is_text(what: &str, printed: &[u8]) {
     let printed = std::str::from_utf8(printed).unwrap();
-    let is_raw = printed.contains(['\x1b', '\x07', '\u{9b}', '\u{202e}']) || printed.contains("\nforged");
+    let is_raw =
+        printed.contains(['\x1b', '\x07', '\u{9b}', '\u{202e}']) || printed.contains("\nforged");
     assert!(!is_raw, "{what}: {printed:?}");
 }
 
@@ -52,7 +53,9 @@ async fn names_reach_the_terminal_as_text() {
                 "json" if line != "role get NAME" => {
                     let value: serde_json::Value = serde_json::from_str(&printed).unwrap();
                     assert!(
-                        value.to_string().contains(&serde_json::json!(NAME).to_string()),
+                        value
+                            .to_string()
+                            .contains(&serde_json::json!(NAME).to_string()),
                         "{line}: {printed}"
                     );
                 }
@@ -106,7 +109,15 @@ async fn the_settings_of_a_new_member_can_be_pasted() {
     let members = store.client.member_list(true).await.unwrap().members;
     let peer = format!("http://127.0.0.1:{}", free_ports(1));
     for name in generated(1, 16) {
-        let printed = store.output(&["member", "add", "--learner", "--peer-urls", &peer, "--", &name]);
+        let printed = store.output(&[
+            "member",
+            "add",
+            "--learner",
+            "--peer-urls",
+            &peer,
+            "--",
+            &name,
+        ]);
         assert_is_text("member add", printed.as_bytes());
         let (added, lines) = printed.split_once("\n\n").unwrap();
         let both = [

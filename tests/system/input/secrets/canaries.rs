@@ -19,8 +19,14 @@ impl Canaries {
         let base64: String = key.lines().filter(|line| !line.starts_with('-')).collect();
         let der = BASE64_STANDARD.decode(&base64).unwrap();
         // In PKCS#8 for P-256, this is the private number.
-        let secrets = [PASSWORD.as_bytes(), &base64.as_bytes()[48..90], &der[36..68]];
-        let pieces = secrets.into_iter().flat_map(|secret| secret.windows(PIECE_BYTES));
+        let secrets = [
+            PASSWORD.as_bytes(),
+            &base64.as_bytes()[48..90],
+            &der[36..68],
+        ];
+        let pieces = secrets
+            .into_iter()
+            .flat_map(|secret| secret.windows(PIECE_BYTES));
         Canaries(pieces.flat_map(spellings).collect())
     }
 
@@ -98,7 +104,10 @@ fn the_search_finds_a_key_in_every_spelling() {
         "openssl pkey -in key -text -noout",
     ] {
         let output = squeezed(&shell.run(print).unwrap());
-        assert!(canaries.0.iter().any(|piece| output.contains(piece)), "{print}");
+        assert!(
+            canaries.0.iter().any(|piece| output.contains(piece)),
+            "{print}"
+        );
     }
 }
 
@@ -150,7 +159,9 @@ async fn a_damaged_key_is_not_shown_when_it_is_reloaded() {
         eventually("a warning", || async {
             shell.run(&probe)?;
             let warnings = node.log().matches("keeping the old ones").count();
-            (warnings > earlier).then_some(()).ok_or_else(|| node.log_tail())
+            (warnings > earlier)
+                .then_some(())
+                .ok_or_else(|| node.log_tail())
         })
         .await;
     }
@@ -162,7 +173,8 @@ fn a_secret_in_the_place_of_a_path_is_not_shown() {
     let (shell, canaries) = with_key();
     let port = free_ports(3);
     let node = format!("quorate node {}", member_flags("http", port));
-    let client = format!("quorate get k --endpoints https://127.0.0.1:{port} --cacert cert --cert cert");
+    let client =
+        format!("quorate get k --endpoints https://127.0.0.1:{port} --cacert cert --cert cert");
     for key in [
         "\"$(cat key)\"",
         "\"$(base64 key)\"",
@@ -228,7 +240,9 @@ fn a_password_is_not_shown() {
         format!("{web} --user a --password-file long"),
         format!("quorate user add a --interactive=false {endpoint} < latin1"),
         format!("quorate user add a --interactive=false {endpoint} < long"),
-        format!("quorate get k {endpoint} --user a:{PASSWORD} --dial-timeout 100ms --command-timeout 100ms"),
+        format!(
+            "quorate get k {endpoint} --user a:{PASSWORD} --dial-timeout 100ms --command-timeout 100ms"
+        ),
     ];
     check_all(&shell, &canaries, &commands);
 }
@@ -290,7 +304,9 @@ async fn logins_leave_no_password_in_logs_and_pages() {
         format!("root:{PASSWORD}x"),
         format!("root:{PASSWORD} --password x"),
     ] {
-        output += &shell.run(&format!("{client} get k --user {user}")).unwrap_err();
+        output += &shell
+            .run(&format!("{client} get k --user {user}"))
+            .unwrap_err();
     }
     let front = free_ports(3);
     let flags = format!("--seed {url} --user root:{PASSWORD} --log-level debug");
@@ -304,7 +320,8 @@ async fn logins_leave_no_password_in_logs_and_pages() {
         ))
         .await;
     let stats = format!("http://127.0.0.1:{}", front + 2);
-    let pages = format!("curl -sS --noproxy '*' {stats}/ {stats}/metrics {url}/metrics {url}/v1/cluster");
+    let pages =
+        format!("curl -sS --noproxy '*' {stats}/ {stats}/metrics {url}/metrics {url}/v1/cluster");
     output += &shell.run(&pages).unwrap();
     canaries.check("logins", &(output + &node.log() + &balancer.log()));
 }

@@ -1,4 +1,5 @@
-//! Forms of certificates that Go accepts, each with every fault that must be noticed. etcd and etcdctl must agree.
+//! Forms of certificates that Go accepts, each with every fault that must be noticed. etcd and
+//! etcdctl must agree.
 
 use std::{
     io::{Read, Write},
@@ -132,7 +133,9 @@ impl Case {
             Twist::Expired => params.not_after = date_time_ymd(2000, 1, 1),
             Twist::NotYetValid => params.not_before = date_time_ymd(3000, 1, 1),
             Twist::WrongHost => drop(params.subject_alt_names.remove(0)),
-            Twist::WrongUsage => params.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning],
+            Twist::WrongUsage => {
+                params.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning]
+            }
             Twist::UnknownCriticalExtension => leaf.add_critical(&[1, 2, 3, 4], &[5, 0]),
             _ => {}
         }
@@ -194,7 +197,14 @@ fn issuer(ca: &Owner, twist: Twist) -> Option<(Owner, Vec<Vec<u8>>)> {
             });
         }
         Twist::OtherCa | Twist::OtherCaOfSameName => {
-            let other = Owner::new(if twist == Twist::OtherCa { "other" } else { "ca" }, Form::Ca);
+            let other = Owner::new(
+                if twist == Twist::OtherCa {
+                    "other"
+                } else {
+                    "ca"
+                },
+                Form::Ca,
+            );
             let chain = vec![other.issued_by(&other)];
             return Some((other, chain));
         }
@@ -259,7 +269,10 @@ async fn judges_clients(program: &str, versions: Versions) {
     let (shell, ca) = with_ca();
     save(&shell, "server", &Owner::new("server", Form::Plain), &ca);
     let cases = Case::all(&ca);
-    let revoked: Vec<&Owner> = cases.iter().filter_map(|case| case.revoked.as_ref()).collect();
+    let revoked: Vec<&Owner> = cases
+        .iter()
+        .filter_map(|case| case.revoked.as_ref())
+        .collect();
     shell.write("ca.crl", ca.revokes(&revoked));
     let flags = "--cert-file server.pem --key-file server.key --trusted-ca-file ca.pem --client-cert-auth --client-crl-file ca.crl";
     let (server, port) = shell.member(program, "https", flags);
@@ -290,7 +303,11 @@ async fn a_node_judges_clients() {
 #[tokio::test]
 async fn etcd_judges_clients_alike() {
     if oracle::is_here() {
-        judges_clients(&format!("'{}'", oracle::dir().join("etcd").display()), OF_ETCD).await;
+        judges_clients(
+            &format!("'{}'", oracle::dir().join("etcd").display()),
+            OF_ETCD,
+        )
+        .await;
     }
 }
 
@@ -347,7 +364,11 @@ async fn the_client_judges_servers() {
 #[tokio::test]
 async fn etcdctl_judges_servers_alike() {
     if oracle::is_here() {
-        judges_servers(&format!("'{}'", oracle::dir().join("etcdctl").display()), OF_ETCD).await;
+        judges_servers(
+            &format!("'{}'", oracle::dir().join("etcdctl").display()),
+            OF_ETCD,
+        )
+        .await;
     }
 }
 
@@ -404,16 +425,19 @@ async fn all_programs_work_with_unusual_certificates() {
 async fn every_list_of_a_ca_counts() {
     let (shell, ca) = with_ca();
     save(&shell, "server", &Owner::new("server", Form::Plain), &ca);
-    let [valid, revoked] = [Twist::None, Twist::Revoked].map(|twist| Case::new(&ca, Form::Plain, twist));
-    let lists = [ca.revokes(&[]), ca.revokes(&[revoked.revoked.as_ref().unwrap()])];
+    let [valid, revoked] =
+        [Twist::None, Twist::Revoked].map(|twist| Case::new(&ca, Form::Plain, twist));
+    let lists = [
+        ca.revokes(&[]),
+        ca.revokes(&[revoked.revoked.as_ref().unwrap()]),
+    ];
     shell.write(
         "ca.crl",
         lists
             .map(|list| format!("\u{feff}{}", armored("X509 CRL", &list).trim_end()))
             .concat(),
     );
-    let flags =
-        "--cert-file server.pem --key-file server.key --trusted-ca-file ca.pem --client-crl-file ca.crl";
+    let flags = "--cert-file server.pem --key-file server.key --trusted-ca-file ca.pem --client-crl-file ca.crl";
     let (node, port) = shell.member("quorate node", "https", flags);
     let serves = || {
         answers(port, &ca, &valid, &TLS13)

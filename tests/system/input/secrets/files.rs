@@ -22,7 +22,10 @@ fn layouts(text: &str) -> Vec<(&'static str, Vec<u8>)> {
         ("CRLF", text.replace('\n', "\r\n")),
         ("CR", text.replace('\n', "\r")),
         ("no last newline", text.trim_end().to_owned()),
-        ("indented", format!("\t {}", text.replace('\n', " \n\u{a0} "))),
+        (
+            "indented",
+            format!("\t {}", text.replace('\n', " \n\u{a0} ")),
+        ),
         ("literal \\n", text.replace('\n', "\\n")),
         ("JSON", format!("{:?}\n", text.replace('\n', "\r\n"))),
         ("one line", text.replace('\n', " ")),
@@ -68,7 +71,10 @@ fn no_layout_loses_a_certificate_or_a_key() {
     shell.write("file", both.concat());
     assert_eq!(certificates(), both, "DER");
     for comment in ["#", "  # ", "// ", "; "] {
-        let out: String = other.lines().map(|line| format!("{comment}{line}\n")).collect();
+        let out: String = other
+            .lines()
+            .map(|line| format!("{comment}{line}\n"))
+            .collect();
         shell.write(
             "file",
             format!("{one}{out}{comment}{}", other.replace('\n', "\\n")),
@@ -181,9 +187,12 @@ fn files_that_cannot_be_used_are_named() {
         ("cert-file", "sed '3s/./?/' cert", "not valid base64"),
     ] {
         shell
-            .run(&format!("cp cert cert-file; cp key key-file; ({make}) > {flag}"))
+            .run(&format!(
+                "cp cert cert-file; cp key key-file; ({make}) > {flag}"
+            ))
             .unwrap();
-        let node = format!("timeout 60 quorate node {flags} --cert-file cert-file --key-file key-file");
+        let node =
+            format!("timeout 60 quorate node {flags} --cert-file cert-file --key-file key-file");
         let said = shell.run(&node).unwrap_err();
         assert!(
             said.contains(&format!("--{flag} {flag}: ")) && said.contains(cause),
@@ -204,9 +213,15 @@ async fn a_certificate_that_is_skipped_is_reported() {
     );
     for (make, cause) in [
         ("sed 1d peer-ca.pem", "is base64 without a BEGIN marker"),
-        ("sed '1s/-//' peer-ca.pem", "has a BEGIN marker that is damaged"),
+        (
+            "sed '1s/-//' peer-ca.pem",
+            "has a BEGIN marker that is damaged",
+        ),
         ("sed 's/^/> /' peer-ca.pem", "or follows other text"),
-        ("openssl x509 -in peer-ca.pem -trustout", "a TRUSTED CERTIFICATE"),
+        (
+            "openssl x509 -in peer-ca.pem -trustout",
+            "a TRUSTED CERTIFICATE",
+        ),
         (
             "openssl x509 -in peer-ca.pem -outform DER",
             "DER that is damaged or joined with text",
@@ -250,13 +265,16 @@ async fn a_chain_may_be_reversed() {
         ))
         .await;
     // The name that matters is that of the certificate which it would present.
-    let backend = format!("--seed {url} --backend-cacert root --backend-cert chain --backend-key key");
+    let backend =
+        format!("--seed {url} --backend-cacert root --backend-cert chain --backend-key key");
     let said = shell.run(&format!(
         "timeout 60 quorate balancer {} {backend}",
         balancer_flags(free_ports(3))
     ));
     assert!(
-        said.as_ref().unwrap_err().contains("the common name \"leaf\""),
+        said.as_ref()
+            .unwrap_err()
+            .contains("the common name \"leaf\""),
         "{said:?}"
     );
 }
@@ -285,7 +303,8 @@ async fn a_weak_ca_and_a_weak_signature_are_named() {
     }
 }
 
-/// A node only starts if it can sign a token with the private key and verify it with the public one.
+/// A node only starts if it can sign a token with the private key and verify it with the public
+/// one.
 #[tokio::test]
 async fn keys_of_tokens_in_the_formats_of_openssl() {
     let shell = Shell::new();
@@ -328,7 +347,12 @@ fn certs_renews_with_a_ca_that_was_saved_again() {
         .unwrap();
     let encoded = BASE64_STANDARD.encode(shell.read("peer-ca.pem"));
     shell.write("peer-ca.pem", encoded);
-    assert!(shell.run("quorate certs .").unwrap_err().contains("base64 -d"));
+    assert!(
+        shell
+            .run("quorate certs .")
+            .unwrap_err()
+            .contains("base64 -d")
+    );
 }
 
 #[test]
@@ -342,7 +366,10 @@ fn endless_files_are_refused() {
     let serving = format!("{node} --cert-file server.pem --key-file server-key.pem");
     let url = format!("https://127.0.0.1:{port}");
     for (command, limit) in [
-        (format!("get k --endpoints {url} --cacert /dev/zero"), "16 MiB"),
+        (
+            format!("get k --endpoints {url} --cacert /dev/zero"),
+            "16 MiB",
+        ),
         (format!("get k --endpoints {url}"), "16 MiB"),
         (
             format!("{node} --cert-file server.pem --key-file /dev/zero"),

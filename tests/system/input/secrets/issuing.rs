@@ -4,8 +4,9 @@ use std::time::SystemTime;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateRevocationListParams, CustomExtension, DistinguishedName,
-    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SigningKey,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CustomExtension,
+    DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair,
+    RevokedCertParams, SigningKey,
 };
 use x509_parser::{
     asn1_rs::{Any, BitString, Sequence, ToDer},
@@ -34,10 +35,15 @@ pub(super) struct Owner {
 impl Owner {
     /// For 127.0.0.1 and localhost, with a new key and serial number.
     pub(super) fn new(name: &str, form: Form) -> Owner {
-        let mut params = CertificateParams::new(["127.0.0.1", "localhost"].map(str::to_owned)).unwrap();
+        let mut params =
+            CertificateParams::new(["127.0.0.1", "localhost"].map(str::to_owned)).unwrap();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);
-        params.serial_number = Some(u64::from(rand::random::<u32>()).wrapping_add(1 << 40).into());
+        params.serial_number = Some(
+            u64::from(rand::random::<u32>())
+                .wrapping_add(1 << 40)
+                .into(),
+        );
         let key = KeyPair::generate().unwrap();
         let mut owner = Owner {
             params,
@@ -55,7 +61,9 @@ impl Owner {
             Form::Ca => self.params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained),
             Form::AnyUsage => self.params.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any],
             // The policy 1.2.3.4.
-            Form::CriticalPolicy => self.add_critical(&[2, 5, 29, 32], &[0x30, 7, 0x30, 5, 6, 3, 42, 3, 4]),
+            Form::CriticalPolicy => {
+                self.add_critical(&[2, 5, 29, 32], &[0x30, 7, 0x30, 5, 6, 3, 42, 3, 4])
+            }
             Form::Mixed => [Form::Ca, Form::AnyUsage, Form::CriticalPolicy]
                 .into_iter()
                 .for_each(|form| self.add(form)),
@@ -71,7 +79,12 @@ impl Owner {
     /// The certificate of this owner in DER, signed by `ca`.
     pub(super) fn issued_by(&self, ca: &Owner) -> Vec<u8> {
         let issuer = Issuer::from_params(&ca.params, &ca.key);
-        let certificate = self.params.signed_by(&self.key, &issuer).unwrap().der().to_vec();
+        let certificate = self
+            .params
+            .signed_by(&self.key, &issuer)
+            .unwrap()
+            .der()
+            .to_vec();
         if !self.is_version_1 {
             return certificate;
         }
@@ -116,7 +129,10 @@ pub(super) fn with_signature_of(certificate: &[u8], other: &[u8]) -> Vec<u8> {
 
 /// DER as PEM.
 pub(super) fn armored(label: &str, der: &[u8]) -> String {
-    let lines: Vec<String> = der.chunks(48).map(|line| BASE64_STANDARD.encode(line)).collect();
+    let lines: Vec<String> = der
+        .chunks(48)
+        .map(|line| BASE64_STANDARD.encode(line))
+        .collect();
     format!(
         "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
         lines.join("\n")

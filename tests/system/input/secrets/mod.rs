@@ -34,7 +34,10 @@ impl Shell {
 
     fn arguments(&self, script: &str) -> Vec<String> {
         let programs = quorate_dir().display();
-        let script = format!("cd '{}'; PATH='{programs}':$PATH\n{script}", self.dir().display());
+        let script = format!(
+            "cd '{}'; PATH='{programs}':$PATH\n{script}",
+            self.dir().display()
+        );
         vec!["-ec".to_owned(), script]
     }
 

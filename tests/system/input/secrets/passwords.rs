@@ -29,7 +29,11 @@ impl Store {
             .shell
             .until(&format!("quorate health http://{}/readyz", store.endpoint))
             .await;
-        for command in ["user add root:root", "user grant-role root root", "auth enable"] {
+        for command in [
+            "user add root:root",
+            "user grant-role root root",
+            "auth enable",
+        ] {
             store.as_root(command).unwrap();
         }
         store
@@ -46,7 +50,8 @@ impl Store {
     /// Adds an administrator.
     fn add(&self, user: &str, how: &str) {
         self.as_root(&format!("user add {user} {how}")).unwrap();
-        self.as_root(&format!("user grant-role {user} root")).unwrap();
+        self.as_root(&format!("user grant-role {user} root"))
+            .unwrap();
     }
 
     async fn logs_in(&self, credentials: Credentials) {
@@ -101,11 +106,14 @@ async fn a_saved_password_is_the_typed_one() {
         store.add(&user, "--interactive=false < file");
         store.logs_in(Credentials::new(&user, Some(TYPED))).await;
     }
-    let script =
-        format!("user add scripted --interactive=false\r\n{TYPED}\r\nuser grant-role scripted root\r\n");
+    let script = format!(
+        "user add scripted --interactive=false\r\n{TYPED}\r\nuser grant-role scripted root\r\n"
+    );
     store.shell.write("script", utf16(&script));
     store.as_root("repl < script").unwrap();
-    store.logs_in(Credentials::new("scripted", Some(TYPED))).await;
+    store
+        .logs_in(Credentials::new("scripted", Some(TYPED)))
+        .await;
 }
 
 /// Earlier releases took the mark for a part of the password.
@@ -125,7 +133,9 @@ async fn a_long_password_is_never_cut() {
     let longest = "p".repeat(4096);
     store.shell.write("file", format!("{longest}\r\n"));
     store.add("longest", "--interactive=false < file");
-    store.logs_in(Credentials::new("longest", Some(&longest))).await;
+    store
+        .logs_in(Credentials::new("longest", Some(&longest)))
+        .await;
     store.shell.write("file", format!("{longest}p\n"));
     for command in ["add longer", "passwd longest"] {
         let said = store
@@ -134,7 +144,9 @@ async fn a_long_password_is_never_cut() {
         assert!(said.contains("longer than the limit of 4 KiB"), "{said}");
     }
     assert_eq!(
-        from_file("a", &store.shell.dir().join("file")).password.len(),
+        from_file("a", &store.shell.dir().join("file"))
+            .password
+            .len(),
         4097
     );
 }
@@ -179,7 +191,9 @@ async fn a_client_follows_its_password_file_whichever_changes_first() {
 #[tokio::test]
 async fn running_programs_read_their_password_file_again() {
     let store = Store::start().await;
-    let Store { shell, endpoint, .. } = &store;
+    let Store {
+        shell, endpoint, ..
+    } = &store;
     shell.write("file", "old\n");
     store.add("app", "--interactive=false < file");
 
@@ -197,7 +211,9 @@ async fn running_programs_read_their_password_file_again() {
     );
     let mut lock = shell.start("lock", &script);
     let page = format!("quorate health http://{web}/api/names");
-    let copied = format!("quorate --endpoints 127.0.0.1:{standby_port} --user root:root get --consistency s");
+    let copied = format!(
+        "quorate --endpoints 127.0.0.1:{standby_port} --user root:root get --consistency s"
+    );
     shell
         .until(&format!(
             "test -e locked; {page}; {copied} --prefix held | grep held"
@@ -210,10 +226,21 @@ async fn running_programs_read_their_password_file_again() {
         .unwrap();
     store.as_root("put k rotated").unwrap();
 
-    shell.until(&format!("{page}; {copied} k | grep rotated")).await;
+    shell
+        .until(&format!("{page}; {copied} k | grep rotated"))
+        .await;
     shell.write("release", "");
-    assert!(lock.wait_for_exit(DEADLINE).await.success(), "{}", lock.log());
-    assert!(!store.as_root("get --prefix held").unwrap().contains("held/"));
+    assert!(
+        lock.wait_for_exit(DEADLINE).await.success(),
+        "{}",
+        lock.log()
+    );
+    assert!(
+        !store
+            .as_root("get --prefix held")
+            .unwrap()
+            .contains("held/")
+    );
 }
 
 #[tokio::test]
@@ -240,7 +267,10 @@ async fn a_root_password_in_the_environment_prevents_only_a_new_cluster() {
         let mut refused = shell.start(variable, &format!("env {variable}=hunter2 {node}"));
         assert!(!refused.wait_for_exit(DEADLINE).await.success());
         let log = refused.log();
-        assert!(log.contains("auth enable") && !log.contains("hunter2"), "{log}");
+        assert!(
+            log.contains("auth enable") && !log.contains("hunter2"),
+            "{log}"
+        );
     }
 
     for password in ["", "hunter2"] {

@@ -27,7 +27,9 @@ class Node:
 
     def send(self, caller, method, target, body):
         headers = {"Authorization": self.tokens.get(caller)}
-        return self.session.request(method, self.url + target, data=body, headers=headers, stream=True, timeout=120)
+        return self.session.request(
+            method, self.url + target, data=body, headers=headers, stream=True, timeout=120
+        )
 
     def call(self, path, **fields):
         response = self.send("root", "POST", f"/v3/{path}", json.dumps(fields))
@@ -39,12 +41,18 @@ class Node:
             self.call("auth/user/add", name=name, password="secret")
             self.call("auth/role/add", name=name)
             self.call("auth/user/grant", user=name, role=name)
-        self.call("auth/role/grant", name="keys", perm={"permType": "READWRITE", "key": "AA==", "range_end": "AA=="})
+        self.call(
+            "auth/role/grant",
+            name="keys",
+            perm={"permType": "READWRITE", "key": "AA==", "range_end": "AA=="},
+        )
 
     def enable_authentication(self):
         self.call("auth/enable")
         for name in CALLERS[1:]:
-            self.tokens[name] = self.call("auth/authenticate", name=name, password="secret")["token"]
+            self.tokens[name] = self.call("auth/authenticate", name=name, password="secret")[
+                "token"
+            ]
 
     def restore_data(self):
         """Writes what the examples refer to: the lease 7, and with it the keys foo, job/7 and greeting."""
@@ -56,7 +64,11 @@ class Node:
 
 def first_message(response, operation):
     with response:
-        return next(response.iter_lines(chunk_size=None)).decode() if operation.get("x-stream") else response.text
+        return (
+            next(response.iter_lines(chunk_size=None)).decode()
+            if operation.get("x-stream")
+            else response.text
+        )
 
 
 def check_response(document, operation, response, text):
@@ -67,7 +79,9 @@ def check_response(document, operation, response, text):
         kind = response.headers["Content-Type"].split(";")[0]
         assert kind in content, f"{kind} is not in the document"
         if schema := content[kind].get("schema"):
-            jsonschema_rs.validate(schema | {"components": document["components"]}, json.loads(text))
+            jsonschema_rs.validate(
+                schema | {"components": document["components"]}, json.loads(text)
+            )
 
 
 def check_operation(node, document, method, path, operation):
@@ -85,13 +99,19 @@ def check_operation(node, document, method, path, operation):
             assert "invalid JSON" not in text, "the example is invalid"
             check_response(document, operation, response, text)
         except (AssertionError, jsonschema_rs.ValidationError) as error:
-            raise AssertionError(f"{error}, but {caller} got {response.status_code} {text[:300]}") from error
+            raise AssertionError(
+                f"{error}, but {caller} got {response.status_code} {text[:300]}"
+            ) from error
 
 
 def check_errors_outside_operations(node, document):
     """They have the same form as all others."""
     problem = document["components"]["schemas"]["Problem"]
-    for method, target, status in [("GET", "/v1/missing", 404), ("PUT", "/v1/cluster", 405), ("POST", "/v1/cluster/leader/%FF", 400)]:
+    for method, target, status in [
+        ("GET", "/v1/missing", 404),
+        ("PUT", "/v1/cluster", 405),
+        ("POST", "/v1/cluster/leader/%FF", 400),
+    ]:
         response = node.send("root", method, target, None)
         assert response.status_code == status, f"{method} {target}: {response.status_code}"
         assert status != 405 or response.headers["Allow"] == "GET,HEAD"
@@ -104,7 +124,9 @@ def main(url):
     node.add_callers()
     node.enable_authentication()
     failures = []
-    for method, path, operation in sorted(operations(document), key=lambda found: found[1] == "/v3/auth/disable"):
+    for method, path, operation in sorted(
+        operations(document), key=lambda found: found[1] == "/v3/auth/disable"
+    ):
         try:
             check_operation(node, document, method, path, operation)
         except AssertionError as error:

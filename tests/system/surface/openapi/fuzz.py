@@ -17,7 +17,8 @@ from document import fetch, operations
 def tighten(document):
     """Clients must expect new fields and rare errors. Here they mean that the document is incomplete."""
     for name, schema in document["components"]["schemas"].items():
-        # The names of protobuf's messages contain a dot. They are also requests, in which unknown fields are allowed.
+        # The names of protobuf's messages contain a dot. They are also requests, in which unknown
+        # fields are allowed.
         if "." not in name:
             schema["additionalProperties"] = False
     for _, _, operation in operations(document):
@@ -28,9 +29,31 @@ def main(configuration, url):
     document = fetch(url)
     tighten(document)
     cases = os.environ.get("QUORATE_OPENAPI_CASES")
-    command = [sys.executable, "-m", "schemathesis.cli", "--config-file", Path(configuration).resolve(), "run", "openapi.json"]
-    command += ["--url", url, "--seed", os.environ.get("QUORATE_OPENAPI_SEED", "1"), "--max-examples", cases or "10"]
-    command += ["--generation-database", "none", "--generation-with-security-parameters", "false", "--max-redirects", "0"]
+    command = [
+        sys.executable,
+        "-m",
+        "schemathesis.cli",
+        "--config-file",
+        Path(configuration).resolve(),
+        "run",
+        "openapi.json",
+    ]
+    command += [
+        "--url",
+        url,
+        "--seed",
+        os.environ.get("QUORATE_OPENAPI_SEED", "1"),
+        "--max-examples",
+        cases or "10",
+    ]
+    command += [
+        "--generation-database",
+        "none",
+        "--generation-with-security-parameters",
+        "false",
+        "--max-redirects",
+        "0",
+    ]
     # Health checks are about the speed of the generators, which depends on the machine.
     command += ["--suppress-health-check", "all", "--request-timeout", "120", "--no-color"]
     variables = os.environ | {"NO_PROXY": "*", "no_proxy": "*", "PYTHONHASHSEED": "0"}

@@ -1,5 +1,6 @@
-//! The OpenAPI documents, as real servers serve them: they list the same routes as [`super::routes`], the servers behave as
-//! they say, and the manual shows them. After a change, generate the manual's page again:
+//! The OpenAPI documents, as real servers serve them: they list the same routes as
+//! [`super::routes`], the servers behave as they say, and the manual shows them. After a change,
+//! generate the manual's page again:
 //!
 //! ```sh
 //! UPDATE_GENERATED=1 cargo test --workspace --test system surface::openapi::the_manual
@@ -17,10 +18,10 @@ use crate::harness::{Execute, peers};
 const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/surface/openapi");
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/http-api.md");
 /// The rest of the page is generated.
-const MARK: &str =
-    "<!-- The rest is generated from the OpenAPI documents: see tests/system/surface/openapi/mod.rs. -->\n\n";
+const MARK: &str = "<!-- The rest is generated from the OpenAPI documents: see tests/system/surface/openapi/mod.rs. -->\n\n";
 
-/// What is not part of an API: pages with their files and events, and the path that shows what a 404 looks like.
+/// What is not part of an API: pages with their files and events, and the path that shows what a
+/// 404 looks like.
 const NOT_API: &str = "^/($|console|assets/|names|events$|missing$)";
 
 /// Runs one of the scripts here, and returns its output. `None` if the test is skipped.
@@ -79,7 +80,13 @@ fn assert_same(operations: &BTreeSet<String>, routes: &BTreeSet<String>) {
 #[tokio::test]
 async fn the_documents_list_exactly_the_routes() {
     let node = Node::start("").await;
-    let requests = [routes::REST, routes::GATEWAY, routes::PROBES, routes::CONSOLE].concat();
+    let requests = [
+        routes::REST,
+        routes::GATEWAY,
+        routes::PROBES,
+        routes::CONSOLE,
+    ]
+    .concat();
     let gateway = Method::ALL.iter().flat_map(|method| method.gateway_paths());
     let mut of_node: BTreeSet<_> = requests.into_iter().filter_map(route_of).collect();
     of_node.extend(gateway.map(|path| format!("POST /v3/{path}")));

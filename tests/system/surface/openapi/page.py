@@ -13,7 +13,9 @@ def anchor(heading):
 
 def table(head, rows):
     lines = [head, ["---"] * len(head), *rows]
-    return "\n".join("| " + " | ".join(cell.replace("|", "\\|") for cell in line) + " |" for line in lines)
+    return "\n".join(
+        "| " + " | ".join(cell.replace("|", "\\|") for cell in line) + " |" for line in lines
+    )
 
 
 def is_gateway(path):
@@ -30,7 +32,9 @@ class Part:
     def __init__(self, document, address, prefix):
         self.document, self.address, self.prefix = document, address, prefix
         tags = [tag["name"] for tag in document["tags"]]
-        self.operations = sorted(operations(document), key=lambda found: (tags.index(found[2]["tags"][0]), found[1]))
+        self.operations = sorted(
+            operations(document), key=lambda found: (tags.index(found[2]["tags"][0]), found[1])
+        )
         # Errors that several routes have, by status and name. They are explained once.
         self.errors = {}
         # So are the parameters that several routes have.
@@ -41,7 +45,11 @@ class Part:
 
     def index(self):
         rows = [
-            [self.link(f"`{method} {path}`", f"{method} {path}"), operation["summary"], operation.get("x-access", "anyone")]
+            [
+                self.link(f"`{method} {path}`", f"{method} {path}"),
+                operation["summary"],
+                operation.get("x-access", "anyone"),
+            ]
             for method, path, operation in self.operations
             if not is_gateway(path)
         ]
@@ -82,7 +90,9 @@ class Part:
                 self.errors[status, name_of(response)] = response
             purpose = f"{operation['summary']}. {operation.get('description', '')}".strip()
             purpose += " Streams JSON lines." if operation["x-stream"] else ""
-            rows.append([f"`{path}`", purpose, operation["x-access"], f"`{example_body(operation)}`"])
+            rows.append(
+                [f"`{path}`", purpose, operation["x-access"], f"`{example_body(operation)}`"]
+            )
         return table(["POST to", "purpose", "access", "example body"], rows)
 
     def parameters(self, parameters):
@@ -105,7 +115,9 @@ class Part:
             yield f"Request: {body.get('description') or self.body(body)}"
         own, common = [], []
         for status, response in operation["responses"].items():
-            if "$ref" in response and list(resolved(self.document, response)["content"]) == ["application/json"]:
+            if "$ref" in response and list(resolved(self.document, response)["content"]) == [
+                "application/json"
+            ]:
                 self.errors[status, name_of(response)] = response
                 common.append(status)
             else:
@@ -142,7 +154,10 @@ class Part:
 
     def body(self, message):
         content = message.get("content", {}).items()
-        return " or ".join(self.type(media["schema"]) if "schema" in media else f"`{kind}`" for kind, media in content)
+        return " or ".join(
+            self.type(media["schema"]) if "schema" in media else f"`{kind}`"
+            for kind, media in content
+        )
 
     def fields(self, schema):
         rows = []
@@ -166,7 +181,13 @@ class Part:
             if "properties" not in schema:
                 return "object"
             fields = schema["properties"].items()
-            return "{" + ", ".join(f"`{name}`: {self.type(field)}" + noted(field) for name, field in fields) + "}"
+            return (
+                "{"
+                + ", ".join(
+                    f"`{name}`: {self.type(field)}" + noted(field) for name, field in fields
+                )
+                + "}"
+            )
         return plain_type(schema)
 
 
@@ -182,14 +203,23 @@ def plain_type(schema):
     else:
         text = " or ".join(schema["type"]) if isinstance(schema["type"], list) else schema["type"]
     if "minimum" in schema:
-        text += f" from {schema['minimum']}" + (f" to {schema['maximum']}" if "maximum" in schema else "")
+        text += f" from {schema['minimum']}" + (
+            f" to {schema['maximum']}" if "maximum" in schema else ""
+        )
     return text + (f", by default {schema['default']}" if "default" in schema else "")
 
 
 def main(node_url, web_url):
     node = Part(fetch(node_url), "localhost:2379", "")
     web = Part(fetch(web_url), "localhost:8080", "Web app: ")
-    blocks = ["## Routes of a node", node.index(), "## Routes of the web app", web.index(), *node.sections(), *web.sections()]
+    blocks = [
+        "## Routes of a node",
+        node.index(),
+        "## Routes of the web app",
+        web.index(),
+        *node.sections(),
+        *web.sections(),
+    ]
     anchors = [anchor(block.split(" ", 1)[1]) for block in blocks if block.startswith("#")]
     assert len(set(anchors)) == len(anchors), "two headings have the same anchor"
     sys.stdout.buffer.write(("\n\n".join(blocks) + "\n").encode())

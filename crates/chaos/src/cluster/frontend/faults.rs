@@ -1,4 +1,5 @@
-//! The faults of the balancer and the web apps. Each lasts at least for `hold`, and is undone before it returns.
+//! The faults of the balancer and the web apps. Each lasts at least for `hold`, and is undone
+//! before it returns.
 
 use std::time::Duration;
 
@@ -31,7 +32,11 @@ impl Servers {
     }
 
     /// Stops a web app with SIGTERM, as scaling down does, and starts it again.
-    pub(crate) async fn remove_web_app(&mut self, name: &str, hold: Duration) -> anyhow::Result<()> {
+    pub(crate) async fn remove_web_app(
+        &mut self,
+        name: &str,
+        hold: Duration,
+    ) -> anyhow::Result<()> {
         let web_app = self.web_app(name)?;
         web_app.server.terminate().await?;
 
@@ -58,7 +63,11 @@ impl Servers {
 
     /// Removes the web app that the run has added, if there is one.
     pub(crate) async fn remove_added(&mut self) -> anyhow::Result<()> {
-        let Some(WebApp { mut server, address }) = self.added.take() else {
+        let Some(WebApp {
+            mut server,
+            address,
+        }) = self.added.take()
+        else {
             return Ok(());
         };
 
@@ -95,7 +104,10 @@ impl Servers {
     fn check_balancer_address(&self) -> anyhow::Result<()> {
         if let Runner::Container(container) = &self.balancer.runner {
             let moved = "the balancer has restarted with another address: publish its three ports on fixed ports of the host";
-            ensure!(Urls::of(container)? == self.urls, Obstacle(moved.to_owned()));
+            ensure!(
+                Urls::of(container)? == self.urls,
+                Obstacle(moved.to_owned())
+            );
         }
         Ok(())
     }

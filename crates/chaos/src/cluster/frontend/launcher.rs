@@ -37,20 +37,30 @@ impl Launcher {
     /// Starts a balancer for the nodes with these client URLs, which are separated by commas.
     pub(super) fn balancer(&self, seeds: &str) -> anyhow::Result<(Server, Urls)> {
         let first = ports::reserve(3)?;
-        let [client, http, stats] = [first, first + 1, first + 2].map(|port| format!("127.0.0.1:{port}"));
+        let [client, http, stats] =
+            [first, first + 1, first + 2].map(|port| format!("127.0.0.1:{port}"));
         let flags = [
             ["--listen-client", &client],
             ["--listen-http", &http],
             ["--listen-stats", &stats],
             ["--seed", seeds],
             ["--web-service", "webapp"],
-            // As in the demo: all processes share one machine, and a node that is only busy must not count as frozen.
+            // As in the demo: all processes share one machine, and a node that is only busy must
+            // not count as frozen.
             ["--check-timeout", "1s"],
         ];
         let server = self.start("balancer", "balancer", &flags)?;
 
-        let [client, http, stats] = [client, http, stats].map(|address| format!("http://{address}"));
-        Ok((server, Urls { client, http, stats }))
+        let [client, http, stats] =
+            [client, http, stats].map(|address| format!("http://{address}"));
+        Ok((
+            server,
+            Urls {
+                client,
+                http,
+                stats,
+            },
+        ))
     }
 
     /// Starts a web app, which reaches the store through the balancer.

@@ -24,26 +24,39 @@ struct Backend {
     state: String,
 }
 
-/// An HTTP client that connects anew for each request, so that a response shows that the server accepts connections.
+/// An HTTP client that connects anew for each request, so that a response shows that the server
+/// accepts connections.
 pub(super) struct Probe(reqwest::Client);
 
 impl Probe {
     pub(super) fn new() -> anyhow::Result<Probe> {
-        let builder = reqwest::Client::builder().no_proxy().pool_max_idle_per_host(0);
+        let builder = reqwest::Client::builder()
+            .no_proxy()
+            .pool_max_idle_per_host(0);
         Ok(Probe(builder.timeout(ANSWER_WITHIN).build()?))
     }
 
     /// The body of a successful response.
     pub(super) async fn get(&self, url: &str) -> anyhow::Result<String> {
-        Ok(self.0.get(url).send().await?.error_for_status()?.text().await?)
+        Ok(self
+            .0
+            .get(url)
+            .send()
+            .await?
+            .error_for_status()?
+            .text()
+            .await?)
     }
 
     /// The addresses to which the balancer sends requests.
     pub(super) async fn usable_backends(&self, stats_url: &str) -> anyhow::Result<Vec<String>> {
-        let stats: Stats = serde_json::from_str(&self.get(&format!("{stats_url}/stats.json")).await?)?;
+        let stats: Stats =
+            serde_json::from_str(&self.get(&format!("{stats_url}/stats.json")).await?)?;
         let backends = stats.pools.into_iter().flat_map(|pool| pool.backends);
-        // A backend stays half open until it gets a request, and there are none before the load starts.
-        let usable = backends.filter(|backend| matches!(backend.state.as_str(), "up" | "half open"));
+        // A backend stays half open until it gets a request, and there are none before the load
+        // starts.
+        let usable =
+            backends.filter(|backend| matches!(backend.state.as_str(), "up" | "half open"));
         Ok(usable.map(|backend| backend.address).collect())
     }
 }

@@ -78,7 +78,8 @@ impl Server {
             return self.start();
         };
 
-        // With separate commands to stop and to start it, their own startup would count as downtime.
+        // With separate commands to stop and to start it, their own startup would count as
+        // downtime.
         self.state = State::Down;
         container.restart(STOP_WITHIN.as_secs())?;
         self.state = State::Up;
@@ -126,7 +127,10 @@ impl Server {
         {
             self.state = State::Down;
             let log = process.log.display();
-            bail!("{} exited unexpectedly ({status}); its log is {log}", self.name);
+            bail!(
+                "{} exited unexpectedly ({status}); its log is {log}",
+                self.name
+            );
         }
         Ok(())
     }

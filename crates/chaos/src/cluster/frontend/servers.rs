@@ -53,7 +53,9 @@ impl Servers {
 
     pub(crate) fn web_app_names(&self) -> Vec<String> {
         let web_apps = self.web_apps.iter().chain(&self.added);
-        web_apps.map(|web_app| web_app.server.name.clone()).collect()
+        web_apps
+            .map(|web_app| web_app.server.name.clone())
+            .collect()
     }
 
     pub(crate) fn stats_url(&self) -> &str {
@@ -89,7 +91,8 @@ impl Servers {
         ready.map(drop).context("the balancer is not ready")
     }
 
-    /// Waits until the balancer sends no more requests to the address of a web app that has stopped.
+    /// Waits until the balancer sends no more requests to the address of a web app that has
+    /// stopped.
     pub(super) async fn until_unused(&self, address: &String) -> anyhow::Result<()> {
         let started = Instant::now();
         while self.usable_backends().await?.contains(address) {

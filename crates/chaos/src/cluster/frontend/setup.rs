@@ -1,7 +1,8 @@
-//! Starts the balancer and the web apps of a temporary cluster, or finds those of a demo or a Compose project.
+//! Starts the balancer and the web apps of a temporary cluster, or finds those of a demo or a
+//! Compose project.
 //!
-//! The configuration decides which servers there must be. One that is not running is an error, so that a dead form cannot pass for
-//! a cluster without a form.
+//! The configuration decides which servers there must be. One that is not running is an error, so
+//! that a dead form cannot pass for a cluster without a form.
 
 use std::path::{Path, PathBuf};
 

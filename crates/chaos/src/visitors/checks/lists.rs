@@ -1,6 +1,7 @@
 //! Compares every update of a live list with the names that the store had at its revision.
 //!
-//! Checking only the final list would miss most errors, because reloading the page repairs it, and it shows only the newest names.
+//! Checking only the final list would miss most errors, because reloading the page repairs it, and
+//! it shows only the newest names.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,8 @@ pub(super) fn violations(history: &SiteHistory, stored: &StoredNames) -> Vec<Str
         let mut problems = Vec::new();
         let mut delivered = 0;
         for update in updates {
-            let existing = by_revision.partition_point(|(_, entry)| entry.revision <= update.revision);
+            let existing =
+                by_revision.partition_point(|(_, entry)| entry.revision <= update.revision);
             let first = match update.source {
                 UpdateSource::Page { .. } => 0,
                 UpdateSource::Event => existing.min(delivered),
@@ -30,13 +32,21 @@ pub(super) fn violations(history: &SiteHistory, stored: &StoredNames) -> Vec<Str
         {
             problems.push(format!("stopped before {name}"));
         }
-        violations.extend(problems.iter().map(|problem| format!("list {number} {problem}")));
+        violations.extend(
+            problems
+                .iter()
+                .map(|problem| format!("list {number} {problem}")),
+        );
     }
     violations
 }
 
 /// Compares the rows of an update with the names of the revisions that it covers.
-fn compare(update: &ListUpdate, covered: &[(&String, &StoredName)], stored: &StoredNames) -> Vec<String> {
+fn compare(
+    update: &ListUpdate,
+    covered: &[(&String, &StoredName)],
+    stored: &StoredNames,
+) -> Vec<String> {
     let revision = update.revision;
     let mut expected: BTreeSet<_> = covered
         .iter()

@@ -46,7 +46,12 @@ pub(crate) fn check(history: &SiteHistory) -> Vec<Check> {
             "names",
             stored_once,
         ),
-        result("a contested name has one winner", contested, "names", one_winner),
+        result(
+            "a contested name has one winner",
+            contested,
+            "names",
+            one_winner,
+        ),
         result(
             "every live list ends up complete",
             history.lists.len(),
@@ -67,7 +72,9 @@ fn answers(history: &SiteHistory) -> Verdict {
     for visit in &history.visits {
         let problem = match &visit.outcome {
             VisitOutcome::ErrorPage(page) => page.clone(),
-            VisitOutcome::Unanswered(why) if !history.is_abandoned => format!("still waiting: {why}"),
+            VisitOutcome::Unanswered(why) if !history.is_abandoned => {
+                format!("still waiting: {why}")
+            }
             _ => continue,
         };
         violations.push(format!(
@@ -90,7 +97,8 @@ fn equal_shares(history: &SiteHistory) -> Verdict {
     }
 }
 
-/// In a rotation, counts differ by at most one, and by one more for each turn that another client takes.
+/// In a rotation, counts differ by at most one, and by one more for each turn that another client
+/// takes.
 fn imbalance(shares: &Shares) -> Option<String> {
     let difference = shares.served.values().max()? - shares.served.values().min()?;
     if difference <= 1 + shares.other_turns {
@@ -108,7 +116,10 @@ fn imbalance(shares: &Shares) -> Option<String> {
     ))
 }
 
-fn against_store(history: &SiteHistory, violations: impl Fn(&StoredNames) -> Vec<String>) -> Verdict {
+fn against_store(
+    history: &SiteHistory,
+    violations: impl Fn(&StoredNames) -> Vec<String>,
+) -> Verdict {
     match &history.stored {
         Some(stored) => verdict(violations(stored)),
         None => undecided("the names could not be read from the store"),
@@ -129,7 +140,9 @@ fn verdict(mut violations: Vec<String>) -> Verdict {
 }
 
 fn undecided(why: &str) -> Verdict {
-    Verdict::Undecided { why: why.to_owned() }
+    Verdict::Undecided {
+        why: why.to_owned(),
+    }
 }
 
 fn result(checker: &str, checked: usize, of: &str, verdict: Verdict) -> Check {

@@ -1,4 +1,5 @@
-//! Compares what visitors were told with the names in the store. Each check returns one line per violation.
+//! Compares what visitors were told with the names in the store. Each check returns one line per
+//! violation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,7 +82,8 @@ pub(super) fn changed(visits: &[Visit], stored: &StoredNames) -> Vec<String> {
     violations
 }
 
-/// Names with several winners or none, and losers who were not shown the winner. A visitor without an answer may have won.
+/// Names with several winners or none, and losers who were not shown the winner. A visitor without
+/// an answer may have won.
 pub(super) fn wrong_winners(visits: &[Visit], stored: &StoredNames) -> Vec<String> {
     let mut violations = Vec::new();
     for (name, rivals) in by_name(visits) {

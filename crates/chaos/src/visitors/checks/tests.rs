@@ -46,7 +46,10 @@ fn correct() -> SiteHistory {
         ..StoredNames::default()
     };
     for revision in 1..=5 {
-        let Entry { name, registered_at } = row(revision);
+        let Entry {
+            name,
+            registered_at,
+        } = row(revision);
         visits.push(visit(&name, VisitOutcome::Confirmed(registered_at.clone())));
         stored.index.push(row(revision));
         stored.names.insert(
@@ -101,7 +104,10 @@ fn store(history: &mut SiteHistory) -> &mut StoredNames {
 #[test]
 fn correct_histories_pass() {
     assert_eq!(verdicts_after(|_| {}), []);
-    assert_eq!(verdicts_after(|history| history.lists[0].push(event(6))), []);
+    assert_eq!(
+        verdicts_after(|history| history.lists[0].push(event(6))),
+        []
+    );
     assert_eq!(
         verdicts_after(|history| history.shares = Some(shares(12, 8, 3))),
         []
@@ -113,8 +119,12 @@ fn wrong_names_are_found() {
     finds("is not stored", |history| {
         drop(store(history).names.remove("name2"))
     });
-    finds("not in the index", |history| store(history).index.truncate(4));
-    finds("stored 2 times", |history| store(history).index.push(row(2)));
+    finds("not in the index", |history| {
+        store(history).index.truncate(4)
+    });
+    finds("stored 2 times", |history| {
+        store(history).index.push(row(2))
+    });
     finds("stored 2 times", |history| {
         store(history).names.get_mut("name2").unwrap().version = 2
     });
@@ -141,9 +151,13 @@ fn wrong_winners_are_found() {
 
 #[test]
 fn wrong_lists_are_found() {
-    finds("lacks name3", |history| drop(history.lists[0][0].rows.remove(0)));
+    finds("lacks name3", |history| {
+        drop(history.lists[0][0].rows.remove(0))
+    });
     finds("lacks name4", |history| drop(history.lists[0].remove(1)));
-    finds("stopped before name5", |history| history.lists[0].truncate(2));
+    finds("stopped before name5", |history| {
+        history.lists[0].truncate(2)
+    });
     finds("stopped before name1", |history| history.lists[0].clear());
     finds("row for name5", |history| history.lists[0].push(event(5)));
 }

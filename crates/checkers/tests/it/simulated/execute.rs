@@ -53,10 +53,17 @@ impl Store {
                     _ => unreachable!(),
                 }
             }
-            Request::CompareAndSet { key, expected, value } => {
+            Request::CompareAndSet {
+                key,
+                expected,
+                value,
+            } => {
                 let is = expected.clone().map_or(Test::Version(0), Test::Value);
                 let mut txn = Txn {
-                    compares: vec![Compare { key: key.clone(), is }],
+                    compares: vec![Compare {
+                        key: key.clone(),
+                        is,
+                    }],
                     then: vec![put(key, value, None)],
                     otherwise: Vec::new(),
                 };
@@ -126,7 +133,11 @@ impl Store {
     }
 
     fn execute_txn(&mut self, txn: &Txn, random: &mut Random) -> Reply {
-        let puts = txn.then.iter().filter(|op| matches!(op, Op::Put { .. })).count();
+        let puts = txn
+            .then
+            .iter()
+            .filter(|op| matches!(op, Op::Put { .. }))
+            .count();
         if puts == 2 && self.errs(Bug::TornTxn, random) {
             let half = Txn {
                 then: txn.then[..1].to_vec(),
@@ -169,9 +180,11 @@ impl Store {
             }
         }
         let reply = match request {
-            Request::SetRead { set, .. } => {
-                Reply::SetRead(kvs.into_iter().map(|kv| kv.key[set.len()..].to_owned()).collect())
-            }
+            Request::SetRead { set, .. } => Reply::SetRead(
+                kvs.into_iter()
+                    .map(|kv| kv.key[set.len()..].to_owned())
+                    .collect(),
+            ),
             _ => Reply::Read(kvs),
         };
         Answer { revision, reply }

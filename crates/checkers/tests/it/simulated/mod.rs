@@ -1,5 +1,5 @@
-//! Generates histories of clients of a tiny store. The store executes one request at a time, at some moment
-//! between the start and end of the request. All random choices derive from a seed.
+//! Generates histories of clients of a tiny store. The store executes one request at a time, at
+//! some moment between the start and end of the request. All random choices derive from a seed.
 
 mod execute;
 mod random;
@@ -172,12 +172,15 @@ impl Simulation {
                 None if matches!(record.request, Request::Put { .. }) => {
                     record.outcome = Outcome::Failed("requested lease not found".into());
                 }
-                // A lock: the client waits, or gives up at some point because its lease may have ended.
+                // A lock: the client waits, or gives up at some point because its lease may have
+                // ended.
                 None if self.random.chance(990) => return Doing::Asking(record, Fate::Executed),
                 None => record.outcome = Outcome::Unknown("gave up".into()),
             },
             Fate::NotExecuted => {
-                if self.plan.bug == Bug::FailureExecuted && matches!(record.request, Request::Put { .. }) {
+                if self.plan.bug == Bug::FailureExecuted
+                    && matches!(record.request, Request::Put { .. })
+                {
                     self.store.mistakes += 1;
                     self.store.execute(&record.request, &mut self.random);
                 }

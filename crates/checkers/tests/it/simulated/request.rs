@@ -26,7 +26,9 @@ impl Simulation {
                 value: self.value(),
                 key,
             },
-            68..74 => Request::Delete { keys: Keys::Key(key) },
+            68..74 => Request::Delete {
+                keys: Keys::Key(key),
+            },
             74..84 => Request::Txn(self.txn()),
             84..92 => Request::SetAdd {
                 set: format!("s/{}/", self.random.below(self.plan.sets)),
@@ -82,7 +84,9 @@ impl Simulation {
         let is = match (self.random.below(3), there) {
             (0, Some(kv)) => Test::Value(kv.value.clone()),
             (1, Some(kv)) => Test::ModRevision(kv.mod_revision),
-            (_, kv) => Test::Version(kv.map_or(0, |kv| kv.version) + u64::from(self.random.chance(200))),
+            (_, kv) => {
+                Test::Version(kv.map_or(0, |kv| kv.version) + u64::from(self.random.chance(200)))
+            }
         };
         let mut put = |index| Op::Put {
             key: key(index),

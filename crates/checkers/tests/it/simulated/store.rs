@@ -1,5 +1,5 @@
-//! A tiny store with revisions, and known bugs that can be enabled. It shares no code with the model of the
-//! checkers.
+//! A tiny store with revisions, and known bugs that can be enabled. It shares no code with the
+//! model of the checkers.
 
 use std::collections::BTreeMap;
 
@@ -200,7 +200,10 @@ impl Store {
             .map(|kv| kv.key.clone())
             .collect();
         let revision = self.revision + 1;
-        let events = attached.iter().map(|key| self.delete(key, revision)).collect();
+        let events = attached
+            .iter()
+            .map(|key| self.delete(key, revision))
+            .collect();
         self.commit(events);
     }
 

@@ -53,11 +53,15 @@ fn delivered_through(record: &Record) -> u64 {
         return 0;
     };
     responses.last().map_or(0, |response| {
-        response.events.last().map_or(response.revision, Event::revision)
+        response
+            .events
+            .last()
+            .map_or(response.revision, Event::revision)
     })
 }
 
-/// A watch that receives all events from one revision to another; `None` if there is no revision in between.
+/// A watch that receives all events from one revision to another; `None` if there is no revision in
+/// between.
 fn session(
     watch: u64,
     keys: &Keys,

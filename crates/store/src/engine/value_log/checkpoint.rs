@@ -1,7 +1,8 @@
-//! Replaces the manifest with a checkpoint of the current entries when it is too long, is damaged, or must drop deleted values.
+//! Replaces the manifest with a checkpoint of the current entries when it is too long, is damaged,
+//! or must drop deleted values.
 //!
-//! The entries are copied in slices while writes continue. Concurrent commits go to both manifests, and so supersede entries that
-//! were already copied.
+//! The entries are copied in slices while writes continue. Concurrent commits go to both manifests,
+//! and so supersede entries that were already copied.
 
 use std::ops::Bound;
 
@@ -59,7 +60,10 @@ impl ValueLog {
             return self.finish_checkpoint(writer, checkpoint.manifest);
         };
         let batch = self.entries(&from)?;
-        checkpoint.next = batch.writes.last().map(|(key, _)| Bound::Excluded(key.clone()));
+        checkpoint.next = batch
+            .writes
+            .last()
+            .map(|(key, _)| Bound::Excluded(key.clone()));
         checkpoint.manifest.append(&batch, None)?;
         if checkpoint.manifest.bytes >= checkpoint.synced_bytes + self.options.pending_bytes {
             checkpoint.manifest.sync()?;
@@ -86,7 +90,11 @@ impl ValueLog {
         Ok(batch)
     }
 
-    fn finish_checkpoint(&self, writer: &mut WriterState, mut next: Manifest) -> Result<(), EngineError> {
+    fn finish_checkpoint(
+        &self,
+        writer: &mut WriterState,
+        mut next: Manifest,
+    ) -> Result<(), EngineError> {
         next.append(&Batch::default(), Some(writer.digest))?;
         next.sync()?;
         // After a crash, the new manifest could not bring an older index up to date.

@@ -1,8 +1,9 @@
-//! Cleans value files that are mostly garbage: copies their live values to the newest file, then deletes
-//! them.
+//! Cleans value files that are mostly garbage: copies their live values to the newest file, then
+//! deletes them.
 //!
-//! The files contain nothing but values, so the live ones are found by a walk over the locations in memory. It takes
-//! a few milliseconds for a million keys, which is little beside copying a file. Files without live values need none.
+//! The files contain nothing but values, so the live ones are found by a walk over the locations in
+//! memory. It takes a few milliseconds for a million keys, which is little beside copying a file.
+//! Files without live values need none.
 
 use std::{collections::BTreeSet, ops::Bound};
 
@@ -14,24 +15,31 @@ use super::{
     writer_state::{Cleaning, Effort, WriterState},
 };
 
-/// Bytes copied per slice, while writes wait. Few, because their sync competes with that of the log.
+/// Bytes copied per slice, while writes wait. Few, because their sync competes with that of the
+/// log.
 const SLICE_BYTES: usize = 128 << 10;
-/// Locations examined per slice, for each entry that a slice of a rebuild copies: they are in memory.
+/// Locations examined per slice, for each entry that a slice of a rebuild copies: they are in
+/// memory.
 const LOCATIONS_PER_ENTRY: usize = if cfg!(test) { 1 } else { 32 };
 /// Number of files that are tolerated, however small they are.
 const FEW_FILES: u64 = 8;
 
-/// The garbage that may stay: half of the live bytes, and two fifths in a large store. With less, the same values would
-/// be copied more often.
+/// The garbage that may stay: half of the live bytes, and two fifths in a large store. With less,
+/// the same values would be copied more often.
 fn tolerated_bytes(live_bytes: u64, options: &ValueLogOptions) -> u64 {
     options.garbage_bytes + (live_bytes / 2).min(live_bytes / 5 * 2 + options.file_bytes_max)
 }
 
 /// Chooses the files to clean next.
 ///
-/// Freeing a byte of garbage costs copying at most two and a half live bytes. At most one file or an eighth of the live
-/// bytes is copied at a time, because the copies need space on the disk.
-fn choose(mut fills: Vec<Fill>, effort: Effort, has_room: bool, options: &ValueLogOptions) -> BTreeSet<u32> {
+/// Freeing a byte of garbage costs copying at most two and a half live bytes. At most one file or
+/// an eighth of the live bytes is copied at a time, because the copies need space on the disk.
+fn choose(
+    mut fills: Vec<Fill>,
+    effort: Effort,
+    has_room: bool,
+    options: &ValueLogOptions,
+) -> BTreeSet<u32> {
     if fills.iter().any(|fill| fill.live_bytes == 0) {
         // Files without live values can be deleted without copying.
         fills.retain(|fill| fill.live_bytes == 0);
@@ -92,7 +100,8 @@ impl ValueLog {
         let mut fills = self.files.fills();
         fills.retain(|fill| fill.live_bytes == 0 || self.files.is_readable(fill.number));
         let live_bytes: u64 = fills.iter().map(|fill| fill.live_bytes).sum();
-        // Nothing is freed before all chosen files are copied, so with little space they go one by one.
+        // Nothing is freed before all chosen files are copied, so with little space they go one by
+        // one.
         let has_room = self
             .indexes
             .check_space(self.options.copied_bytes(live_bytes))
@@ -133,7 +142,8 @@ impl ValueLog {
             if let Location::Extent(extent) = location
                 && files.contains(&extent.file)
             {
-                // An unreadable value, and thus its file, stays until the value is repaired or deleted.
+                // An unreadable value, and thus its file, stays until the value is repaired or
+                // deleted.
                 let Ok(value) = self.files.of(extent).read(extent) else {
                     continue;
                 };
@@ -151,7 +161,11 @@ impl ValueLog {
     }
 
     /// Deletes the files once an index without references to them is durable.
-    fn finish_cleaning(&self, writer: &mut WriterState, files: &BTreeSet<u32>) -> Result<(), EngineError> {
+    fn finish_cleaning(
+        &self,
+        writer: &mut WriterState,
+        files: &BTreeSet<u32>,
+    ) -> Result<(), EngineError> {
         self.commit(writer)?;
         self.sync_index()?;
         for fill in self.files.fills() {

@@ -1,4 +1,5 @@
-//! Commits pending writes: syncs the value files, then makes one batch durable in the manifest, and writes it to the index.
+//! Commits pending writes: syncs the value files, then makes one batch durable in the manifest, and
+//! writes it to the index.
 
 use super::{EngineError, ValueLog, checkpoint, writer_state::WriterState};
 use crate::engine::{Batch, guard::failed_sync};
@@ -42,8 +43,12 @@ impl ValueLog {
     }
 
     fn add_to_manifest(&self, writer: &mut WriterState, batch: &Batch) -> Result<(), EngineError> {
-        let manifest = writer.manifest.as_mut().expect("a commit begins by ensuring it");
-        // The manifest already has the batch if the index had no space for it, or was behind at startup.
+        let manifest = writer
+            .manifest
+            .as_mut()
+            .expect("a commit begins by ensuring it");
+        // The manifest already has the batch if the index had no space for it, or was behind at
+        // startup.
         if manifest.digest == Some(writer.digest) {
             return Ok(());
         }

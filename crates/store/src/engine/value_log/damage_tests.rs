@@ -17,7 +17,10 @@ fn read_all(root: &Path) -> Files {
     let mut files = Files::new();
     let mut dirs = vec![root.to_owned()];
     while let Some(dir) = dirs.pop() {
-        for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        for path in fs::read_dir(dir)
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+        {
             if path.is_dir() {
                 dirs.push(path);
             } else {
@@ -102,7 +105,8 @@ fn harms(bytes: &[u8], older: Option<&Vec<u8>>) -> Vec<Option<Vec<u8>>> {
 }
 
 fn is_values(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == "values")
+    path.extension()
+        .is_some_and(|extension| extension == "values")
 }
 
 #[test]
@@ -115,8 +119,14 @@ fn no_single_file_besides_the_values_is_the_only_copy_of_anything() {
             harmed.extend(harm.map(|bytes| (path.clone(), bytes)));
             let dir = directory_of(&harmed);
             let opened = |dir: &Path| advance(dir, 0).map_err(|error| error.to_string());
-            assert_eq!(opened(dir.path()), Ok(state), "{}, harm {number}", path.display());
-            // Opening has restored the damaged copy of the index, so the store must survive the loss of the other copy.
+            assert_eq!(
+                opened(dir.path()),
+                Ok(state),
+                "{}, harm {number}",
+                path.display()
+            );
+            // Opening has restored the damaged copy of the index, so the store must survive the
+            // loss of the other copy.
             let other = if path.ends_with("MANIFEST") {
                 "db"
             } else {
@@ -138,9 +148,16 @@ fn no_single_file_besides_the_values_is_the_only_copy_of_anything() {
 fn a_store_without_a_manifest_opens_whole_or_keeps_every_byte() {
     let (older, mut files, state) = history();
     files.retain(|path, _| !path.ends_with("MANIFEST"));
-    let db = files.keys().find(|path| path.ends_with("db")).unwrap().clone();
+    let db = files
+        .keys()
+        .find(|path| path.ends_with("db"))
+        .unwrap()
+        .clone();
     files.remove(&db.with_file_name("COMPLETE"));
-    files.insert(db.with_file_name("snap.00000000FFFFFFFF.generating"), Vec::new());
+    files.insert(
+        db.with_file_name("snap.00000000FFFFFFFF.generating"),
+        Vec::new(),
+    );
     assert_eq!(advance(directory_of(&files).path(), 0).unwrap(), state);
 
     let mut refused = 0;
@@ -163,7 +180,11 @@ fn a_store_without_a_manifest_opens_whole_or_keeps_every_byte() {
 fn an_older_copy_of_current_does_not_cost_the_live_generation() {
     let (older, files, state) = history();
     let dir = directory_of(&files);
-    fs::rename(dir.path().join("generation-1"), dir.path().join("generation-2")).unwrap();
+    fs::rename(
+        dir.path().join("generation-1"),
+        dir.path().join("generation-2"),
+    )
+    .unwrap();
     fs::create_dir(dir.path().join("generation-3")).unwrap();
     fs::write(dir.path().join("CURRENT"), &older[Path::new("CURRENT")]).unwrap();
     assert_eq!(advance(dir.path(), 0).unwrap(), state);
@@ -172,7 +193,9 @@ fn an_older_copy_of_current_does_not_cost_the_live_generation() {
 
 #[test]
 fn an_outdated_index_does_not_cost_the_values_that_have_moved_since() {
-    let open = |dir: &Path| ValueLog::open_verified(dir, &SledOptions::default(), Schema::NONE, |_| Ok(()));
+    let open = |dir: &Path| {
+        ValueLog::open_verified(dir, &SledOptions::default(), Schema::NONE, |_| Ok(()))
+    };
     let dir = tempfile::tempdir().unwrap();
     let mut batch = Batch::default();
     batch.put("key".into(), vec![1; 500].into());

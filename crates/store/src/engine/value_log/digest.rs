@@ -1,8 +1,10 @@
-//! A sum over all entries of an index. It tells whether sled and the manifest describe the same state.
+//! A sum over all entries of an index. It tells whether sled and the manifest describe the same
+//! state.
 
 use super::slot::{Extent, Location};
 
-/// Independent of the order of the writes that led to the entries. It is stored, so its function never changes.
+/// Independent of the order of the writes that led to the entries. It is stored, so its function
+/// never changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Digest(pub(super) u64);
 
@@ -10,7 +12,9 @@ impl Digest {
     /// Notes that a key has moved; `None` stands for no entry.
     pub(super) fn replace(&mut self, key: &[u8], old: Option<Location>, new: Option<Location>) {
         let key = crc32c::crc32c(key);
-        let term = |location: Option<Location>| location.map_or(0, |location| hash(key, location.packed()));
+        let term = |location: Option<Location>| {
+            location.map_or(0, |location| hash(key, location.packed()))
+        };
         self.0 = self.0.wrapping_sub(term(old)).wrapping_add(term(new));
     }
 }

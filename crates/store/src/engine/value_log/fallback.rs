@@ -1,5 +1,5 @@
-//! If sled turns out to be damaged while the engine is open, an index in memory, read from the manifest, takes its place until
-//! a new one is built.
+//! If sled turns out to be damaged while the engine is open, an index in memory, read from the
+//! manifest, takes its place until a new one is built.
 
 use std::sync::atomic::Ordering;
 
@@ -23,7 +23,8 @@ impl ValueLog {
         self.with_index(|index| index.sync())
     }
 
-    /// Runs an operation, and once more if the index may have caused its failure. The caller must hold no lock of the engine.
+    /// Runs an operation, and once more if the index may have caused its failure. The caller must
+    /// hold no lock of the engine.
     pub(super) fn with_fallback<T>(
         &self,
         operation: impl Fn() -> Result<T, EngineError>,
@@ -45,8 +46,12 @@ impl ValueLog {
         if !self.is_index_damaged.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let committed = writer.manifest.as_ref().and_then(|manifest| manifest.digest);
-        let Some(image) = Image::replay(&*self.directory)?.filter(|image| Some(image.digest) == committed)
+        let committed = writer
+            .manifest
+            .as_ref()
+            .and_then(|manifest| manifest.digest);
+        let Some(image) =
+            Image::replay(&*self.directory)?.filter(|image| Some(image.digest) == committed)
         else {
             return Err(cause);
         };

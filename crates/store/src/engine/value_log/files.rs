@@ -75,7 +75,8 @@ pub(super) fn numbers(disk: &dyn Disk) -> io::Result<Vec<u32>> {
 }
 
 impl ValueFile {
-    /// Opens a file whose last live value ends at `end`. It may be missing or shorter, which only affects its own values.
+    /// Opens a file whose last live value ends at `end`. It may be missing or shorter, which only
+    /// affects its own values.
     fn open(disk: &dyn Disk, number: u32, live_bytes: u64, end: u64) -> io::Result<ValueFile> {
         let handle = match disk.open(&name(number)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -109,13 +110,16 @@ impl ValueFile {
 }
 
 impl Files {
-    /// Opens the files that the index refers to, and changes nothing. `named` contains their live bytes and the end of their last
-    /// value.
+    /// Opens the files that the index refers to, and changes nothing. `named` contains their live
+    /// bytes and the end of their last value.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         named: &BTreeMap<u32, (u64, u64)>,
     ) -> Result<(Files, Tail), EngineError> {
-        let last = numbers(&*disk)?.into_iter().chain(named.keys().copied()).max();
+        let last = numbers(&*disk)?
+            .into_iter()
+            .chain(named.keys().copied())
+            .max();
         let next_number = last.unwrap_or(0).saturating_add(1);
         let mut open = BTreeMap::new();
         for (&number, &(live_bytes, end)) in named {
@@ -139,7 +143,8 @@ impl Files {
         Ok((files, tail))
     }
 
-    /// Deletes all other files, after `sync_index` has made it durable that the index does not refer to them.
+    /// Deletes all other files, after `sync_index` has made it durable that the index does not
+    /// refer to them.
     pub(super) fn remove_unused(
         &self,
         sync_index: impl FnOnce() -> Result<(), EngineError>,
@@ -260,8 +265,9 @@ impl Tail {
         let (number, file) = self.active(files, options)?;
         let start = file.size_bytes.load(Ordering::Relaxed);
         let mut offset = start;
-        let narrow =
-            |number: u64| u32::try_from(number).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge));
+        let narrow = |number: u64| {
+            u32::try_from(number).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))
+        };
         let mut extents = Vec::with_capacity(values.len());
         for value in values {
             let bytes = value.len() as u64;
@@ -276,7 +282,9 @@ impl Tail {
             [value] => file.handle()?.write_all_at(value, start)?,
             values => {
                 let mut joined = Vec::with_capacity((offset - start) as usize);
-                values.iter().for_each(|value| joined.extend_from_slice(value));
+                values
+                    .iter()
+                    .for_each(|value| joined.extend_from_slice(value));
                 file.handle()?.write_all_at(&joined, start)?;
             }
         }
@@ -285,18 +293,26 @@ impl Tail {
         Ok(extents)
     }
 
-    fn active(&mut self, files: &Files, options: &ValueLogOptions) -> io::Result<(u32, Arc<ValueFile>)> {
+    fn active(
+        &mut self,
+        files: &Files,
+        options: &ValueLogOptions,
+    ) -> io::Result<(u32, Arc<ValueFile>)> {
         if let Some((number, file)) = &self.active
             && file.size_bytes.load(Ordering::Relaxed) < self.full_bytes
         {
-            if !self.unsynced.iter().any(|unsynced| Arc::ptr_eq(unsynced, file)) {
+            if !self
+                .unsynced
+                .iter()
+                .any(|unsynced| Arc::ptr_eq(unsynced, file))
+            {
                 self.unsynced.push(file.clone());
             }
             return Ok((*number, file.clone()));
         }
         let number = self.next_number;
-        // Incremented even if the file cannot be created: what is left of it is deleted when the engine
-        // opens.
+        // Incremented even if the file cannot be created: what is left of it is deleted when the
+        // engine opens.
         self.next_number = number
             .checked_add(1)
             .ok_or_else(|| io::Error::other("no number is left for a value file"))?;
@@ -321,8 +337,8 @@ impl Tail {
 
     /// Makes all appended values durable.
     pub(super) fn sync(&mut self, files: &Files) -> io::Result<()> {
-        // A file without live values may be deleted by now, and syncing a deleted file fails. This happens if the disk became
-        // full with the first write to it.
+        // A file without live values may be deleted by now, and syncing a deleted file fails. This
+        // happens if the disk became full with the first write to it.
         let is_live = |file: &&Arc<ValueFile>| file.live_bytes.load(Ordering::Relaxed) > 0;
         for file in self.unsynced.iter().filter(is_live) {
             file.handle()?.sync_data()?;

@@ -91,7 +91,8 @@ impl Image {
         Ok((Some(image.digest) == expected).then_some(image))
     }
 
-    /// Adds the commits that the index has missed, as pending writes, if the manifest knows its state.
+    /// Adds the commits that the index has missed, as pending writes, if the manifest knows its
+    /// state.
     pub(super) fn catch_up(&mut self, recent: &Recent) -> Result<(), EngineError> {
         let is_own = |record: &Record| record.digest == Some(self.digest);
         let Some(own) = recent.records.iter().rposition(is_own) else {

@@ -15,7 +15,8 @@ use crate::engine::{Engine, EngineError, SledEngine, SledOptions, sled_engine::c
 const PREFIX: &str = "index-";
 /// Name of the file that marks an index as complete.
 const COMPLETE: &str = "COMPLETE";
-/// Exists while sled opens the index. If damage makes it hang or abort there, the next start does without it.
+/// Exists while sled opens the index. If damage makes it hang or abort there, the next start does
+/// without it.
 const OPENING: &str = "OPENING";
 /// Free space without which sled is not opened.
 const OPEN_BYTES: u64 = 2 << 20;
@@ -37,8 +38,8 @@ pub(super) trait Indexes: Send + Sync + 'static {
     /// [`EngineError`]
     fn create(&self) -> Result<Arc<dyn Engine>, EngineError>;
 
-    /// Makes the index that was created last the live one, durably. The previous one is deleted when it is
-    /// dropped.
+    /// Makes the index that was created last the live one, durably. The previous one is deleted
+    /// when it is dropped.
     ///
     /// # Errors
     /// [`EngineError`]
@@ -102,7 +103,10 @@ impl SledIndexes {
     }
 
     /// Opens the next index in a new directory, after `fill` has put its files there.
-    fn make(&self, fill: impl FnOnce(&Path) -> io::Result<()>) -> Result<Arc<dyn Engine>, EngineError> {
+    fn make(
+        &self,
+        fill: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> Result<Arc<dyn Engine>, EngineError> {
         let mut known = self.known.lock();
         let last = self.present()?.last().map_or(0, |(number, _)| *number);
         known.give_up_next();
@@ -171,9 +175,9 @@ impl Indexes for SledIndexes {
         let marker = dir.join(OPENING);
         let opened = match noted(&marker, "create", File::create_new(&marker)) {
             Ok(_) => SledEngine::open(&dir, &self.options),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(EngineError::Stopped(
-                "the last start ended while sled opened its files".into(),
-            )),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(
+                EngineError::Stopped("the last start ended while sled opened its files".into()),
+            ),
             Err(error) => return Err(error.into()),
         };
         noted(&marker, "remove", fs::remove_file(&marker))?;
@@ -188,8 +192,8 @@ impl Indexes for SledIndexes {
         let Some((live, original)) = self.live()?.or_else(|| present.first().cloned()) else {
             return Ok(None);
         };
-        // A rebuild leaves one extra index. Further ones are from starts that were killed, and must not fill
-        // the disk.
+        // A rebuild leaves one extra index. Further ones are from starts that were killed, and must
+        // not fill the disk.
         for (_, dir) in present.iter().filter(|(number, _)| *number > live).skip(1) {
             remove(dir)?;
         }
@@ -221,7 +225,9 @@ impl Indexes for SledIndexes {
     fn switch(&self) -> Result<(), EngineError> {
         let mut known = self.known.lock();
         let Some((next, dir)) = known.next.take() else {
-            return Err(EngineError::Stopped("there is no index to switch to".into()));
+            return Err(EngineError::Stopped(
+                "there is no index to switch to".into(),
+            ));
         };
         noted(&dir, "complete", self.complete(&dir))?;
         if let Some((old, dir)) = known.live.replace((next, dir)) {

@@ -1,8 +1,10 @@
-//! Where the value of every key is: an ordered map in memory, so that a read need not ask the index.
+//! Where the value of every key is: an ordered map in memory, so that a read need not ask the
+//! index.
 //!
-//! A large store has a million keys of 17 bytes. In a `BTreeMap`, each would have its own allocation, in nodes that
-//! stay half empty if keys arrive in order. Here the keys of a page share one buffer, and a page has hardly any spare
-//! capacity, however few entries it has. An entry takes 16 bytes besides its key.
+//! A large store has a million keys of 17 bytes. In a `BTreeMap`, each would have its own
+//! allocation, in nodes that stay half empty if keys arrive in order. Here the keys of a page share
+//! one buffer, and a page has hardly any spare capacity, however few entries it has. An entry takes
+//! 16 bytes besides its key.
 
 use std::ops::Bound;
 
@@ -46,7 +48,10 @@ impl Locations {
     }
 
     /// The entries from a bound on, in order.
-    pub(super) fn from(&self, from: Bound<&[u8]>) -> impl Iterator<Item = (&[u8], Location)> + use<'_> {
+    pub(super) fn from(
+        &self,
+        from: Bound<&[u8]>,
+    ) -> impl Iterator<Item = (&[u8], Location)> + use<'_> {
         let (first, mut skipped) = match from {
             Bound::Included(key) => self.search(key).0,
             Bound::Excluded(key) => self.after(key),
@@ -301,7 +306,11 @@ mod tests {
                 bytes,
                 checksum: !bytes,
             },
-            file => Location::Extent(Extent { file, offset, bytes }),
+            file => Location::Extent(Extent {
+                file,
+                offset,
+                bytes,
+            }),
         })
     }
 

@@ -6,8 +6,9 @@
 //! writes  = { length varint, key, length varint, slot }*        an empty slot removes the key
 //! ```
 //!
-//! A record has a digest if the records up to it describe a whole index. The first ones, a checkpoint, do not. Nothing is ever
-//! appended behind a record that is torn or damaged: the file is replaced instead, see `checkpoint`.
+//! A record has a digest if the records up to it describe a whole index. The first ones, a
+//! checkpoint, do not. Nothing is ever appended behind a record that is torn or damaged: the file
+//! is replaced instead, see `checkpoint`.
 
 use std::{io, sync::Arc};
 
@@ -80,7 +81,8 @@ impl Manifest {
         self.file.sync_data()
     }
 
-    /// Visits the records up to the first one that is torn or damaged. Returns the manifest if it exists and is whole.
+    /// Visits the records up to the first one that is torn or damaged. Returns the manifest if it
+    /// exists and is whole.
     pub(super) fn read(
         disk: &dyn Disk,
         mut visit: impl FnMut(Record) -> Result<(), EngineError>,
@@ -104,7 +106,11 @@ impl Manifest {
             digest = record.digest;
             visit(record)?;
         }
-        Ok(digest.is_some().then_some(Manifest { file, bytes, digest }))
+        Ok(digest.is_some().then_some(Manifest {
+            file,
+            bytes,
+            digest,
+        }))
     }
 }
 

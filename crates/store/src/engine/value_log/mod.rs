@@ -1,29 +1,32 @@
 //! The engine on disk: value files, and an index of them, which is itself an ordered engine.
 //!
-//! sled handles small pages well. A page above 128 KiB, however, becomes a file that sled may never delete,
-//! and every change of a page rewrites all its values. In sled 0.34.7, ten values of 200 kB that are
-//! overwritten 700 times in total leave 266 MB on disk, even after the database is reopened. So sled stores
-//! only keys and the locations of values, as in WiscKey (Lu et al., FAST 2016), and the values are appended to
-//! files:
+//! sled handles small pages well. A page above 128 KiB, however, becomes a file that sled may never
+//! delete, and every change of a page rewrites all its values. In sled 0.34.7, ten values of 200 kB
+//! that are overwritten 700 times in total leave 266 MB on disk, even after the database is
+//! reopened. So sled stores only keys and the locations of values, as in WiscKey (Lu et al., FAST
+//! 2016), and the values are appended to files:
 //!
 //! ```text
 //! batch ─→ append to value files ─→ locations, pending ─→ commit: sync files, then one batch to the manifest and the index
 //! get ───→ locations ─→ value file
 //! ```
 //!
-//! A lookup in sled takes longer than reading the value, so all keys and their `locations` are also in memory. The index
-//! is read only when the engine opens, and for small values, which it stores itself.
+//! A lookup in sled takes longer than reading the value, so all keys and their `locations` are also
+//! in memory. The index is read only when the engine opens, and for small values, which it stores
+//! itself.
 //!
-//! sled does not survive every power cut, full disk or wrong bit, so it never has the only copy: each of its batches is first
-//! made durable in the `manifest`. Either is rebuilt from the other (`open`, `fallback`).
+//! sled does not survive every power cut, full disk or wrong bit, so it never has the only copy:
+//! each of its batches is first made durable in the `manifest`. Either is rebuilt from the other
+//! (`open`, `fallback`).
 //!
-//! Guarantees: neither refers to a value that a power cut can destroy, because value files are synced
-//! first. A file is deleted only after both are durable without references to it. If the process is
-//! killed, all pending writes are lost together: the engine opens with the state after one of the batches.
+//! Guarantees: neither refers to a value that a power cut can destroy, because value files are
+//! synced first. A file is deleted only after both are durable without references to it. If the
+//! process is killed, all pending writes are lost together: the engine opens with the state after
+//! one of the batches.
 //!
-//! Space: [`upkeep`](Engine::upkeep) cleans files with much garbage (`clean`), and replaces an overgrown index
-//! (`rebuild`) or manifest (`checkpoint`), in small slices. When the engine opens, it determines from the index what is live in each
-//! file, so nothing else has to be durable.
+//! Space: [`upkeep`](Engine::upkeep) cleans files with much garbage (`clean`), and replaces an
+//! overgrown index (`rebuild`) or manifest (`checkpoint`), in small slices. When the engine opens,
+//! it determines from the index what is live in each file, so nothing else has to be durable.
 
 mod checkpoint;
 mod clean;
@@ -87,7 +90,12 @@ struct Contents {
 
 impl Contents {
     /// Adds a pending write. Returns the previous location of the key, and the new one.
-    fn set(&mut self, key: Bytes, slot: Option<Slot>, digest: &mut Digest) -> [Option<Location>; 2] {
+    fn set(
+        &mut self,
+        key: Bytes,
+        slot: Option<Slot>,
+        digest: &mut Digest,
+    ) -> [Option<Location>; 2] {
         let new = slot.as_ref().map(Slot::location);
         let old = match new {
             Some(location) => self.locations.insert(&key, location),
@@ -113,7 +121,8 @@ pub struct ValueLog {
     /// Locked during writes, syncs and background work.
     writer: Mutex<WriterState>,
     guard: Guard,
-    /// Size on disk of the index and the manifest, and how much of it is in use, as of the last commit.
+    /// Size on disk of the index and the manifest, and how much of it is in use, as of the last
+    /// commit.
     index_disk_bytes: AtomicU64,
     index_used_bytes: AtomicU64,
     /// Dropped after the index, whose files it may remove.
@@ -133,7 +142,11 @@ impl Engine for ValueLog {
         self.read_range(range)
     }
 
-    fn lengths(&self, range: KeyRange<'_>, visit: &mut dyn FnMut(&[u8], u64)) -> Result<(), EngineError> {
+    fn lengths(
+        &self,
+        range: KeyRange<'_>,
+        visit: &mut dyn FnMut(&[u8], u64),
+    ) -> Result<(), EngineError> {
         let contents = self.contents.read();
         for (key, location) in contents.locations.range(range) {
             visit(key, location.packed().bytes.into());
@@ -159,8 +172,8 @@ impl Engine for ValueLog {
     fn sync(&self) -> Result<(), EngineError> {
         self.with_fallback(|| {
             self.commit(&mut *self.lock_writer()?)?;
-            // Sync without the writer lock, so that others can write. The committed writes are in this index,
-            // or in a newer one that was synced.
+            // Sync without the writer lock, so that others can write. The committed writes are in
+            // this index, or in a newer one that was synced.
             self.sync_index()
         })
     }
@@ -179,7 +192,11 @@ impl Engine for ValueLog {
         }
         let size = self.files.size();
         let is_behind = size.disk_bytes > 2 * size.used_bytes + GARBAGE_BYTES_MAX;
-        Ok(Some(if is_behind { Duration::ZERO } else { SLICE_PAUSE }))
+        Ok(Some(if is_behind {
+            Duration::ZERO
+        } else {
+            SLICE_PAUSE
+        }))
     }
 
     fn defragment(&self) -> Result<(), EngineError> {
@@ -199,7 +216,8 @@ impl Engine for ValueLog {
             self.files.forget_damage();
             let through = self.files.fills().last().map_or(0, |fill| fill.number);
             writer.effort = Effort::Thorough { through };
-            // The index and the manifest retain deleted inline values, and so may their partly built replacements.
+            // The index and the manifest retain deleted inline values, and so may their partly
+            // built replacements.
             writer.rebuilding = None;
             writer.wants_rebuild = true;
             writer.checkpoint = None;
@@ -224,25 +242,38 @@ impl Drop for ValueLog {
             && self.guard.writable().is_ok()
             && let Err(error) = self.commit(&mut self.writer.lock())
         {
-            tracing::warn!("cannot commit the last writes, which will be replayed from the log: {error}");
+            tracing::warn!(
+                "cannot commit the last writes, which will be replayed from the log: {error}"
+            );
         }
     }
 }
 
 impl ValueLog {
-    /// Locks the writer's state, after which the engine is known to be writable and to have a manifest.
+    /// Locks the writer's state, after which the engine is known to be writable and to have a
+    /// manifest.
     fn lock_writer(&self) -> Result<MutexGuard<'_, WriterState>, EngineError> {
         let mut writer = self.writer.lock();
-        assert!(writer.is_adopted, "a state is verified before it is changed");
+        assert!(
+            writer.is_adopted,
+            "a state is verified before it is changed"
+        );
         self.guard.writable()?;
         self.ensure_manifest(&mut writer)?;
         Ok(writer)
     }
 
     fn note_index_size(&self, writer: &WriterState) {
-        let disk_bytes = writer.sled_bytes + writer.manifest.as_ref().map_or(0, |manifest| manifest.bytes);
-        // Without the manifest, because the quota counts this, and must not be reached by an upgrade.
-        let used_bytes = writer.sled_bytes.min(INDEX_LEAST_BYTES + 2 * writer.index_bytes);
+        let disk_bytes = writer.sled_bytes
+            + writer
+                .manifest
+                .as_ref()
+                .map_or(0, |manifest| manifest.bytes);
+        // Without the manifest, because the quota counts this, and must not be reached by an
+        // upgrade.
+        let used_bytes = writer
+            .sled_bytes
+            .min(INDEX_LEAST_BYTES + 2 * writer.index_bytes);
         self.index_disk_bytes.store(disk_bytes, Ordering::Relaxed);
         self.index_used_bytes.store(used_bytes, Ordering::Relaxed);
     }
@@ -253,8 +284,8 @@ impl ValueLog {
         if writer.commit_due_in().is_some_and(|due| due.is_zero()) {
             self.commit(writer)?;
         }
-        // Under load, cleaning may never end, so rebuilds and checkpoints do not wait for it. It may free the
-        // space that they need.
+        // Under load, cleaning may never end, so rebuilds and checkpoints do not wait for it. It
+        // may free the space that they need.
         let has_cleaned = self.clean(writer)?;
         match self
             .rebuild(writer)
@@ -266,10 +297,18 @@ impl ValueLog {
     }
 
     /// Appends values to the files and records their locations.
-    fn write(&self, writer: &mut WriterState, writes: &[(Bytes, Option<Bytes>)]) -> Result<(), EngineError> {
+    fn write(
+        &self,
+        writer: &mut WriterState,
+        writes: &[(Bytes, Option<Bytes>)],
+    ) -> Result<(), EngineError> {
         let large: Vec<&Bytes> = writes
             .iter()
-            .filter_map(|(key, value)| value.as_ref().filter(|value| !self.options.is_inline(key, value)))
+            .filter_map(|(key, value)| {
+                value
+                    .as_ref()
+                    .filter(|value| !self.options.is_inline(key, value))
+            })
             .collect();
         let mut extents = writer
             .tail

@@ -1,10 +1,12 @@
-//! Opens the engine in three steps: read both copies of the index, let the caller verify a state, and only then change files.
+//! Opens the engine in three steps: read both copies of the index, let the caller verify a state,
+//! and only then change files.
 //!
-//! Usually the manifest has the digest of sled's state, and there is one candidate. Otherwise either may be damaged or out of
-//! date: sled drops everything behind a record that it cannot read, and releases before 0.1.3 write no manifest. Then the one
-//! that is further ahead is tried first.
+//! Usually the manifest has the digest of sled's state, and there is one candidate. Otherwise
+//! either may be damaged or out of date: sled drops everything behind a record that it cannot read,
+//! and releases before 0.1.3 write no manifest. Then the one that is further ahead is tried first.
 //!
-//! sled modifies its files when it opens them. Unless the manifest is intact, sled is therefore opened on a copy.
+//! sled modifies its files when it opens them. Unless the manifest is intact, sled is therefore
+//! opened on a copy.
 
 use std::{cmp::Reverse, collections::BTreeMap, ops::Bound, path::Path, sync::Arc};
 
@@ -38,14 +40,15 @@ impl ValueLog {
     /// Opens the engine in `dir`, or creates an empty one there.
     ///
     /// # Errors
-    /// As [`SledEngine::open`](crate::SledEngine::open), and [`EngineError::Corrupt`] if the index refers to missing values.
+    /// As [`SledEngine::open`](crate::SledEngine::open), and [`EngineError::Corrupt`] if the index
+    /// refers to missing values.
     pub fn open(dir: &Path, options: &SledOptions) -> Result<ValueLog, EngineError> {
         let verify = |log: &ValueLog| log.files.damage().next().map_or(Ok(()), Err);
         Ok(Parts::real(dir, options, Schema::NONE)?.open(verify)?.0)
     }
 
-    /// Opens the best state that `verify` accepts, which must only read. If there is none, no data has changed. Values can be
-    /// missing from their files: reading those fails.
+    /// Opens the best state that `verify` accepts, which must only read. If there is none, no data
+    /// has changed. Values can be missing from their files: reading those fails.
     pub(crate) fn open_verified<T>(
         dir: &Path,
         options: &SledOptions,
@@ -55,16 +58,16 @@ impl ValueLog {
         Parts::real(dir, options, schema)?.open(|log| verify(log))
     }
 
-    /// Records an I/O error for the node's status. Corruption is not recorded, because a power cut can corrupt sled on a healthy
-    /// disk.
+    /// Records an I/O error for the node's status. Corruption is not recorded, because a power cut
+    /// can corrupt sled on a healthy disk.
     pub(super) fn absorb(&self, error: EngineError) {
         if matches!(error, EngineError::Io(_)) {
             *self.absorbed_error.lock() = Some(error);
         }
     }
 
-    /// An index that is out of date names files that were cleaned since, and takes their moved values for garbage. So a file only
-    /// counts as lost if both copies name it.
+    /// An index that is out of date names files that were cleaned since, and takes their moved
+    /// values for garbage. So a file only counts as lost if both copies name it.
     fn check_files(&self) -> Result<(), EngineError> {
         let is_confirmed = self.writer.lock().is_confirmed;
         self.files
@@ -74,11 +77,14 @@ impl ValueLog {
             .map_or(Ok(()), Err)
     }
 
-    /// Makes a verified state durable in both copies of the index, and then removes what it does not need.
+    /// Makes a verified state durable in both copies of the index, and then removes what it does
+    /// not need.
     fn adopt(&self, source: Source) -> Result<(), EngineError> {
         let writer = &mut *self.writer.lock();
         if source == Source::SledCopy {
-            tracing::info!("the store's manifest is missing or incomplete: writing it from the index");
+            tracing::info!(
+                "the store's manifest is missing or incomplete: writing it from the index"
+            );
             self.sync_index()?;
             self.indexes.switch()?;
         }
@@ -134,7 +140,9 @@ impl Parts {
                 Ok(verified) => {
                     drop(candidates);
                     for error in errors {
-                        tracing::warn!("restoring one copy of the store's index from the other: {error}");
+                        tracing::warn!(
+                            "restoring one copy of the store's index from the other: {error}"
+                        );
                         log.absorb(error);
                     }
                     log.adopt(source)?;
@@ -148,10 +156,13 @@ impl Parts {
         let cause = errors
             .into_iter()
             .min_by_key(|error| matches!(error, EngineError::Corrupt(_)));
-        Err(cause.unwrap_or_else(|| EngineError::Corrupt("there are values, but no index of them".into())))
+        Err(cause.unwrap_or_else(|| {
+            EngineError::Corrupt("there are values, but no index of them".into())
+        }))
     }
 
-    /// Engines that only read, the most promising first. `errors` gets the reasons why there are no others.
+    /// Engines that only read, the most promising first. `errors` gets the reasons why there are no
+    /// others.
     pub(super) fn candidates(
         &self,
         errors: &mut Vec<EngineError>,
@@ -182,16 +193,23 @@ impl Parts {
         let mut candidates = assembled.collect::<Result<Vec<_>, _>>()?;
         candidates.sort_by_cached_key(|(log, source)| {
             let progress = (self.options.schema.progress)(log);
-            // Only the manifest's state is verified by a digest. If that file ends early, it may still be the older one.
+            // Only the manifest's state is verified by a digest. If that file ends early, it may
+            // still be the older one.
             let is_preferred = *source == Source::Memory && (manifest.is_some() || progress > 0);
             (Reverse(progress), log.files.damage().count(), !is_preferred)
         });
         Ok(candidates)
     }
 
-    fn read_sled(&self, is_dispensable: bool, recent: &Recent) -> Result<Option<Image>, EngineError> {
+    fn read_sled(
+        &self,
+        is_dispensable: bool,
+        recent: &Recent,
+    ) -> Result<Option<Image>, EngineError> {
         let image = if is_dispensable {
-            self.indexes.open()?.map(|index| Image::scan(index, Source::Sled))
+            self.indexes
+                .open()?
+                .map(|index| Image::scan(index, Source::Sled))
         } else {
             self.indexes
                 .open_copy()?
@@ -204,7 +222,11 @@ impl Parts {
         Ok(Some(image))
     }
 
-    fn assemble(&self, image: Image, manifest: Option<Manifest>) -> Result<(ValueLog, Source), EngineError> {
+    fn assemble(
+        &self,
+        image: Image,
+        manifest: Option<Manifest>,
+    ) -> Result<(ValueLog, Source), EngineError> {
         let mut named = BTreeMap::new();
         let mut index_bytes = 0;
         for (key, location) in image.contents.locations.from(Bound::Unbounded) {
@@ -223,7 +245,8 @@ impl Parts {
         writer.wants_rebuild = image.source == Source::Memory;
         if !image.contents.pending.is_empty() {
             writer.wrote(0);
-            // sled may be behind because it is damaged. It would then accept the writes, and lose them again.
+            // sled may be behind because it is damaged. It would then accept the writes, and lose
+            // them again.
             writer.wants_rebuild = true;
         }
         let log = ValueLog {

@@ -2,9 +2,11 @@
 
 use crate::engine::Engine;
 
-/// Values up to this many bytes are stored in the index. These are mostly the applied point and leases.
+/// Values up to this many bytes are stored in the index. These are mostly the applied point and
+/// leases.
 pub(super) const INLINE_BYTES_MAX: usize = 256;
-/// The inline limit for vital values. Inline values are stored twice: in the index and in the manifest.
+/// The inline limit for vital values. Inline values are stored twice: in the index and in the
+/// manifest.
 const VITAL_INLINE_BYTES_MAX: usize = 8 << 10;
 
 /// What the owner of an engine knows about its contents.
@@ -32,11 +34,11 @@ pub(super) struct ValueLogOptions {
     pub(super) garbage_bytes: u64,
     /// Size up to which the index is not rebuilt during normal upkeep.
     pub(super) index_bytes: u64,
-    /// Pending writes are committed once they reach this many bytes, which a sync of the log may have to wait
-    /// for.
+    /// Pending writes are committed once they reach this many bytes, which a sync of the log may
+    /// have to wait for.
     pub(super) pending_bytes: u64,
-    /// Pending writes are also committed once they reach this many entries. Reads of the index wait while it
-    /// applies them, and it keeps every page that they replace.
+    /// Pending writes are also committed once they reach this many entries. Reads of the index wait
+    /// while it applies them, and it keeps every page that they replace.
     pub(super) pending_entries: usize,
     /// Index entries that a slice of background work examines. Writes wait meanwhile.
     pub(super) slice_entries: usize,
@@ -68,8 +70,8 @@ impl ValueLogOptions {
         self.file_bytes(live_bytes).max(live_bytes / 8)
     }
 
-    /// Size from which on a value file accepts no further batch. Space is freed in whole files, so a small store has
-    /// smaller ones.
+    /// Size from which on a value file accepts no further batch. Space is freed in whole files, so
+    /// a small store has smaller ones.
     pub(super) fn file_bytes(&self, live_bytes: u64) -> u64 {
         (live_bytes / 16).clamp(self.file_bytes_max / 8, self.file_bytes_max)
     }

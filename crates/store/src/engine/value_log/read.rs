@@ -1,5 +1,5 @@
-//! Reads: the location of a value comes from memory, and the value from its file with one system call. Only an inline
-//! value that has been committed comes from the index.
+//! Reads: the location of a value comes from memory, and the value from its file with one system
+//! call. Only an inline value that has been committed comes from the index.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -56,13 +56,15 @@ impl ValueLog {
         })
     }
 
-    /// The pairs of a range. Each is looked up when it is needed, so that no lock is held in between.
+    /// The pairs of a range. Each is looked up when it is needed, so that no lock is held in
+    /// between.
     pub(super) fn read_range(&self, (from, to): KeyRange<'_>) -> Scan<'_> {
         let mut next = Some(from.map(Bytes::copy_from_slice));
         let to = to.map(Bytes::copy_from_slice);
         Box::new(std::iter::from_fn(move || {
             let from = next.take()?;
-            let pair = self.read_pair(|locations| locations.range((as_slice(&from), as_slice(&to))).next());
+            let pair = self
+                .read_pair(|locations| locations.range((as_slice(&from), as_slice(&to))).next());
             if let Ok(Some((key, _))) = &pair {
                 next = Some(Bound::Excluded(key.clone()));
             }
@@ -70,9 +72,14 @@ impl ValueLog {
         }))
     }
 
-    /// While `contents` is locked, the file of an extent is not removed, and the index does not change for a key that
-    /// is not pending.
-    fn find(&self, contents: &Contents, key: &[u8], location: Location) -> Result<Found, EngineError> {
+    /// While `contents` is locked, the file of an extent is not removed, and the index does not
+    /// change for a key that is not pending.
+    fn find(
+        &self,
+        contents: &Contents,
+        key: &[u8],
+        location: Location,
+    ) -> Result<Found, EngineError> {
         Ok(match self.slot(contents, key, location)? {
             Slot::Inline(value) => Found::Value(value),
             Slot::Extent(extent) => Found::In(self.files.of(extent), extent),

@@ -1,4 +1,5 @@
-//! Rebuilds an index that is in memory, or overgrown: sled reuses free space, but hardly ever returns it to the file system.
+//! Rebuilds an index that is in memory, or overgrown: sled reuses free space, but hardly ever
+//! returns it to the file system.
 
 use std::ops::Bound;
 
@@ -27,7 +28,8 @@ impl ValueLog {
                 index.sync()?;
                 // Before the switch: nothing may fail between it and the use of the new index.
                 let disk_bytes = index.size()?.disk_bytes;
-                // After an error, the next start may open either index, so neither may change any more.
+                // After an error, the next start may open either index, so neither may change any
+                // more.
                 let switched = self.indexes.switch().map_err(failed_sync);
                 self.guard.stop_writes_on_error(switched)?;
                 writer.index_began_with_bytes = disk_bytes;
@@ -53,8 +55,8 @@ impl ValueLog {
         Ok(())
     }
 
-    /// sled tolerates up to five times the space that it needs. After a rebuild, the index must double in
-    /// size before the next one, which would otherwise free nothing.
+    /// sled tolerates up to five times the space that it needs. After a rebuild, the index must
+    /// double in size before the next one, which would otherwise free nothing.
     fn is_overgrown(&self, writer: &WriterState) -> bool {
         writer.sled_bytes > self.options.index_bytes + 5 * writer.index_bytes
             && writer.sled_bytes / 2 > writer.index_began_with_bytes

@@ -1,4 +1,5 @@
-//! Reads the directory of an engine without changing it. sled writes whenever it opens, so indexes are read from copies.
+//! Reads the directory of an engine without changing it. sled writes whenever it opens, so indexes
+//! are read from copies.
 
 use std::{
     fs::{self, File},
@@ -20,7 +21,9 @@ use super::{
     sled_bits,
     slot::{Extent, Slot},
 };
-use crate::engine::{Batch, Engine, EngineError, KeyRange, MemEngine, Scan, Size, SledEngine, SledOptions};
+use crate::engine::{
+    Batch, Engine, EngineError, KeyRange, MemEngine, Scan, Size, SledEngine, SledOptions,
+};
 
 const MANIFEST: &str = "MANIFEST";
 /// Damage can make sled hang. Reading times out after this long, plus one second per MiB.
@@ -34,7 +37,8 @@ pub(crate) enum IndexCopy {
     Manifest,
     /// sled's directory of this name.
     Sled(String),
-    /// sled's directory without its snapshot file, so that sled replays all segments. The result may be a mixture of states.
+    /// sled's directory without its snapshot file, so that sled replays all segments. The result
+    /// may be a mixture of states.
     SledSegments(String),
     /// The engine of format 2, which is sled alone. All its values are read into memory.
     OnlySled,
@@ -76,7 +80,8 @@ pub(crate) struct ReadOnlyLog {
 }
 
 impl ReadOnlyLog {
-    /// Reads an index by way of `scratch`, an empty directory. The outer error is one that is not caused by damage.
+    /// Reads an index by way of `scratch`, an empty directory. The outer error is one that is not
+    /// caused by damage.
     pub(crate) fn open(
         dir: &Path,
         copy: &IndexCopy,
@@ -86,7 +91,8 @@ impl ReadOnlyLog {
         let read = if *copy == IndexCopy::Manifest {
             copy_file(&original, &scratch.join(MANIFEST))?;
             let damaged = || EngineError::Corrupt("its first records cannot be read".into());
-            Image::replay(&RealDisk::new(scratch)?).and_then(|image| Ok((image.ok_or_else(damaged)?, true)))
+            Image::replay(&RealDisk::new(scratch)?)
+                .and_then(|image| Ok((image.ok_or_else(damaged)?, true)))
         } else {
             let has_snapshot = !matches!(copy, IndexCopy::SledSegments(_));
             let bytes = copy_sled(&original, scratch, has_snapshot)?;
@@ -118,7 +124,9 @@ impl ReadOnlyLog {
         match Slot::decode(slot)? {
             Slot::Inline(value) => Ok(value),
             Slot::Extent(extent) => self.read(extent).map_err(|error| match error.kind() {
-                ErrorKind::PermissionDenied => EngineError::Io(format!("{}: {error}", self.values.display())),
+                ErrorKind::PermissionDenied => {
+                    EngineError::Io(format!("{}: {error}", self.values.display()))
+                }
                 _ => EngineError::Corrupt(format!("cannot read the {extent}: {error}")),
             }),
         }
@@ -141,7 +149,10 @@ impl ReadOnlyLog {
 
 impl Engine for ReadOnlyLog {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.index.get(key)?.map(|slot| self.value(&slot)).transpose()
+        self.index
+            .get(key)?
+            .map(|slot| self.value(&slot))
+            .transpose()
     }
 
     fn scan(&self, range: KeyRange<'_>) -> Scan<'_> {
@@ -151,7 +162,11 @@ impl Engine for ReadOnlyLog {
         }))
     }
 
-    fn lengths(&self, range: KeyRange<'_>, visit: &mut dyn FnMut(&[u8], u64)) -> Result<(), EngineError> {
+    fn lengths(
+        &self,
+        range: KeyRange<'_>,
+        visit: &mut dyn FnMut(&[u8], u64),
+    ) -> Result<(), EngineError> {
         for entry in self.index.scan(range) {
             let (key, slot) = entry?;
             visit(&key, Slot::decode(&slot)?.location().packed().bytes.into());
@@ -160,7 +175,10 @@ impl Engine for ReadOnlyLog {
     }
 
     fn last(&self, range: KeyRange<'_>) -> Result<Option<(Bytes, Bytes)>, EngineError> {
-        self.index.last(range)?.map(|entry| self.pair(entry)).transpose()
+        self.index
+            .last(range)?
+            .map(|entry| self.pair(entry))
+            .transpose()
     }
 
     fn batch(&self, _: &Batch) -> Result<(), EngineError> {
@@ -181,7 +199,11 @@ impl Engine for ReadOnlyLog {
     }
 }
 
-fn read_sled_within(dir: &Path, has_values: bool, timeout: Duration) -> Result<(Image, bool), EngineError> {
+fn read_sled_within(
+    dir: &Path,
+    has_values: bool,
+    timeout: Duration,
+) -> Result<(Image, bool), EngineError> {
     let (sender, receiver) = mpsc::channel();
     let dir = dir.to_owned();
     thread::Builder::new().spawn(move || drop(sender.send(read_sled(&dir, has_values))))?;
@@ -200,12 +222,15 @@ fn read_sled(dir: &Path, has_values: bool) -> Result<(Image, bool), EngineError>
             stored
         }
     };
-    let is_complete = sled
-        .scan((Unbounded, Unbounded))
-        .all(|entry| entry.map(|(key, stored)| batch.put(key, slot(stored))).is_ok());
+    let is_complete = sled.scan((Unbounded, Unbounded)).all(|entry| {
+        entry
+            .map(|(key, stored)| batch.put(key, slot(stored)))
+            .is_ok()
+    });
     let mut end: Option<Bytes> = None;
     while !is_complete
-        && let Ok(Some((key, stored))) = sled.last((Unbounded, end.as_deref().map_or(Unbounded, Excluded)))
+        && let Ok(Some((key, stored))) =
+            sled.last((Unbounded, end.as_deref().map_or(Unbounded, Excluded)))
     {
         end = Some(key.clone());
         batch.put(key, slot(stored));
@@ -215,7 +240,8 @@ fn read_sled(dir: &Path, has_values: bool) -> Result<(Image, bool), EngineError>
     Ok((Image::scan(Arc::new(index), Source::Memory)?, is_complete))
 }
 
-/// Returns the number of bytes copied. Skips `conf`, which sled recreates, so that damage there does not matter.
+/// Returns the number of bytes copied. Skips `conf`, which sled recreates, so that damage there
+/// does not matter.
 fn copy_sled(from: &Path, to: &Path, with_snapshot: bool) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in unless_damaged(fs::read_dir(from))?
@@ -228,7 +254,9 @@ fn copy_sled(from: &Path, to: &Path, with_snapshot: bool) -> io::Result<u64> {
         if name == "blobs" {
             fs::create_dir(&target)?;
             bytes += copy_sled(&entry.path(), &target, with_snapshot)?;
-        } else if name != "conf" && (with_snapshot || !name.as_encoded_bytes().starts_with(b"snap.")) {
+        } else if name != "conf"
+            && (with_snapshot || !name.as_encoded_bytes().starts_with(b"snap."))
+        {
             bytes += copy_file(&entry.path(), &target)?;
             if name == "db" && target.exists() {
                 sled_bits::correct_file(&target)?;

@@ -1,6 +1,8 @@
-//! Corrects single wrong bits in a copy of sled's file, for the salvage of a store that has no manifest.
+//! Corrects single wrong bits in a copy of sled's file, for the salvage of a store that has no
+//! manifest.
 //!
-//! sled gives up at the first wrong checksum. A false correction does no harm: the store verifies all that an index leads to.
+//! sled gives up at the first wrong checksum. A false correction does no harm: the store verifies
+//! all that an index leads to.
 //!
 //! ```text
 //! segment = checksum u32, 16 bytes, message*
@@ -49,9 +51,13 @@ fn correct_message(bytes: &mut [u8]) -> Option<usize> {
             .map(|message| message.end)
     };
     correct_head(bytes, valid_end).or_else(|| {
-        let Message { body, end, syndrome } = Message::parse(bytes)?;
-        let bit =
-            wrong_bit::find(CRC32, syndrome, end - CHECKSUM_BYTES).filter(|bit| body + bit / 8 < end)?;
+        let Message {
+            body,
+            end,
+            syndrome,
+        } = Message::parse(bytes)?;
+        let bit = wrong_bit::find(CRC32, syndrome, end - CHECKSUM_BYTES)
+            .filter(|bit| body + bit / 8 < end)?;
         flip(&mut bytes[body..], bit);
         Some(end)
     })

@@ -126,7 +126,8 @@ impl Slot {
 }
 
 fn decode_extent(mut input: &[u8]) -> Result<Extent, Damage> {
-    let mut take = || u32::try_from(take_varint(&mut input)?).map_err(|_| Damage("an extent beyond 32 bits"));
+    let mut take =
+        || u32::try_from(take_varint(&mut input)?).map_err(|_| Damage("an extent beyond 32 bits"));
     let file = take()?;
     let offset = take()?;
     let bytes = take()?;
@@ -136,7 +137,11 @@ fn decode_extent(mut input: &[u8]) -> Result<Extent, Damage> {
     if file == 0 {
         return Err(Damage("an extent without a file"));
     }
-    Ok(Extent { file, offset, bytes })
+    Ok(Extent {
+        file,
+        offset,
+        bytes,
+    })
 }
 
 #[cfg(test)]

@@ -246,7 +246,9 @@ impl World {
         self.engine()
             .lengths((Bound::Unbounded, Bound::Unbounded), &mut visit)
             .expect("reads");
-        let expected = state.iter().map(|(key, value)| (key.clone(), value.len() as u64));
+        let expected = state
+            .iter()
+            .map(|(key, value)| (key.clone(), value.len() as u64));
         assert_eq!(lengths, expected.collect::<Vec<_>>());
         for key in 0..24_u8 {
             let value = self.engine().get(&[key]).expect("reads");
@@ -287,8 +289,8 @@ fn run(steps: &[Step]) {
     }
 }
 
-/// The index that a process leaves need not be durable. After a power cut it may refer again to a file that
-/// it no longer referred to.
+/// The index that a process leaves need not be durable. After a power cut it may refer again to a
+/// file that it no longer referred to.
 #[test]
 fn an_unreferenced_file_is_deleted_only_once_the_index_is_durable() {
     let put = |key, bytes| Step::Batch(vec![(key, Some(bytes))]);
@@ -331,8 +333,8 @@ fn the_space_of_overwritten_values_is_freed() {
     world.check();
 }
 
-/// sled never returns space to the file system. An overgrown index is detected even if another process filled
-/// it.
+/// sled never returns space to the file system. An overgrown index is detected even if another
+/// process filled it.
 #[test]
 fn an_index_that_is_overgrown_when_it_opens_is_rebuilt() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -365,13 +367,21 @@ fn an_index_that_is_overgrown_when_it_opens_is_rebuilt() {
         before > 3 << 20 && after < 1 << 20,
         "{before} bytes became {after}"
     );
-    assert!(log.scan((Bound::Unbounded, Bound::Unbounded)).next().is_none());
+    assert!(
+        log.scan((Bound::Unbounded, Bound::Unbounded))
+            .next()
+            .is_none()
+    );
 }
 
 #[test]
 fn a_value_that_the_index_has_lost_is_read_from_the_manifest_and_reported_once() {
     let mut world = World::new();
-    for step in [Step::Batch(vec![(1, Some(9))]), Step::Sync, Step::DamageIndex(1)] {
+    for step in [
+        Step::Batch(vec![(1, Some(9))]),
+        Step::Sync,
+        Step::DamageIndex(1),
+    ] {
         world.take(&step).expect("works");
     }
     world.check();

@@ -1,4 +1,5 @@
-//! The state behind the engine's writer lock: pending writes, and the progress of `clean`, `rebuild` and `checkpoint`.
+//! The state behind the engine's writer lock: pending writes, and the progress of `clean`,
+//! `rebuild` and `checkpoint`.
 
 use std::{
     collections::BTreeSet,
@@ -32,8 +33,8 @@ pub(super) struct WriterState {
     pub(super) pending_since: Option<Instant>,
     /// Bytes of all index entries after the next commit, without garbage.
     pub(super) index_bytes: u64,
-    /// Size on disk of the index right after its last rebuild; 0 if it was not rebuilt since the engine
-    /// opened.
+    /// Size on disk of the index right after its last rebuild; 0 if it was not rebuilt since the
+    /// engine opened.
     pub(super) index_began_with_bytes: u64,
     pub(super) cleaning: Option<Cleaning>,
     pub(super) rebuilding: Option<Rebuilding>,
@@ -94,7 +95,8 @@ pub(super) struct Cleaning {
     pub(super) next: Option<Bound<Bytes>>,
 }
 
-/// An index that is being built. It contains all entries of the live one up to `next`, and possibly more.
+/// An index that is being built. It contains all entries of the live one up to `next`, and possibly
+/// more.
 pub(super) struct Rebuilding {
     pub(super) index: Arc<dyn Engine>,
     pub(super) next: Option<Bound<Bytes>>,

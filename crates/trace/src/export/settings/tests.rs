@@ -1,7 +1,11 @@
 use super::*;
 
-/// Reads variables in the form `NAME=VALUE NAME=VALUE`. `OTEL_` is left out, and `*` stands for `EXPORTER_OTLP_`.
-fn read_as(list: &str, write: fn(&str) -> String) -> (Result<Option<Settings>, ExportError>, Vec<String>) {
+/// Reads variables in the form `NAME=VALUE NAME=VALUE`. `OTEL_` is left out, and `*` stands for
+/// `EXPORTER_OTLP_`.
+fn read_as(
+    list: &str,
+    write: fn(&str) -> String,
+) -> (Result<Option<Settings>, ExportError>, Vec<String>) {
     let list = list.replace('*', "EXPORTER_OTLP_");
     let lookup = |name: &str| {
         let start = format!("{}=", name.strip_prefix("OTEL_")?);
@@ -12,7 +16,10 @@ fn read_as(list: &str, write: fn(&str) -> String) -> (Result<Option<Settings>, E
         Some(write(value).into())
     };
     let mut variables = Variables::new(&lookup);
-    (Settings::read(&mut variables, "default"), variables.warnings)
+    (
+        Settings::read(&mut variables, "default"),
+        variables.warnings,
+    )
 }
 
 fn valid(list: &str) -> Option<Settings> {
@@ -62,7 +69,9 @@ fn endpoints_follow_the_specification() {
         "http://c:99999",
         "http://me:hidden/word@c",
     ] {
-        let error = read_as(&format!("*ENDPOINT={url}"), str::to_owned).0.unwrap_err();
+        let error = read_as(&format!("*ENDPOINT={url}"), str::to_owned)
+            .0
+            .unwrap_err();
         assert!(!error.to_string().contains("word"), "{error}");
     }
 }
@@ -88,7 +97,10 @@ fn the_name_of_the_service_has_three_sources() {
     let name = |list| valid(&format!("*ENDPOINT=c {list}")).unwrap().service;
     assert_eq!(name(""), "default");
     assert_eq!(name("RESOURCE_ATTRIBUTES=service.name=a%2Cb,"), "a,b");
-    assert_eq!(name("RESOURCE_ATTRIBUTES=service.name=a SERVICE_NAME=b"), "b");
+    assert_eq!(
+        name("RESOURCE_ATTRIBUTES=service.name=a SERVICE_NAME=b"),
+        "b"
+    );
 }
 
 #[test]
@@ -143,7 +155,8 @@ fn an_invalid_value_is_named_and_leaves_the_default() {
         let (settings, warnings) = read_as(&format!("*ENDPOINT=c {variable}"), str::to_owned);
         assert_eq!(format!("{:?}", settings.unwrap()), default, "{variable}");
         let name = variable.split_once('=').unwrap().0.trim_start_matches('*');
-        let is_named = matches!(&warnings[..], [only] if only.contains(name) && !only.contains("secret"));
+        let is_named =
+            matches!(&warnings[..], [only] if only.contains(name) && !only.contains("secret"));
         assert!(is_named, "{variable}: {warnings:?}");
     }
     for ratio in ["NaN", "25", "25%"] {

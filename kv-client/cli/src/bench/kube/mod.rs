@@ -77,12 +77,20 @@ impl<'a> Load<'a> {
         let started = Instant::now();
         let writes = self.writes(Pace::start(count, None, None));
         let clients = connections.iter().cycle().take(args.clients as usize);
-        let clients = clients.map(|connection| writes.clone().create(connection.clone(), args.existing));
+        let clients =
+            clients.map(|connection| writes.clone().create(connection.clone(), args.existing));
         let bar = bar("create", Some(count));
         let mut results = self.stop.collect(clients.collect(), &writes, bar).await;
         let rows = vec![row("create", &results.writes, started.elapsed())];
-        self.finish_writes("kube create", &writes, watchers, started, rows, &mut results)
-            .await?;
+        self.finish_writes(
+            "kube create",
+            &writes,
+            watchers,
+            started,
+            rows,
+            &mut results,
+        )
+        .await?;
         let missing = count - writes.answered.load(Relaxed);
         if missing > 0 && !self.stop.is_asked {
             let hint = "check the servers with the status command, and their --quota-backend-bytes";
@@ -104,22 +112,26 @@ impl<'a> Load<'a> {
         let connections = connect(global, args.conns).await?;
         let watchers = Watchers::start(global, args).await?;
         let (total, duration) = match (args.duration, args.rate) {
-            // Updates that are late at the end are still sent. Without them, a server would look better the more it lags.
-            (Some(duration), Some(rate)) => ((duration.as_secs_f64() * rate as f64).round() as u64, None),
+            // Updates that are late at the end are still sent. Without them, a server would look
+            // better the more it lags.
+            (Some(duration), Some(rate)) => {
+                ((duration.as_secs_f64() * rate as f64).round() as u64, None)
+            }
             _ => (args.total, args.duration),
         };
         let started = Instant::now();
         let writes = self.writes(Pace::start(total, duration, args.rate));
         let count = known.len().min(args.clients as usize);
-        let clients = connections
-            .iter()
-            .cycle()
-            .take(count)
-            .enumerate()
-            .map(|(index, connection)| {
-                let own = known.iter().skip(index).step_by(count).copied().collect();
-                writes.clone().update(connection.clone(), own)
-            });
+        let clients =
+            connections
+                .iter()
+                .cycle()
+                .take(count)
+                .enumerate()
+                .map(|(index, connection)| {
+                    let own = known.iter().skip(index).step_by(count).copied().collect();
+                    writes.clone().update(connection.clone(), own)
+                });
         let bar = bar("update", duration.is_none().then_some(total));
         let mut lists = Results::new();
         let mut compactions = Results::new();
@@ -148,8 +160,15 @@ impl<'a> Load<'a> {
         for (kind, count) in lists.errors.iter().chain(&compactions.errors) {
             results.count_errors(kind, *count);
         }
-        self.finish_writes("kube update", &writes, watchers, started, rows, &mut results)
-            .await?;
+        self.finish_writes(
+            "kube update",
+            &writes,
+            watchers,
+            started,
+            rows,
+            &mut results,
+        )
+        .await?;
         verdict(results.writes.histogram.is_empty() && !results.errors.is_empty()).map(drop)
     }
 
@@ -158,7 +177,10 @@ impl<'a> Load<'a> {
         let started = Instant::now();
         let mut latencies = Latencies::new();
         let reader = self.reader();
-        let known = self.stop.or(reader.working_set(&self.pods, &mut latencies)).await;
+        let known = self
+            .stop
+            .or(reader.working_set(&self.pods, &mut latencies))
+            .await;
         let Some(known) = known.transpose()? else {
             return Ok(None);
         };
@@ -183,7 +205,13 @@ impl<'a> Load<'a> {
             .await;
         bar.finish_and_clear();
         match listed.transpose()? {
-            Some(count) => self.finish_reads("kube list", ("pods", count), "page", &pages, started.elapsed()),
+            Some(count) => self.finish_reads(
+                "kube list",
+                ("pods", count),
+                "page",
+                &pages,
+                started.elapsed(),
+            ),
             None => Ok(()),
         }
     }
@@ -193,12 +221,21 @@ impl<'a> Load<'a> {
         let revision = reader.revision().await?;
         let started = Instant::now();
         let mut latencies = Latencies::new();
-        let compacted = self.stop.or(reader.compact(revision, true, &mut latencies)).await;
+        let compacted = self
+            .stop
+            .or(reader.compact(revision, true, &mut latencies))
+            .await;
         if compacted.transpose()?.is_none() {
             return Ok(());
         }
         let count = ("revisions", revision.unsigned_abs());
-        self.finish_reads("kube compact", count, "compact", &latencies, started.elapsed())
+        self.finish_reads(
+            "kube compact",
+            count,
+            "compact",
+            &latencies,
+            started.elapsed(),
+        )
     }
 
     fn reader(&self) -> Reader<'a> {
@@ -227,7 +264,9 @@ impl<'a> Load<'a> {
         rows: Vec<Row>,
         results: &mut Results,
     ) -> Result<(), Failure> {
-        let events = watchers.finish(writes.revision.load(Relaxed), results).await;
+        let events = watchers
+            .finish(writes.revision.load(Relaxed), results)
+            .await;
         let settings = [
             ("pods", self.args.pods),
             ("clients", u64::from(self.args.clients)),
@@ -254,7 +293,13 @@ impl<'a> Load<'a> {
         elapsed: Duration,
     ) -> Result<(), Failure> {
         let rows = vec![row(name, latencies, elapsed)];
-        self.show(&Sheet::new(load, [count], elapsed, rows, &Default::default()))
+        self.show(&Sheet::new(
+            load,
+            [count],
+            elapsed,
+            rows,
+            &Default::default(),
+        ))
     }
 
     fn show(&self, sheet: &Sheet) -> Result<(), Failure> {
@@ -279,8 +324,14 @@ impl Stop {
         result
     }
 
-    /// Waits for the clients, with progress on a terminal. If they are interrupted, they finish their current writes.
-    async fn collect(&mut self, mut clients: JoinSet<Results>, writes: &Writes, bar: ProgressBar) -> Results {
+    /// Waits for the clients, with progress on a terminal. If they are interrupted, they finish
+    /// their current writes.
+    async fn collect(
+        &mut self,
+        mut clients: JoinSet<Results>,
+        writes: &Writes,
+        bar: ProgressBar,
+    ) -> Results {
         let mut results = Results::new();
         let mut tick = tokio::time::interval(PROGRESS_INTERVAL);
         loop {

@@ -1,15 +1,17 @@
 //! Makes any number of different pods from the samples.
 //!
-//! A pod is a function of its number and version, so a run can update what an earlier one created, and nothing is kept in
-//! memory. It costs a copy and a few hundred bytes that are overwritten in place. What varies has the form and the scope
-//! that it has in a cluster: replicas share names, owner and image, and each pod has its own IDs, address and times.
+//! A pod is a function of its number and version, so a run can update what an earlier one created,
+//! and nothing is kept in memory. It costs a copy and a few hundred bytes that are overwritten in
+//! place. What varies has the form and the scope that it has in a cluster: replicas share names,
+//! owner and image, and each pod has its own IDs, address and times.
 
 use bytes::Bytes;
 
 use super::sample::{Part, SECONDS_BYTES, Sample};
 
 const REPLICAS: u64 = 20;
-/// This many workloads create their pods at once, so that consecutive writes are not more alike than others.
+/// This many workloads create their pods at once, so that consecutive writes are not more alike
+/// than others.
 const CONCURRENT_WORKLOADS: u64 = 50;
 const NAMESPACES_PER_KIND: u64 = 128;
 /// The largest number of nodes that Kubernetes supports.
@@ -23,7 +25,8 @@ const HOUR_S: u64 = 3_600;
 const GENERATED: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 const LETTERS: &[u8; 26] = b"abcdefghijklmnopqrstuvwxyz";
 const HEX: &[u8; 16] = b"0123456789abcdef";
-/// Has no factor in common with the number of suffixes, so that 14 million consecutive pods have different ones.
+/// Has no factor in common with the number of suffixes, so that 14 million consecutive pods have
+/// different ones.
 const SUFFIX_STEP: u64 = 8_868_113;
 
 pub(super) struct Pods {
@@ -44,8 +47,8 @@ impl Pods {
 
     /// The key and value of a pod. It is ready in odd versions, each time with a new container.
     pub(super) fn pod(&self, number: u64, version: u64) -> (Bytes, Bytes) {
-        let workload =
-            number / (REPLICAS * CONCURRENT_WORKLOADS) * CONCURRENT_WORKLOADS + number % CONCURRENT_WORKLOADS;
+        let workload = number / (REPLICAS * CONCURRENT_WORKLOADS) * CONCURRENT_WORKLOADS
+            + number % CONCURRENT_WORKLOADS;
         let kind = workload % self.samples.len() as u64;
         let sample = &self.samples[kind as usize][version as usize % 2];
         let pod = Pod {
@@ -63,7 +66,10 @@ impl Pods {
             }
         }
         for time in &sample.times {
-            write_seconds(pod.time(time.age_s), &mut value[time.offset..][..SECONDS_BYTES]);
+            write_seconds(
+                pod.time(time.age_s),
+                &mut value[time.offset..][..SECONDS_BYTES],
+            );
         }
         let namespace = &value[sample.namespace.clone()];
         let name = &value[sample.name.clone()];
@@ -109,10 +115,15 @@ impl Pod {
     /// The seconds since 1970 of a step of the pod's start, or of its latest change.
     fn time(&self, age_s: Option<u64>) -> u64 {
         let mut random = Random::of([self.number]);
-        let created = EPOCH_S + Random::of([self.workload]).next() % PERIOD_S + random.next() % HOUR_S;
+        let created =
+            EPOCH_S + Random::of([self.workload]).next() % PERIOD_S + random.next() % HOUR_S;
         match age_s {
             Some(age_s) => created + age_s * (1 + random.next() % 20),
-            None => created + self.version * HOUR_S + Random::of([self.number, self.version]).next() % HOUR_S,
+            None => {
+                created
+                    + self.version * HOUR_S
+                    + Random::of([self.number, self.version]).next() % HOUR_S
+            }
         }
     }
 }
@@ -132,12 +143,17 @@ fn write_digits<const BASE: usize>(mut number: u64, digits: &[u8; BASE], text: &
     }
 }
 
-/// SplitMix64. The generators of `rand` may change between its releases, and the keys would change with them.
+/// SplitMix64. The generators of `rand` may change between its releases, and the keys would change
+/// with them.
 struct Random(u64);
 
 impl Random {
     fn of<const N: usize>(seeds: [u64; N]) -> Random {
-        Random(seeds.iter().fold(0, |state, seed| Random(state ^ seed).next()))
+        Random(
+            seeds
+                .iter()
+                .fold(0, |state, seed| Random(state ^ seed).next()),
+        )
     }
 
     fn next(&mut self) -> u64 {
@@ -188,7 +204,8 @@ mod tests {
     use super::*;
 
     fn deflated_length(bytes: &[u8]) -> usize {
-        let mut encoder = flate2::write::DeflateEncoder::new(Vec::new(), flate2::Compression::fast());
+        let mut encoder =
+            flate2::write::DeflateEncoder::new(Vec::new(), flate2::Compression::fast());
         encoder.write_all(bytes).unwrap();
         encoder.finish().unwrap().len()
     }

@@ -1,11 +1,14 @@
-//! What an API server does besides writing and watching: it reads pods, lists them, and compacts the store.
+//! What an API server does besides writing and watching: it reads pods, lists them, and compacts
+//! the store.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_client::{Client, Error, prefix_end};
-use kv_proto::etcdserverpb::{CompactionRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request};
+use kv_proto::etcdserverpb::{
+    CompactionRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
+};
 use kv_proto::internals::ErrorCode;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
@@ -72,14 +75,23 @@ impl<'a> Reader<'a> {
         Ok(known)
     }
 
-    /// Reads all pods at the revision of the first page, and returns their number. Calls `progress` after each page.
-    pub(super) async fn list(&self, pages: &mut Latencies, progress: impl Fn(u64)) -> Result<u64, Error> {
+    /// Reads all pods at the revision of the first page, and returns their number. Calls `progress`
+    /// after each page.
+    pub(super) async fn list(
+        &self,
+        pages: &mut Latencies,
+        progress: impl Fn(u64),
+    ) -> Result<u64, Error> {
         let count = self.read_pages(pages, progress).await;
         self.listing.set(None);
         count
     }
 
-    async fn read_pages(&self, pages: &mut Latencies, progress: impl Fn(u64)) -> Result<u64, Error> {
+    async fn read_pages(
+        &self,
+        pages: &mut Latencies,
+        progress: impl Fn(u64),
+    ) -> Result<u64, Error> {
         let mut request = RangeRequest {
             key: self.args.prefix.clone().into(),
             range_end: prefix_end(self.args.prefix.as_bytes()),
@@ -116,9 +128,9 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Compacts until the future is dropped, each time to the revision of the previous tick, and records the
-    /// compactions as writes. Unlike an API server's interval, `every` may be shorter than a list, so the
-    /// revision of a running list is kept.
+    /// Compacts until the future is dropped, each time to the revision of the previous tick, and
+    /// records the compactions as writes. Unlike an API server's interval, `every` may be shorter
+    /// than a list, so the revision of a running list is kept.
     pub(super) async fn keep_compacting(&self, every: Duration, results: &mut Results) {
         let mut compacted = 0;
         loop {
@@ -138,8 +150,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Compacts, unless the revision is already compacted. If `physical` is set, waits until the old versions
-    /// are removed.
+    /// Compacts, unless the revision is already compacted. If `physical` is set, waits until the
+    /// old versions are removed.
     pub(super) async fn compact(
         &self,
         revision: i64,

@@ -1,10 +1,12 @@
 //! Real pods, and the places in them that differ from pod to pod.
 //!
-//! The files in `samples/` are values that the API server of Kubernetes 1.34.3 stored, with their managed fields: `k8s\0`, then
-//! protobuf. To take them again, run `scripts/kubernetes up`, create two deployments, a daemon set and a job with the label
-//! `app`, and read their pods below `/registry/pods/`. That cluster has no kubelet, so patch the status with the field manager
-//! `kubelet`: running, then not ready, then restarted and ready. The last two versions are the samples. Nodes are named
-//! `ip-10-111-201-131` after their address, and the last three numbers of all addresses have three digits.
+//! The files in `samples/` are values that the API server of Kubernetes 1.34.3 stored, with their
+//! managed fields: `k8s\0`, then protobuf. To take them again, run `scripts/kubernetes up`, create
+//! two deployments, a daemon set and a job with the label `app`, and read their pods below
+//! `/registry/pods/`. That cluster has no kubelet, so patch the status with the field manager
+//! `kubelet`: running, then not ready, then restarted and ready. The last two versions are the
+//! samples. Nodes are named `ip-10-111-201-131` after their address, and the last three numbers of
+//! all addresses have three digits.
 
 use std::ops::Range;
 
@@ -169,22 +171,24 @@ fn offsets(pod: &[u8], text: &[u8]) -> Vec<usize> {
         .collect()
 }
 
-/// The first field with this path. Panics if there is none: this is only for the samples, and pods made from them.
+/// The first field with this path. Panics if there is none: this is only for the samples, and pods
+/// made from them.
 pub(super) fn field<'a>(pod: &'a [u8], path: &[usize]) -> &'a [u8] {
-    path.iter().fold(&pod[MAGIC.len()..], |mut message, number| {
-        loop {
-            // Pods have only varints, and fields with a length.
-            let tag = varint(&mut message);
-            let length = varint(&mut message);
-            if tag & 7 == 2 {
-                let (content, rest) = message.split_at(length);
-                if tag >> 3 == *number {
-                    return content;
+    path.iter()
+        .fold(&pod[MAGIC.len()..], |mut message, number| {
+            loop {
+                // Pods have only varints, and fields with a length.
+                let tag = varint(&mut message);
+                let length = varint(&mut message);
+                if tag & 7 == 2 {
+                    let (content, rest) = message.split_at(length);
+                    if tag >> 3 == *number {
+                        return content;
+                    }
+                    message = rest;
                 }
-                message = rest;
             }
-        }
-    })
+        })
 }
 
 #[allow(clippy::expect_used, reason = "the samples are constants")]

@@ -44,7 +44,8 @@ impl Watchers {
         Ok(Watchers { tasks, last })
     }
 
-    /// Waits until all watchers have received this revision, and returns the number of their events.
+    /// Waits until all watchers have received this revision, and returns the number of their
+    /// events.
     pub(super) async fn finish(self, revision: i64, results: &mut Results) -> u64 {
         self.last.send_replace(Some(revision));
         let mut events = 0;

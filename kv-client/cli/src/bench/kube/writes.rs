@@ -9,8 +9,8 @@ use kv_client::internals::{Auth, Connection, Failure};
 use kv_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use kv_proto::etcdserverpb::kv_client::KvClient;
 use kv_proto::etcdserverpb::{
-    Compare, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse, request_op::Request,
-    response_op::Response,
+    Compare, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,
+    request_op::Request, response_op::Response,
 };
 use tokio::time::{Instant, sleep};
 
@@ -59,7 +59,11 @@ pub(super) struct Writes {
 
 impl Writes {
     /// Creates pods, starting with this number. All clients stop if one pod cannot be created.
-    pub(super) async fn create(self: Arc<Self>, connection: Arc<Connection>, first: u64) -> Results {
+    pub(super) async fn create(
+        self: Arc<Self>,
+        connection: Arc<Connection>,
+        first: u64,
+    ) -> Results {
         let mut results = Results::new();
         'pods: while let Some((number, due)) = self.pace.next().await {
             for _ in 0..CREATE_ATTEMPTS {
@@ -78,8 +82,13 @@ impl Writes {
         results
     }
 
-    /// Updates these pods, which no other client does. So a conflict follows only from a write with an unknown outcome.
-    pub(super) async fn update(self: Arc<Self>, connection: Arc<Connection>, mut own: Vec<Known>) -> Results {
+    /// Updates these pods, which no other client does. So a conflict follows only from a write with
+    /// an unknown outcome.
+    pub(super) async fn update(
+        self: Arc<Self>,
+        connection: Arc<Connection>,
+        mut own: Vec<Known>,
+    ) -> Results {
         let mut results = Results::new();
         while let Some((_, due)) = self.pace.next().await {
             let index = rand::random_range(0..own.len());
@@ -131,7 +140,11 @@ impl Writes {
         Some(response)
     }
 
-    async fn send(&self, connection: &Connection, request: TxnRequest) -> Result<TxnResponse, Failure> {
+    async fn send(
+        &self,
+        connection: &Connection,
+        request: TxnRequest,
+    ) -> Result<TxnResponse, Failure> {
         let channel = connection.channel().await?;
         let channel = self
             .auth
@@ -152,7 +165,8 @@ fn revision_of(response: &TxnResponse) -> i64 {
     response.header.as_ref().map_or(0, |header| header.revision)
 }
 
-/// A write if the key has this revision. Otherwise an update reads the key, and a creation does nothing.
+/// A write if the key has this revision. Otherwise an update reads the key, and a creation does
+/// nothing.
 fn transaction(key: Bytes, value: Bytes, mod_revision: i64) -> TxnRequest {
     let operation = |request| RequestOp {
         request: Some(request),

@@ -9,7 +9,9 @@ const SAFE_COMMANDS: &str = "\
     snapshot save, snapshot status, user add, user get, user list";
 
 /// Words that mark a flag as one that overrides a safeguard.
-const OVERRIDES: [&str; 7] = ["force", "yes", "unsafe", "insecure", "skip", "allow", "without"];
+const OVERRIDES: [&str; 7] = [
+    "force", "yes", "unsafe", "insecure", "skip", "allow", "without",
+];
 
 const DANGEROUS_FLAGS: [&str; 12] = [
     "--abandon",
@@ -37,5 +39,8 @@ pub(super) fn is_dangerous_flag(flag: &str) -> bool {
 
 /// Such a flag is dangerous if its command is.
 pub(super) fn selects_more_keys(flag: &str) -> bool {
-    matches!(flag, "--prefix" | "--from-key" | "--range" | "--glob" | "--all")
+    matches!(
+        flag,
+        "--prefix" | "--from-key" | "--range" | "--glob" | "--all"
+    )
 }

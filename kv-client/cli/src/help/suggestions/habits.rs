@@ -2,7 +2,8 @@
 
 use clap::Command;
 
-/// Typed words, and our commands with the same meaning. The first one that exists in the group applies.
+/// Typed words, and our commands with the same meaning. The first one that exists in the group
+/// applies.
 const HABITS: [(&str, &[&str]); 15] = [
     (
         "remove rm rmdir del delete erase unset unlink drop",
@@ -14,7 +15,10 @@ const HABITS: [(&str, &[&str]); 15] = [
     ),
     ("ls list dir find scan search tree", &["ls", "list"]),
     ("put set write store update", &["put", "update"]),
-    ("add create new insert mk touch", &["put", "add", "grant", "save"]),
+    (
+        "add create new insert mk touch",
+        &["put", "add", "grant", "save"],
+    ),
     ("info ping health", &["status", "get", "timetolive", "list"]),
     ("tail follow subscribe monitor", &["watch"]),
     ("log diff blame", &["history"]),

@@ -10,7 +10,8 @@ fn errors(line: &str) -> [String; 2] {
         .chain(line.split(' '))
         .map(OsString::from)
         .collect();
-    let Line::Usage(at_prompt) = Commands::new(vec!["--user".into(), "role".into()]).read(line) else {
+    let Line::Usage(at_prompt) = Commands::new(vec!["--user".into(), "role".into()]).read(line)
+    else {
         panic!("the prompt accepts {line}");
     };
     [

@@ -1,8 +1,9 @@
 //! The body of a watch stream: its responses as frames.
 //!
-//! tonic would copy each response into a buffer of the stream, and h2 would queue hundreds of kilobytes more. Here, a frame
-//! is only made when the connection has written the earlier ones, and large frames are slices of shared bytes. So a client
-//! that does not read holds little, and events wait in the inbox, from where they leave in fewer and larger responses.
+//! tonic would copy each response into a buffer of the stream, and h2 would queue hundreds of
+//! kilobytes more. Here, a frame is only made when the connection has written the earlier ones, and
+//! large frames are slices of shared bytes. So a client that does not read holds little, and events
+//! wait in the inbox, from where they leave in fewer and larger responses.
 
 use std::{
     collections::VecDeque,
@@ -126,8 +127,8 @@ impl WatchBody {
 
     /// The next data, or the status that ends the stream.
     fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Result<Bytes, Status>> {
-        // `batches` is never left pending while a frame is returned. It may be in the queue for a lock, and would keep that
-        // from other streams if this client stopped reading.
+        // `batches` is never left pending while a frame is returned. It may be in the queue for a
+        // lock, and would keep that from other streams if this client stopped reading.
         while self.batch.answers.is_empty() {
             ready!(self.unwritten.poll_below(UNWRITTEN_TO_COLLECT, context));
             let next = match &mut self.batches {
@@ -158,7 +159,8 @@ impl WatchBody {
                     self.encoded = Some(0);
                 }
                 Some(encoded) if self.slice.is_empty() => {
-                    let (slice, count) = self.encoder.encode(answer.view, &answer.events[encoded..]);
+                    let (slice, count) =
+                        self.encoder.encode(answer.view, &answer.events[encoded..]);
                     self.slice = slice;
                     self.encoded = Some(encoded + count);
                 }
@@ -242,7 +244,9 @@ mod tests {
     use crate::api::etcd::watch::encoding::{View, tests::event};
 
     fn answer(watch_id: i64, sizes: &[usize]) -> Answer {
-        let events = (0..).zip(sizes).map(|(sub, size)| event((watch_id, sub, *size)));
+        let events = (0..)
+            .zip(sizes)
+            .map(|(sub, size)| event((watch_id, sub, *size)));
         let head = WatchResponse {
             watch_id,
             ..Default::default()

@@ -1,9 +1,10 @@
 //! Encodes events once for all watches that receive them.
 //!
-//! The events of a response are its last field, so their bytes do not depend on the rest of it. Successive events of a
-//! watch are encoded into one buffer, a *run*, and the latest runs are kept. Other watches of the same keys send slices of
-//! them, however their events are divided into responses. A buffer for each event would not do: every slice is a frame of
-//! HTTP/2, which costs both sides more than copying several kilobytes.
+//! The events of a response are its last field, so their bytes do not depend on the rest of it.
+//! Successive events of a watch are encoded into one buffer, a *run*, and the latest runs are kept.
+//! Other watches of the same keys send slices of them, however their events are divided into
+//! responses. A buffer for each event would not do: every slice is a frame of HTTP/2, which costs
+//! both sides more than copying several kilobytes.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -122,14 +123,16 @@ impl Run {
         let mut count = 0;
         let mut end = start;
         for (next, event) in rest.iter().zip(events) {
-            // The size differs if the previous value was compacted before one of the two watches looked it up.
+            // The size differs if the previous value was compacted before one of the two watches
+            // looked it up.
             if *next != (event.at, end + view.encoded_len(event)) {
                 break;
             }
             count += 1;
             end = next.1;
         }
-        // The end of a long run is taken however short it is, because the next run is likely to begin there.
+        // The end of a long run is taken however short it is, because the next run is likely to
+        // begin there.
         let is_long = count == rest.len() && self.bytes.len() >= SLICE_BYTES_MIN;
         (count == events.len() || is_long).then(|| (self.bytes.slice(start..end), count))
     }
@@ -159,12 +162,14 @@ impl Encoder {
     pub(super) fn encode(&self, view: View, events: &[Arc<Event>]) -> (Bytes, usize) {
         let key = (view, events[0].at);
         let known = self.0.lock().before(key);
-        known.and_then(|run| run.slice(view, events)).unwrap_or_else(|| {
-            let run = Run::new(view, events);
-            let encoded = (run.bytes.clone(), run.ends.len());
-            self.0.lock().insert(key, Arc::new(run));
-            encoded
-        })
+        known
+            .and_then(|run| run.slice(view, events))
+            .unwrap_or_else(|| {
+                let run = Run::new(view, events);
+                let encoded = (run.bytes.clone(), run.ends.len());
+                self.0.lock().insert(key, Arc::new(run));
+                encoded
+            })
     }
 }
 
@@ -259,7 +264,8 @@ pub(super) mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
-        /// The watches have the same view, but differ in their events, and even in the size of an event.
+        /// The watches have the same view, but differ in their events, and even in the size of an
+        /// event.
         #[test]
         fn each_watch_gets_its_own_events(
             watches in prop::collection::vec(prop::collection::vec(prop_oneof![1 => Just(0), 1 => Just(9_000), 12 => Just(3_000_usize)], 1..30), 1..8),

@@ -1,7 +1,7 @@
 //! etcd's Watch service. [`crate::watch`] decides which events a watch receives, and when.
 //!
-//! tonic accepts the call and decodes the requests, but the body of the response is ours (`body`). It passes tonic in the
-//! extensions of the response.
+//! tonic accepts the call and decodes the requests, but the body of the response is ours (`body`).
+//! It passes tonic in the extensions of the response.
 
 mod body;
 mod encoding;
@@ -92,11 +92,12 @@ impl Service<http::Request<Body>> for WatchEndpoint {
     }
 }
 
-/// Serves a stream of requests. With `needs_leader`, it waits for an election in progress, and ends when the leader
-/// is lost. As in etcd, it continues after the last request until it is dropped.
+/// Serves a stream of requests. With `needs_leader`, it waits for an election in progress, and ends
+/// when the leader is lost. As in etcd, it continues after the last request until it is dropped.
 ///
 /// # Errors
-/// If there are too many streams, if another cluster has taken over, or if a leader is needed and there is none.
+/// If there are too many streams, if another cluster has taken over, or if a leader is needed and
+/// there is none.
 async fn serve(
     session: Session,
     requests: impl Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static,
@@ -105,8 +106,9 @@ async fn serve(
     if needs_leader {
         session.require_leader().await?;
     }
-    // A new watch must not begin before a revision that this node acknowledged before it was restarted. etcd's client
-    // libraries end a watch for good at "no leader", even if it does not need one, but resume it after a timeout.
+    // A new watch must not begin before a revision that this node acknowledged before it was
+    // restarted. etcd's client libraries end a watch for good at "no leader", even if it does not
+    // need one, but resume it after a timeout.
     let is_current = session.node().since_start(session.deadline()).await;
     is_current.map_err(|error| match error {
         ReadBarrierError::NoLeader => ReadBarrierError::TimedOut,
@@ -141,7 +143,12 @@ impl watch_server::Watch for WatchService {
         let batches = serve(session, request.into_inner(), needs_leader).await?;
         let priority = self.api.node().hub().priority().clone();
         let next_message = NextMessage::default();
-        let body = WatchBody::new(batches, self.encoder.clone(), priority, next_message.clone());
+        let body = WatchBody::new(
+            batches,
+            self.encoder.clone(),
+            priority,
+            next_message.clone(),
+        );
         let mut response = Response::new(futures::stream::empty());
         response
             .extensions_mut()

@@ -8,7 +8,8 @@ use prost::Message;
 use super::encoding::View;
 use crate::watch::Event;
 
-/// Size limit of a response with more than one revision, in bytes. Many clients accept no messages above 4 MiB.
+/// Size limit of a response with more than one revision, in bytes. Many clients accept no messages
+/// above 4 MiB.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// A response whose events are not encoded yet.
@@ -35,7 +36,11 @@ impl Answer {
     #[cfg(test)]
     pub(super) fn message(&self) -> WatchResponse {
         WatchResponse {
-            events: self.events.iter().map(|event| self.view.message(event)).collect(),
+            events: self
+                .events
+                .iter()
+                .map(|event| self.view.message(event))
+                .collect(),
             ..self.head.clone()
         }
     }
@@ -55,9 +60,9 @@ pub(super) struct Answering {
 }
 
 impl Answering {
-    /// The responses with these events, in order. `blank` creates a response without events; its argument is the
-    /// revision up to which the watch has received all events with that response. For the last response, this is
-    /// `through`.
+    /// The responses with these events, in order. `blank` creates a response without events; its
+    /// argument is the revision up to which the watch has received all events with that response.
+    /// For the last response, this is `through`.
     pub(super) fn answers(
         &self,
         events: Vec<Arc<Event>>,
@@ -100,8 +105,8 @@ impl Answering {
     }
 }
 
-/// Splits a response into fragments that are smaller than `bytes_max` or contain a single event. All but the last
-/// have `fragment` set.
+/// Splits a response into fragments that are smaller than `bytes_max` or contain a single event.
+/// All but the last have `fragment` set.
 fn fragment(answer: Answer, bytes_max: usize, answers: &mut Vec<Answer>) {
     if answer.bytes < bytes_max || answer.events.len() < 2 {
         answers.push(answer);
@@ -142,8 +147,9 @@ mod tests {
         let revision = prop::collection::vec(0..600_000_usize, 1..6);
         prop::collection::vec(revision, 1..6).prop_map(|revisions| {
             let numbered = (2..).zip(revisions);
-            let events =
-                numbered.flat_map(|(main, sizes)| (0..).zip(sizes).map(move |(sub, size)| (main, sub, size)));
+            let events = numbered.flat_map(|(main, sizes)| {
+                (0..).zip(sizes).map(move |(sub, size)| (main, sub, size))
+            });
             events.map(event).collect()
         })
     }

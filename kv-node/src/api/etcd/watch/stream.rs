@@ -1,7 +1,8 @@
 //! One gRPC stream of watches.
 //!
-//! Further requests are read only after the responses to earlier ones have been sent. A client that does not read its responses
-//! is therefore not served either, and only events in its inbox can queue up.
+//! Further requests are read only after the responses to earlier ones have been sent. A client that
+//! does not read its responses is therefore not served either, and only events in its inbox can
+//! queue up.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -64,7 +65,11 @@ enum CreateWatchError {
 /// The format of errors inside etcd's responses. Clients compare the whole text.
 fn in_gos_words(error: &ApiError) -> String {
     let row = error.row();
-    format!("rpc error: code = {} desc = {}", code_name(row.code), row.message)
+    format!(
+        "rpc error: code = {} desc = {}",
+        code_name(row.code),
+        row.message
+    )
 }
 
 /// A watch as its client knows it.
@@ -82,8 +87,9 @@ struct Served {
 }
 
 impl Served {
-    /// Whether the watch may be told that it has all events up to this revision. A client resumes after the reported revision, so
-    /// an earlier one, for example from a member that is behind, would bring it events from before its start.
+    /// Whether the watch may be told that it has all events up to this revision. A client resumes
+    /// after the reported revision, so an earlier one, for example from a member that is behind,
+    /// would bring it events from before its start.
     fn accepts_progress(&self, revision: i64) -> bool {
         self.start_revision <= revision + 1
     }
@@ -111,7 +117,8 @@ pub(super) struct WatchStream<R> {
     /// Ticks when progress reports are due; `None` if no watch wants them.
     reports: Option<Interval>,
     stop: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// Resolves when the stream has to end because it would miss changes. Without a leader, that applies only if the client requires one.
+    /// Resolves when the stream has to end because it would miss changes. Without a leader, that
+    /// applies only if the client requires one.
     cut_off: BoxFuture<'static, ApiError>,
     /// Whether the node had already fallen behind when the stream was opened.
     opened_behind: bool,
@@ -131,7 +138,13 @@ enum Happened {
 
 impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     pub(super) fn new(session: Session, requests: R, feed: Feed) -> WatchStream<R> {
-        let opened_behind = *session.node().inner.leadership.serving().left_behind.borrow();
+        let opened_behind = *session
+            .node()
+            .inner
+            .leadership
+            .serving()
+            .left_behind
+            .borrow();
         WatchStream {
             requests,
             requests_ended: false,
@@ -191,10 +204,11 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
 
     /// Ends the stream after its remaining events and progress notifications.
     ///
-    /// Programs do not expect notifications that they have not requested: Kubernetes, for example, passes them on as bookmarks. So a watch
-    /// gets one only if it could not be resumed otherwise. A member that has fallen behind may not know the latest compaction.
-    /// Such a member notifies only its existing streams, because a client with a single endpoint
-    /// reconnects again and again.
+    /// Programs do not expect notifications that they have not requested: Kubernetes, for example,
+    /// passes them on as bookmarks. So a watch gets one only if it could not be resumed otherwise.
+    /// A member that has fallen behind may not know the latest compaction. Such a member notifies
+    /// only its existing streams, because a client with a single endpoint reconnects again and
+    /// again.
     fn close(&mut self, why: ApiError) {
         let fell_behind = matches!(why, ApiError::CatchingUp) && !self.opened_behind;
         let compacted = self.session.node().store().compacted();
@@ -211,19 +225,22 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         self.end = Some(status);
     }
 
-    /// Answers a request for progress, if there is one and the watches have received all their events.
+    /// Answers a request for progress, if there is one and the watches have received all their
+    /// events.
     fn answer_progress_request(&mut self) {
         if self.progress_asked
             && let Some(revision) = self.feed.progress(None)
         {
             self.progress_asked = false;
-            // As in etcd, the request is dropped otherwise: clients apply the response to all watches of the stream.
+            // As in etcd, the request is dropped otherwise: clients apply the response to all
+            // watches of the stream.
             if self
                 .watches
                 .values()
                 .all(|served| served.accepts_progress(revision))
             {
-                self.answers.push_back(self.blank(NO_WATCH, revision).into());
+                self.answers
+                    .push_back(self.blank(NO_WATCH, revision).into());
                 for served in self.watches.values_mut() {
                     served.last_sent = revision;
                 }
@@ -287,7 +304,9 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         let answer = match self.try_create(create).await {
             Ok((id, revision)) => self.blank(id, revision),
             // The token cannot be checked now. Clients retry a stream, but not a canceled watch.
-            Err(CreateWatchError::NotAllowed(error @ (ApiError::Read(_) | ApiError::NoConnection))) => {
+            Err(CreateWatchError::NotAllowed(
+                error @ (ApiError::Read(_) | ApiError::NoConnection),
+            )) => {
                 return self.end(error.into());
             }
             Err(refusal) => WatchResponse {
@@ -302,7 +321,10 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         }));
     }
 
-    async fn try_create(&mut self, create: WatchCreateRequest) -> Result<(i64, i64), CreateWatchError> {
+    async fn try_create(
+        &mut self,
+        create: WatchCreateRequest,
+    ) -> Result<(i64, i64), CreateWatchError> {
         if create.start_revision < 0 {
             return Err(CreateWatchError::NegativeRevision);
         }
@@ -334,7 +356,10 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             key,
             start_revision: create.start_revision,
             created_revision: revision,
-            answering: Answering { view, fragment_bytes },
+            answering: Answering {
+                view,
+                fragment_bytes,
+            },
             progress_notify: create.progress_notify,
             is_quiet: true,
             last_sent: 0,
@@ -381,9 +406,12 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                     return;
                 };
                 served.is_quiet = false;
-                served.last_sent = events.last().map_or(served.last_sent, |event| event.at.main);
+                served.last_sent = events
+                    .last()
+                    .map_or(served.last_sent, |event| event.at.main);
                 let answering = &self.watches[&id].answering;
-                let answers = answering.answers(events, through, |revision| self.blank(id, revision));
+                let answers =
+                    answering.answers(events, through, |revision| self.blank(id, revision));
                 self.answers.extend(answers);
             }
             Notification::Compacted {
@@ -409,8 +437,9 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         }
     }
 
-    /// Reports progress to the watches that need it before the server ends the stream. etcd's client resumes at the last revision that it
-    /// was told, so an idle watch would otherwise resume at one that may be compacted.
+    /// Reports progress to the watches that need it before the server ends the stream. etcd's
+    /// client resumes at the last revision that it was told, so an idle watch would otherwise
+    /// resume at one that may be compacted.
     fn report_final_progress(&mut self, needs_it: impl Fn(&Served) -> bool) {
         for (id, served) in self.watches.iter().filter(|(_, served)| needs_it(served)) {
             // Only progress that advances the resume revision is of any use.
@@ -422,8 +451,8 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         }
     }
 
-    /// Reports progress to the watches that want it and have had no event for an interval. All earlier responses
-    /// have already been sent.
+    /// Reports progress to the watches that want it and have had no event for an interval. All
+    /// earlier responses have already been sent.
     fn report_progress(&mut self) {
         let mut due = Vec::new();
         for (id, served) in self

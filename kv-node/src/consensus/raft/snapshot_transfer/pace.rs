@@ -11,7 +11,8 @@ use super::{
 
 /// How often the rate is adjusted.
 const PERIOD: Duration = Duration::from_millis(250);
-/// Burst size of the token bucket, as a duration at the permitted rate. It exceeds the usual timer delay.
+/// Burst size of the token bucket, as a duration at the permitted rate. It exceeds the usual timer
+/// delay.
 const BURST: Duration = Duration::from_millis(20);
 
 /// The rate limiter of one stream.
@@ -24,8 +25,8 @@ pub(crate) struct Pace {
 /// A token bucket, and what has happened since its rate was set.
 struct Bucket {
     rate: Rate,
-    /// Bytes that may be sent. Negative after a piece that was larger: a piece is paid for afterwards, so that a single large
-    /// entry is not delayed.
+    /// Bytes that may be sent. Negative after a piece that was larger: a piece is paid for
+    /// afterwards, so that a single large entry is not delayed.
     credit: f64,
     filled: Instant,
     period_began: Instant,
@@ -36,7 +37,10 @@ struct Bucket {
 impl Pace {
     /// Creates a rate limiter that throttles its stream in favour of `writes`.
     pub(crate) fn new(writes: Writes) -> Pace {
-        Pace { writes, bucket: None }
+        Pace {
+            writes,
+            bucket: None,
+        }
     }
 
     /// Waits until this many more bytes may be sent.
@@ -119,14 +123,18 @@ mod tests {
     /// Time between two writes, and between two pieces at full speed: 250 MiB/s.
     const STEP: Duration = Duration::from_millis(1);
 
-    /// A transfer beside a client, whose writes take the milliseconds that `latency` returns for the MiB sent in the last 100 ms.
+    /// A transfer beside a client, whose writes take the milliseconds that `latency` returns for
+    /// the MiB sent in the last 100 ms.
     struct Machine {
         pace: Pace,
         pieces: Arc<AtomicU64>,
     }
 
     impl Machine {
-        async fn with_client(bytes: usize, latency: impl Fn(u64) -> u32 + Send + 'static) -> Machine {
+        async fn with_client(
+            bytes: usize,
+            latency: impl Fn(u64) -> u32 + Send + 'static,
+        ) -> Machine {
             let writes = Writes::default();
             let pieces = Arc::new(AtomicU64::new(0));
             let pace = Pace::new(writes.clone());

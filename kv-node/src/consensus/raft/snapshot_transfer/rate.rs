@@ -1,26 +1,33 @@
-//! Decides how fast a bulk transfer may be: as fast as it can without slowing clients down. No I/O and no clock.
+//! Decides how fast a bulk transfer may be: as fast as it can without slowing clients down. No I/O
+//! and no clock.
 //!
-//! One write in a hundred may be slow, which keeps the 99th percentile below the latency that counts as slow
-//! ([`super::writes`]). After a period with more, the rate falls. It rises again only once enough time has passed to make up
-//! for them, because probing for the limit is what makes writes slow.
+//! One write in a hundred may be slow, which keeps the 99th percentile below the latency that
+//! counts as slow ([`super::writes`]). After a period with more, the rate falls. It rises again
+//! only once enough time has passed to make up for them, because probing for the limit is what
+//! makes writes slow.
 
 use std::time::Duration;
 
 const MIB: f64 = (1 << 20) as f64;
-/// The rate with which a transfer starts while clients write, in bytes per second like all rates here.
+/// The rate with which a transfer starts while clients write, in bytes per second like all rates
+/// here.
 const INITIAL: f64 = 20.0 * MIB;
-/// The lowest rate, so that every transfer ends. That is 30 GB an hour, and several times as much before compression.
+/// The lowest rate, so that every transfer ends. That is 30 GB an hour, and several times as much
+/// before compression.
 const LOWEST: f64 = 8.0 * MIB;
 /// More than any disk or network delivers.
 const UNLIMITED: f64 = 1e12;
-/// A transfer may always be this many times as fast as clients write. Otherwise, its receiver might never catch up.
+/// A transfer may always be this many times as fast as clients write. Otherwise, its receiver might
+/// never catch up.
 const OUTRUN: f64 = 2.0;
 /// The share of writes that may be slow.
 const SLOW_SHARE: f64 = 0.01;
-/// Factors for the rate after a period. It grows by a factor too, because machines differ by orders of magnitude.
+/// Factors for the rate after a period. It grows by a factor too, because machines differ by orders
+/// of magnitude.
 const INCREASE: f64 = 1.1;
 const DECREASE: f64 = 0.7;
-/// The longest time for which slow writes keep the rate from rising. They may have had another cause.
+/// The longest time for which slow writes keep the rate from rising. They may have had another
+/// cause.
 const HOLD_MAX_S: f64 = 10.0;
 
 /// What happened during a period.
@@ -47,7 +54,8 @@ impl Period {
         LOWEST.max(OUTRUN * self.per_second(self.written_bytes))
     }
 
-    /// Whether the transfer was clearly above the floor. If not, it has nothing to give up for the clients.
+    /// Whether the transfer was clearly above the floor. If not, it has nothing to give up for the
+    /// clients.
     pub(super) fn could_be_slower(&self) -> bool {
         self.per_second(self.sent_bytes) > 1.25 * self.floor()
     }
@@ -57,7 +65,8 @@ impl Period {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rate {
     bytes_per_second: f64,
-    /// How long it takes, without further slow writes, until their share is the permitted one again.
+    /// How long it takes, without further slow writes, until their share is the permitted one
+    /// again.
     hold_s: f64,
 }
 
@@ -106,8 +115,8 @@ mod tests {
     const LENGTH: Duration = Duration::from_millis(250);
     const WRITES: u64 = 1000;
 
-    /// Runs a transfer for five minutes on a machine where `slow` of the writes are slow at a rate. Returns the mean rate and
-    /// the share of slow writes after the first minute.
+    /// Runs a transfer for five minutes on a machine where `slow` of the writes are slow at a rate.
+    /// Returns the mean rate and the share of slow writes after the first minute.
     fn settled(mut rate: Rate, fastest: f64, slow: impl Fn(f64) -> u64) -> (f64, f64) {
         let mut rates = 0.0;
         let mut slow_writes = 0;
@@ -132,7 +141,12 @@ mod tests {
     fn period() -> impl Strategy<Value = Period> {
         let bytes = || prop_oneof![0..1_u64 << 22, 0..1_u64 << 30];
         let slow_percent = prop_oneof![Just(0), 0..=100_u64];
-        let clients = (prop::bool::weighted(0.9), 0..5000_u64, slow_percent, bytes());
+        let clients = (
+            prop::bool::weighted(0.9),
+            0..5000_u64,
+            slow_percent,
+            bytes(),
+        );
         (250..5000_u64, bytes(), clients).prop_map(
             |(ms, sent_bytes, (has_clients, writes, slow_percent, written_bytes))| Period {
                 length: Duration::from_millis(ms),

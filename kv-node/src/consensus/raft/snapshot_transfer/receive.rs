@@ -1,7 +1,8 @@
 //! Receives a snapshot into the store, from the leader or any other member.
 //!
-//! If a transfer is interrupted, the received part is kept for [`KEPT_FOR`] in a separate generation of the store,
-//! unless another transfer starts. It is not used until it is complete, and does not survive a restart.
+//! If a transfer is interrupted, the received part is kept for [`KEPT_FOR`] in a separate
+//! generation of the store, unless another transfer starts. It is not used until it is complete,
+//! and does not survive a restart.
 
 use std::{
     sync::{Arc, Weak},
@@ -55,7 +56,8 @@ impl Arrival {
         parked.filter(|install| install.header() == header)
     }
 
-    /// Like [`receive`], but resumes an interrupted transfer if the frames continue where it stopped.
+    /// Like [`receive`], but resumes an interrupted transfer if the frames continue where it
+    /// stopped.
     ///
     /// # Errors
     /// See [`receive`].
@@ -66,7 +68,9 @@ impl Arrival {
         mut frames: impl Stream<Item = Result<Frame, Status>> + Unpin,
         stop: &CancellationToken,
     ) -> Result<PreparedSnapshot, Status> {
-        let first = next(&mut frames).await?.ok_or_else(|| refused("it is empty"))?;
+        let first = next(&mut frames)
+            .await?
+            .ok_or_else(|| refused("it is empty"))?;
         let number = kv_store::chunk_number(&first.payload).map_err(refused)?;
         let can_resume = |install: &Install| number > 0 && install.progress().chunks == number;
         let install = if self.begun(&header).is_some_and(can_resume)
@@ -118,8 +122,8 @@ async fn discard(parked: Option<Parked>) {
     }
 }
 
-/// Writes the frames after the header into a separate generation of the store and checks the hash. The live state
-/// does not change before [`Store::install`].
+/// Writes the frames after the header into a separate generation of the store and checks the hash.
+/// The live state does not change before [`Store::install`].
 ///
 /// # Errors
 /// If the stream breaks, a chunk is damaged or missing, or the disk fails.
@@ -167,7 +171,10 @@ async fn next(
 }
 
 /// Writes the chunks to the store, on a thread that may block.
-async fn push_all(mut install: Install, mut chunks: mpsc::Receiver<Bytes>) -> Result<Install, Status> {
+async fn push_all(
+    mut install: Install,
+    mut chunks: mpsc::Receiver<Bytes>,
+) -> Result<Install, Status> {
     if is_alone() {
         while let Some(chunk) = chunks.recv().await {
             install.push(&chunk).map_err(refused)?;

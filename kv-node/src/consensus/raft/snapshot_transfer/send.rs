@@ -1,9 +1,10 @@
 //! Sends snapshots to other nodes.
 //!
-//! The receiver reports how much of a snapshot it already has (`SnapshotProgress`), with a hash. The first chunk
-//! that it then receives shows whether the transfer resumes or starts over.
+//! The receiver reports how much of a snapshot it already has (`SnapshotProgress`), with a hash.
+//! The first chunk that it then receives shows whether the transfer resumes or starts over.
 //!
-//! A snapshot is offered packed. Release 0.1.1 refuses that at its header, and gets the plain one instead.
+//! A snapshot is offered packed. Release 0.1.1 refuses that at its header, and gets the plain one
+//! instead.
 
 use std::{
     sync::{
@@ -49,11 +50,13 @@ use crate::{
 
 /// Timeout for asking the receiver how much of a snapshot it has.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
-/// A transfer has failed if the receiver takes no chunk for one to two of these periods, for example because its disk hangs.
-/// Until the transfer ends, this node cannot free what is compacted. The time that the receiver gets to verify the
-/// snapshot after the last chunk does not count.
+/// A transfer has failed if the receiver takes no chunk for one to two of these periods, for
+/// example because its disk hangs. Until the transfer ends, this node cannot free what is
+/// compacted. The time that the receiver gets to verify the snapshot after the last chunk does not
+/// count.
 const STUCK_PERIOD: Duration = Duration::from_secs(600);
-/// Approximate size of a chunk. Small, so that no chunk delays other users of the network, disk and CPU for long.
+/// Approximate size of a chunk. Small, so that no chunk delays other users of the network, disk and
+/// CPU for long.
 const CHUNK_BYTES: usize = 32 << 10;
 /// Chunks waiting between the store's reader and the network.
 const QUEUE_CHUNKS: usize = 4;
@@ -79,7 +82,8 @@ pub(crate) fn chunks(
     })
 }
 
-/// A separate thread reads the chunks from the store; a runtime with a single thread reads them all at once.
+/// A separate thread reads the chunks from the store; a runtime with a single thread reads them all
+/// at once.
 fn read_ahead(
     view: Arc<SnapshotView>,
     encoding: SnapshotEncoding,
@@ -96,7 +100,9 @@ fn read_ahead(
     let (sender, receiver) = mpsc::channel(QUEUE_CHUNKS);
     tokio::task::spawn_blocking(as_here(move || {
         // The receiver is gone if the transfer was cancelled.
-        read(&view, encoding, has, |frame| sender.blocking_send(frame).is_ok());
+        read(&view, encoding, has, |frame| {
+            sender.blocking_send(frame).is_ok()
+        });
     }));
     tokio_stream::wrappers::ReceiverStream::new(receiver).right_stream()
 }
@@ -119,7 +125,8 @@ fn read(
     }
 }
 
-/// Resolves once `count` has stayed the same for a whole [`STUCK_PERIOD`], unless the receiver is verifying the snapshot.
+/// Resolves once `count` has stayed the same for a whole [`STUCK_PERIOD`], unless the receiver is
+/// verifying the snapshot.
 async fn stuck(count: &AtomicU64, transfer: &Transfer) {
     let mut before = count.load(Ordering::Relaxed);
     loop {
@@ -137,13 +144,15 @@ async fn progress(
     view: &SnapshotView,
     encoding: SnapshotEncoding,
 ) -> Result<Option<SnapshotProgress>, Status> {
-    let header =
-        format::encode(&view.header_in(encoding)).map_err(|error| Status::internal(error.to_string()))?;
+    let header = format::encode(&view.header_in(encoding))
+        .map_err(|error| Status::internal(error.to_string()))?;
     let asked = client.snapshot_progress(SnapshotProgressRequest { header });
     let answer = match tokio::time::timeout(PROGRESS_TIMEOUT, asked).await {
         Ok(Ok(answer)) => answer.into_inner(),
         // The receiver has nothing, or its release cannot resume transfers.
-        Ok(Err(status)) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => return Ok(None),
+        Ok(Err(status)) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => {
+            return Ok(None);
+        }
         Ok(Err(status)) => return Err(status),
         Err(_) => return Err(Status::unavailable("no answer")),
     };
@@ -191,16 +200,21 @@ impl Attempt<'_> {
         has: Option<SnapshotProgress>,
     ) -> Result<Frame, Status> {
         let header = (self.vote, self.meta.clone(), self.view.header_in(encoding));
-        let payload = format::encode(&header).map_err(|error| Status::internal(error.to_string()))?;
+        let payload =
+            format::encode(&header).map_err(|error| Status::internal(error.to_string()))?;
         let head = futures::stream::once(std::future::ready(Frame { payload }));
         let taken = self.taken.clone();
-        // If the store cannot be read, the stream ends early, and the receiver detects that the trailer is missing.
-        let chunks =
-            chunks(self.view.clone(), encoding, has, self.transfers.pace()).scan((), move |(), chunk| {
+        // If the store cannot be read, the stream ends early, and the receiver detects that the
+        // trailer is missing.
+        let chunks = chunks(self.view.clone(), encoding, has, self.transfers.pace()).scan(
+            (),
+            move |(), chunk| {
                 taken.fetch_add(1, Ordering::Relaxed);
-                let chunk = chunk.inspect_err(|error| tracing::error!(%error, "cannot read the snapshot"));
+                let chunk =
+                    chunk.inspect_err(|error| tracing::error!(%error, "cannot read the snapshot"));
                 std::future::ready(chunk.ok())
-            });
+            },
+        );
         let verification = self.transfer.verification.clone();
         let bytes = self.view.header().bytes_estimate;
         let end = futures::stream::poll_fn(move |_| {

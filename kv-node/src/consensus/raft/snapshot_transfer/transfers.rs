@@ -1,9 +1,9 @@
 //! Which snapshots are being sent, and which of them can be resumed.
 //!
-//! When a transfer is interrupted, its view of the store is kept for a while, and openraft gets the same view when it
-//! asks for a snapshot again. Resuming with a newer view would miss deletions that were compacted since. While a
-//! snapshot is being sent or can be resumed, the log is not purged, unless the disk is nearly full: the receiver needs the
-//! entries that follow the snapshot.
+//! When a transfer is interrupted, its view of the store is kept for a while, and openraft gets the
+//! same view when it asks for a snapshot again. Resuming with a newer view would miss deletions
+//! that were compacted since. While a snapshot is being sent or can be resumed, the log is not
+//! purged, unless the disk is nearly full: the receiver needs the entries that follow the snapshot.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -15,13 +15,15 @@ use tokio::{runtime::Handle, sync::watch};
 
 use super::{pace::Pace, writes::Writes};
 
-/// How long both sides keep an interrupted transfer so that it can be resumed. The receiver may need up to
-/// [`super::receive::FRAME_TIMEOUT`] of this time to notice the interruption.
+/// How long both sides keep an interrupted transfer so that it can be resumed. The receiver may
+/// need up to [`super::receive::FRAME_TIMEOUT`] of this time to notice the interruption.
 pub(crate) const KEPT_FOR: Duration = Duration::from_secs(60);
-/// How long transfers can delay purging the log without sending anything. The log grows meanwhile. For those that make progress,
-/// the only limit is the disk: after a purge, the receiver would need another snapshot, which takes as long.
+/// How long transfers can delay purging the log without sending anything. The log grows meanwhile.
+/// For those that make progress, the only limit is the disk: after a purge, the receiver would need
+/// another snapshot, which takes as long.
 const PURGE_WAIT_MAX: Duration = Duration::from_secs(600);
-/// The slowest receiver verifies a snapshot at this rate, in bytes per second. 28 GB take 22 minutes.
+/// The slowest receiver verifies a snapshot at this rate, in bytes per second. 28 GB take 22
+/// minutes.
 const VERIFIED_BYTES_PER_SECOND: u64 = 20 << 20;
 
 /// The transfers of one node.
@@ -47,8 +49,8 @@ struct Unfinished {
     until: tokio::time::Instant,
 }
 
-/// The time after the last chunk, in which the receiver reads the whole snapshot again and reports nothing. It counts as
-/// progress, for as long as that can take. Clones share it.
+/// The time after the last chunk, in which the receiver reads the whole snapshot again and reports
+/// nothing. It counts as progress, for as long as that can take. Clones share it.
 #[derive(Clone, Default)]
 pub(super) struct Verification(Arc<OnceLock<tokio::time::Instant>>);
 
@@ -92,8 +94,8 @@ impl Transfers {
             .map(|unfinished| unfinished.view.clone())
     }
 
-    /// Waits until no transfer is running or can be resumed, unless none has made progress for `PURGE_WAIT_MAX`, or the disk is
-    /// nearly full.
+    /// Waits until no transfer is running or can be resumed, unless none has made progress for
+    /// `PURGE_WAIT_MAX`, or the disk is nearly full.
     pub(crate) async fn all_over(&self) {
         let mut changes = self.0.subscribe();
         let mut made = self.made();
@@ -120,7 +122,12 @@ impl Transfers {
 
     /// Number of chunks that the running transfers have read.
     pub(crate) fn made(&self) -> u64 {
-        self.0.borrow().running.iter().map(|(view, _)| view.made()).sum()
+        self.0
+            .borrow()
+            .running
+            .iter()
+            .map(|(view, _)| view.made())
+            .sum()
     }
 
     pub(crate) fn is_sending(&self) -> bool {
@@ -150,8 +157,8 @@ impl Transfers {
         }
     }
 
-    /// Keeps no view any longer, because the node is stopping. Each keeps the files of the store locked, and the same process may
-    /// have to open them again.
+    /// Keeps no view any longer, because the node is stopping. Each keeps the files of the store
+    /// locked, and the same process may have to open them again.
     pub(crate) fn close(&self) {
         self.0.send_modify(|state| state.is_closed = true);
         self.forget(|_| true);
@@ -160,9 +167,11 @@ impl Transfers {
     /// Drops the unfinished view if `which` returns `true` for it.
     fn forget(&self, which: impl FnOnce(&Unfinished) -> bool) {
         let mut forgotten = None;
-        self.0
-            .send_modify(|state| forgotten = state.unfinished.take_if(|unfinished| which(unfinished)));
-        // Dropped outside the lock, because the last view of a store that was replaced also deletes that store.
+        self.0.send_modify(|state| {
+            forgotten = state.unfinished.take_if(|unfinished| which(unfinished))
+        });
+        // Dropped outside the lock, because the last view of a store that was replaced also deletes
+        // that store.
         drop(forgotten);
     }
 }
@@ -184,7 +193,8 @@ impl Drop for Transfer {
             self.transfers
                 .forget(|unfinished| Arc::ptr_eq(&unfinished.view, &self.view));
         } else if self.view.made() > self.made_before {
-            // Without progress, for example because the receiver is gone, the view is not kept any longer.
+            // Without progress, for example because the receiver is gone, the view is not kept any
+            // longer.
             let until = tokio::time::Instant::now() + KEPT_FOR;
             let view = self.view.clone();
             self.transfers.0.send_modify(|state| {
@@ -227,7 +237,10 @@ mod tests {
             transfer.verification.begin(bytes);
             let began = tokio::time::Instant::now();
             transfers.all_over().await;
-            assert_eq!(began.elapsed().as_secs(), PURGE_WAIT_MAX.as_secs() * periods);
+            assert_eq!(
+                began.elapsed().as_secs(),
+                PURGE_WAIT_MAX.as_secs() * periods
+            );
         }
     }
 }

@@ -1,8 +1,10 @@
-//! Measures the latency of client writes, so that bulk transfers can be throttled when they slow clients down.
+//! Measures the latency of client writes, so that bulk transfers can be throttled when they slow
+//! clients down.
 //!
-//! A write is slow if it takes nearly twice the usual 99th percentile. This baseline is updated only while no transfer runs above its
-//! minimum rate, so that it excludes the delay that transfers cause. If writes stay slow at the minimum rate, they have another cause: they
-//! become the baseline, and the transfer can speed up again.
+//! A write is slow if it takes nearly twice the usual 99th percentile. This baseline is updated
+//! only while no transfer runs above its minimum rate, so that it excludes the delay that transfers
+//! cause. If writes stay slow at the minimum rate, they have another cause: they become the
+//! baseline, and the transfer can speed up again.
 //!
 //! A write costs two readings of the clock and a short lock. Nothing runs in the background.
 
@@ -63,7 +65,10 @@ impl Writes {
     }
 
     pub(super) fn has_clients(&self) -> bool {
-        self.0.lock().last.is_some_and(|last| last.elapsed() < IDLE_AFTER)
+        self.0
+            .lock()
+            .last
+            .is_some_and(|last| last.elapsed() < IDLE_AFTER)
     }
 
     /// Excludes the writes before `until` from the baseline.

@@ -1,4 +1,5 @@
-//! However much a member has forgotten, its summary never conflicts with the log that it replicates.
+//! However much a member has forgotten, its summary never conflicts with the log that it
+//! replicates.
 
 use bytes::Bytes;
 use kv_wal::Position;
@@ -41,7 +42,9 @@ impl Follower<'_> {
 
     fn install(&mut self, index: usize) {
         let applied = Some(self.position(self.applied));
-        self.history.note_snapshot(applied, self.position(index)).unwrap();
+        self.history
+            .note_snapshot(applied, self.position(index))
+            .unwrap();
         self.applied = index;
         self.last = self.last.max(index);
     }
@@ -56,7 +59,9 @@ impl Follower<'_> {
                 self.applied = stored;
             }
             Event::Truncate => {
-                self.history.note_truncation(Some(self.position(stored))).unwrap();
+                self.history
+                    .note_truncation(Some(self.position(stored)))
+                    .unwrap();
                 self.last = stored;
             }
             Event::Snapshot | Event::SlowSnapshot if ahead <= self.last + 1 => {}

@@ -1,4 +1,5 @@
-//! Recovers the summary of the log at a start, from the log itself and from what `identity.json` has kept.
+//! Recovers the summary of the log at a start, from the log itself and from what `identity.json`
+//! has kept.
 
 use kv_wal::{Position, Wal};
 
@@ -48,7 +49,10 @@ fn summary_of(wal: &Wal, saved: &LogSummary) -> LogSummary {
         .purged()
         .or_else(|| wal.position(last.index + 1 - wal.stats().entries));
     if let Some(start) = next.filter(|start| saved.has(start.term, start.index)) {
-        let purged_terms = saved.terms.iter().filter(|record| record.first <= start.index);
+        let purged_terms = saved
+            .terms
+            .iter()
+            .filter(|record| record.first <= start.index);
         log.terms = purged_terms.copied().collect();
         next = next_term(wal, start, last);
     }
@@ -63,19 +67,23 @@ fn summary_of(wal: &Wal, saved: &LogSummary) -> LogSummary {
     }
     log.last = last.index;
     log.complete_from(saved);
-    let marked = wal.committed().and_then(|mark| entry::from_commit_mark(&mark));
+    let marked = wal
+        .committed()
+        .and_then(|mark| entry::from_commit_mark(&mark));
     let committed = marked.filter(|marked| log.has(marked.term, marked.index));
     log.committed = committed.max(wal.purged()).map(|position| position.index);
     log
 }
 
-/// The IDs in the first entry of a term. An entry that cannot be read has none: whoever needs its contents reports the damage.
+/// The IDs in the first entry of a term. An entry that cannot be read has none: whoever needs its
+/// contents reports the damage.
 fn term_start(wal: &Wal, index: u64) -> Option<TermStart> {
     let entries = wal.read(index..index + 1, 0).ok()?;
     entry::term_start(entries.first()?)
 }
 
-/// The first entry with a later term than `from`. Terms never decrease, so it is found by bisection.
+/// The first entry with a later term than `from`. Terms never decrease, so it is found by
+/// bisection.
 fn next_term(wal: &Wal, from: Position, last: Position) -> Option<Position> {
     let mut before = from;
     let mut after = Some(last).filter(|last| last.term > from.term)?;

@@ -1,8 +1,9 @@
 //! The files of one lineage in the directory for scheduled backups.
 //!
-//! The name of a backup contains the cluster ID, which a cluster that starts again with empty disks has too. Its contents may be
-//! encrypted. So each lineage keeps an index of the backups that it has saved, and counts, replaces and deletes only those. A file
-//! that is not in the index, for whatever reason, is left alone: it may be the last copy of other data.
+//! The name of a backup contains the cluster ID, which a cluster that starts again with empty disks
+//! has too. Its contents may be encrypted. So each lineage keeps an index of the backups that it
+//! has saved, and counts, replaces and deletes only those. A file that is not in the index, for
+//! whatever reason, is left alone: it may be the last copy of other data.
 
 use std::{
     fs::{self, File},
@@ -20,9 +21,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Point {
     pub revision: i64,
-    /// When that revision was written, if known. A cluster whose disks were put back can reach the same revision again, at another time.
+    /// When that revision was written, if known. A cluster whose disks were put back can reach the
+    /// same revision again, at another time.
     pub unix_ms: Option<u64>,
-    /// Shows a rollback even after the revision has been compacted. Release 0.1.4 does not have this field.
+    /// Shows a rollback even after the revision has been compacted. Release 0.1.4 does not have
+    /// this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_end: Option<LogEnd>,
 }
@@ -64,7 +67,12 @@ impl Files {
 
     /// The backup that this member is writing.
     pub(super) fn part(&self) -> PathBuf {
-        let name = format!("{}{:x}-{:x}.part", self.prefix(), self.member_id, self.lineage_id);
+        let name = format!(
+            "{}{:x}-{:x}.part",
+            self.prefix(),
+            self.member_id,
+            self.lineage_id
+        );
         self.dir.join(name)
     }
 
@@ -74,8 +82,8 @@ impl Files {
             .join(format!(".{}{:x}.json", self.prefix(), self.lineage_id))
     }
 
-    /// The backups in the index whose files are unchanged. Never creates the directory: if it is missing, its file system is probably
-    /// not mounted.
+    /// The backups in the index whose files are unchanged. Never creates the directory: if it is
+    /// missing, its file system is probably not mounted.
     pub(super) fn own(&self) -> io::Result<Vec<Entry>> {
         fs::read_dir(&self.dir)?;
         let json = unless_unavailable(fs::read(self.index()))?;
@@ -106,7 +114,13 @@ impl Files {
 
     /// Takes backups out of the index, so that they are never deleted or replaced.
     pub(super) fn preserve(&self, entries: &[Entry]) -> io::Result<()> {
-        self.update(|own| own.retain(|one| entries.iter().all(|entry| entry.fingerprint != one.fingerprint)))
+        self.update(|own| {
+            own.retain(|one| {
+                entries
+                    .iter()
+                    .all(|entry| entry.fingerprint != one.fingerprint)
+            })
+        })
     }
 
     pub(super) fn mark_passed_on(&self, entry: &Entry) -> io::Result<()> {
@@ -133,7 +147,9 @@ impl Files {
             File::open(&self.dir)?.sync_all()?;
             fs::remove_file(self.dir.join(&old.name))?;
         }
-        Ok(saved.pop().and_then(|(at, entry)| Some(Saved { at: at?, entry })))
+        Ok(saved
+            .pop()
+            .and_then(|(at, entry)| Some(Saved { at: at?, entry })))
     }
 
     /// Creates the file for the next backup.
@@ -172,7 +188,8 @@ impl Files {
             saved_at,
         };
         let file = self.dir.join(&entry.name);
-        // Update the index before the rename, so that a crash leaves no backup unlisted. An entry without its file has no effect.
+        // Update the index before the rename, so that a crash leaves no backup unlisted. An entry
+        // without its file has no effect.
         self.update(|own| {
             own.retain(|one| one.fingerprint != entry.fingerprint);
             own.push(entry);
@@ -181,7 +198,8 @@ impl Files {
         File::open(&self.dir)?.sync_all()
     }
 
-    /// A name that is free, or that of an own backup of the same revision: nothing was written since that one.
+    /// A name that is free, or that of an own backup of the same revision: nothing was written
+    /// since that one.
     fn name_for(&self, point: Point) -> io::Result<String> {
         let own = self.own()?;
         let extension = if self.is_encrypted { "db.age" } else { "db" };
@@ -201,7 +219,8 @@ fn parse_index(json: &[u8]) -> io::Result<Vec<Entry>> {
     Ok(serde_json::from_str(&kv_input::decode(json)?)?)
 }
 
-/// The end of a file, which identifies a backup: it is the hash of a plain one, and contains the authentication tag of an encrypted one.
+/// The end of a file, which identifies a backup: it is the hash of a plain one, and contains the
+/// authentication tag of an encrypted one.
 fn fingerprint(path: &Path) -> io::Result<String> {
     let file = File::open(path)?;
     let mut end = Hash([0; 32]);
@@ -214,7 +233,9 @@ fn fingerprint(path: &Path) -> io::Result<String> {
 fn unless_unavailable<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     use io::ErrorKind::{NotFound, PermissionDenied, UnexpectedEof};
     match read {
-        Err(error) if matches!(error.kind(), NotFound | PermissionDenied | UnexpectedEof) => Ok(None),
+        Err(error) if matches!(error.kind(), NotFound | PermissionDenied | UnexpectedEof) => {
+            Ok(None)
+        }
         read => read.map(Some),
     }
 }
@@ -253,8 +274,12 @@ mod tests {
         let names = fs::read_dir(dir)
             .unwrap()
             .map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        let describe =
-            |name: String| format!("{name} {}", fs::read_to_string(dir.join(&name)).unwrap().trim());
+        let describe = |name: String| {
+            format!(
+                "{name} {}",
+                fs::read_to_string(dir.join(&name)).unwrap().trim()
+            )
+        };
         let mut backups: Vec<String> = names
             .filter(|name| !name.starts_with('.'))
             .map(describe)
@@ -267,7 +292,11 @@ mod tests {
     fn files_of_other_lineages_and_earlier_releases_are_not_counted_replaced_or_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
-        fs::write(dir.join("quorate-c1-000000000005.db.age"), "earlier release").unwrap();
+        fs::write(
+            dir.join("quorate-c1-000000000005.db.age"),
+            "earlier release",
+        )
+        .unwrap();
         save(&files(dir, 1), 5, "lost");
         let own = files(dir, 2);
         assert!(own.rotate(1).unwrap().is_none());

@@ -1,17 +1,22 @@
-//! The failover state machine, which chooses the leader's next action. No I/O and no clock; `transcripts/` shows its decisions.
+//! The failover state machine, which chooses the leader's next action. No I/O and no clock;
+//! `transcripts/` shows its decisions.
 //!
-//! A promotion is requested through the log, so it survives a change of the leader, and no copy can arrive after it.
+//! A promotion is requested through the log, so it survives a change of the leader, and no copy can
+//! arrive after it.
 //!
-//! **Without force**, this cluster accepts writes only once the stream shows that the primary has stopped for this very attempt: so it has
-//! every write, and the two never accept writes at the same time. Meanwhile each cluster is a standby of the other, and the fenced one copies
-//! nothing until it has seen the other as the primary.
+//! **Without force**, this cluster accepts writes only once the stream shows that the primary has
+//! stopped for this very attempt: so it has every write, and the two never accept writes at the
+//! same time. Meanwhile each cluster is a standby of the other, and the fenced one copies nothing
+//! until it has seen the other as the primary.
 //!
-//! **With force**, it tries the same, and otherwise skips to the next epoch, by which the old primary knows that it has been replaced.
+//! **With force**, it tries the same, and otherwise skips to the next epoch, by which the old
+//! primary knows that it has been replaced.
 //!
-//! **Every attempt ends.** Only a new revision restarts its timeout, and it catches up only with what the source had when it began.
+//! **Every attempt ends.** Only a new revision restarts its timeout, and it catches up only with
+//! what the source had when it began.
 //!
-//! An epoch begins at a multiple of 10^12 revisions. A fence names the primary term that it is meant for, so a fence that arrives late
-//! has no effect.
+//! An epoch begins at a multiple of 10^12 revisions. A fence names the primary term that it is
+//! meant for, so a fence that arrives late has no effect.
 
 #[cfg(test)]
 mod tests;
@@ -30,7 +35,8 @@ const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
 const FOLLOWING_TIMEOUT: Duration = Duration::from_secs(120);
 /// Stall timeout of a step that was already running when the promotion was requested.
 const EARLIER_STEP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Failed steps after which an attempt may time out. A step that fails after a long download is thus retried.
+/// Failed steps after which an attempt may time out. A step that fails after a long download is
+/// thus retried.
 const FAILURES_MAX: u32 = 3;
 
 /// What `--standby-of` names.
@@ -65,7 +71,8 @@ pub(super) enum Action {
     BecomeStandby,
     /// As the primary: makes sure that the other cluster accepts no writes.
     Guard,
-    /// Copies the next changes. With `recheck_timeline`, first checks whether the source has begun a new timeline.
+    /// Copies the next changes. With `recheck_timeline`, first checks whether the source has begun
+    /// a new timeline.
     Follow {
         recheck_timeline: bool,
     },
@@ -102,7 +109,8 @@ pub(super) struct SourceStatus {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Event {
     Followed(SourceStatus),
-    /// The fence was sent. It `is_conditional` if it names a primary term, and so cannot stop a later primary.
+    /// The fence was sent. It `is_conditional` if it names a primary term, and so cannot stop a
+    /// later primary.
     Fenced {
         is_conditional: bool,
     },
@@ -124,7 +132,8 @@ enum Stage {
         target: Option<i64>,
     },
     Fencing,
-    /// Copying until the stream shows the fence, which must come soon after `target`, the source's revision after fencing.
+    /// Copying until the stream shows the fence, which must come soon after `target`, the source's
+    /// revision after fencing.
     Draining {
         target: Option<i64>,
     },
@@ -196,7 +205,8 @@ impl Failover {
         }
     }
 
-    /// How long an action may make no progress. The result changes if a promotion is requested while the action runs.
+    /// How long an action may make no progress. The result changes if a promotion is requested
+    /// while the action runs.
     pub(super) fn timeout(&self, view: &View) -> Duration {
         match (view.promotion, &self.attempt) {
             (None, _) => FOLLOWING_TIMEOUT,
@@ -209,7 +219,9 @@ impl Failover {
 fn timeout(promotion: Promotion, view: &View, is_exhausted: bool) -> Duration {
     match promotion {
         Promotion::Planned(_) => PLANNED_TIMEOUT,
-        Promotion::Forced if view.source == Some(SourceKind::Archive) && !is_exhausted => ARCHIVE_TIMEOUT,
+        Promotion::Forced if view.source == Some(SourceKind::Archive) && !is_exhausted => {
+            ARCHIVE_TIMEOUT
+        }
         Promotion::Forced => FORCED_TIMEOUT,
     }
 }
@@ -263,7 +275,8 @@ impl Attempt {
     fn observe(&mut self, view: &View, now: Duration, event: Event) {
         let before = std::mem::replace(&mut self.revision, view.revision);
         // A primary that never sees the fence keeps writing.
-        let is_overdue = matches!(self.stage, Stage::Draining { target: Some(target) } if target <= before);
+        let is_overdue =
+            matches!(self.stage, Stage::Draining { target: Some(target) } if target <= before);
         if view.revision > before && !is_overdue {
             self.renew(now);
         }
@@ -278,7 +291,8 @@ impl Attempt {
                 self.enter(Stage::Draining { target: None }, now);
             }
             Event::Withdrawn => self.end_withdrawal(),
-            // Ignore a failed withdrawal if the remaining fence is harmless, or if the handover has failed anyway.
+            // Ignore a failed withdrawal if the remaining fence is harmless, or if the handover has
+            // failed anyway.
             _ if matches!(&self.stage, Stage::Withdrawing(handed_over) if self.is_conditional || handed_over.is_err()) => {
                 self.end_withdrawal()
             }
@@ -290,7 +304,8 @@ impl Attempt {
             Event::Stalled => self.fail(self.failure.clone()),
         }
         let timeout = timeout(self.promotion, view, self.is_exhausted);
-        let has_waited = self.failures >= FAILURES_MAX && now.saturating_sub(self.progress_at) >= timeout;
+        let has_waited =
+            self.failures >= FAILURES_MAX && now.saturating_sub(self.progress_at) >= timeout;
         if has_stalled || has_waited {
             self.give_up(now, timeout);
         }
@@ -307,7 +322,8 @@ impl Attempt {
                 self.enter(Stage::Withdrawing(Ok(())), now)
             }
             _ if heard.left_behind.is_some() => self.fail(heard.left_behind),
-            // A fenced cluster must not fence its source: with both fenced, neither could tell which has the last writes.
+            // A fenced cluster must not fence its source: with both fenced, neither could tell
+            // which has the last writes.
             Stage::CatchingUp { .. } if matches!(view.role, Role::Fenced { .. }) => {
                 self.fail(Some(
                     "the other cluster has not finished taking over from this one, so promote that one"
@@ -317,8 +333,8 @@ impl Attempt {
             Stage::CatchingUp { target } => {
                 *target = target.or(heard.revision);
                 // At the source's last revision, more changes of leases and users can follow.
-                let is_overtaken =
-                    target.is_some_and(|target| target <= view.revision && Some(target) < heard.revision);
+                let is_overtaken = target
+                    .is_some_and(|target| target <= view.revision && Some(target) < heard.revision);
                 if heard.is_complete || is_overtaken {
                     self.enter(
                         if view.is_unused {
@@ -363,7 +379,12 @@ impl Attempt {
     }
 
     fn give_up(&mut self, now: Duration, timeout: Duration) {
-        let unanswered = || format!("the primary has not answered within {} s", timeout.as_secs());
+        let unanswered = || {
+            format!(
+                "the primary has not answered within {} s",
+                timeout.as_secs()
+            )
+        };
         let why = self.failure.take().unwrap_or_else(unanswered);
         match self.stage {
             Stage::Starting | Stage::CatchingUp { .. } => self.stage = Stage::Decided(Err(why)),

@@ -1,6 +1,8 @@
-//! Transcripts of promotions, and properties of any sequence of events. `UPDATE_GOLDENFILES=1` rewrites the transcripts.
+//! Transcripts of promotions, and properties of any sequence of events. `UPDATE_GOLDENFILES=1`
+//! rewrites the transcripts.
 //!
-//! A command changes the view or reports an event, `after=N` seconds after the previous one. Its output is the next action.
+//! A command changes the view or reports an event, `after=N` seconds after the previous one. Its
+//! output is the next action.
 
 use std::{error::Error, time::Duration};
 
@@ -12,7 +14,10 @@ use super::{Action, Event, Failover, SourceKind, SourceStatus, View};
 const OWN: u64 = 2;
 const OTHER: u64 = 1;
 const TOKEN: u32 = 7;
-const FOLLOWING: Role = Role::Following { of: OTHER, seeded: 0 };
+const FOLLOWING: Role = Role::Following {
+    of: OTHER,
+    seeded: 0,
+};
 
 struct Leader {
     failover: Failover,
@@ -59,7 +64,12 @@ impl Leader {
                     until: 1000,
                 }
             }
-            "fenced" => view.role = Role::Fenced { by: OTHER, token: 1 },
+            "fenced" => {
+                view.role = Role::Fenced {
+                    by: OTHER,
+                    token: 1,
+                }
+            }
             "diverged" => view.role = Role::Diverged { by: OTHER },
             "planned" => view.promotion = Some(Promotion::Planned(1)),
             "planned-again" => view.promotion = Some(Promotion::Planned(2)),
@@ -133,7 +143,8 @@ fn transcripts() {
     }
 }
 
-/// What a source can answer to an action. `choice` picks one, and the source has written `more` since.
+/// What a source can answer to an action. `choice` picks one, and the source has written `more`
+/// since.
 fn answer(leader: &mut Leader, action: &Action, choice: u8, more: i64) -> Event {
     let failed = Event::Failed {
         why: "no".to_owned(),

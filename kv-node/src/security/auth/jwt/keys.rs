@@ -2,13 +2,15 @@
 
 use std::{io, path::Path};
 
-use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair};
+use aws_lc_rs::signature::{
+    ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair,
+};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey};
 use kv_tls::pem::{self, PrivateKeyDer, PublicKey};
 
-/// The secret of an HS method. As in etcd, every byte of the file belongs to it, also a newline: other programs verify tokens with the
-/// same file.
+/// The secret of an HS method. As in etcd, every byte of the file belongs to it, also a newline:
+/// other programs verify tokens with the same file.
 pub(super) fn secret(path: &Path) -> io::Result<Vec<u8>> {
     let secret = kv_input::read(path, pem::FILE_BYTES_MAX)?;
     if secret.is_empty() {

@@ -1,4 +1,5 @@
-//! The sole founder of a grown cluster restarts with an empty disk. Its flags list only itself, but the other members keep calling it.
+//! The sole founder of a grown cluster restarts with an empty disk. Its flags list only itself, but
+//! the other members keep calling it.
 
 use crate::{
     host::Disks,
@@ -14,7 +15,8 @@ impl World {
         self.take_down(FOUNDER).await?;
         self.inject(|| self.replace_disks(FOUNDER, Disks::empty()))?;
 
-        // After a short absence the others may have no leader, and after a long one they may call less often.
+        // After a short absence the others may have no leader, and after a long one they may call
+        // less often.
         let absence_ms_max = if self.percent(25) { 10_000 } else { 1_000 };
         self.pause(0..absence_ms_max).await;
 

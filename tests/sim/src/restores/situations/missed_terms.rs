@@ -1,5 +1,6 @@
-//! A member misses more terms than a short log summary holds, catches up, and is killed before its store is synced. Its store then ends in a
-//! term that no header has any more. No disk is replaced, so any report of a fork is false.
+//! A member misses more terms than a short log summary holds, catches up, and is killed before its
+//! store is synced. Its store then ends in a term that no header has any more. No disk is replaced,
+//! so any report of a fork is false.
 
 use tokio::time::{Instant, sleep};
 
@@ -30,7 +31,8 @@ impl World {
         let before_catching_up = self.servers[absent].borrow().machine.copy_disks();
         self.start_members().await?;
 
-        // Logs are compared at the lower commit index, so one member stays at an entry from before the crash.
+        // Logs are compared at the lower commit index, so one member stays at an entry from before
+        // the crash.
         self.stop(&[others[0]]).await?;
         self.check_majority_serves().await?;
         self.inject(|| self.crash_before_store_sync(absent, before_catching_up))?;
@@ -48,7 +50,9 @@ impl World {
         let deadline = Instant::now() + DEADLINE;
         while Instant::now() < deadline {
             self.transfer_leadership(host).await;
-            if node.read_barrier(deadline).await.is_ok() && node.leader() == Some(node.identity().member_id) {
+            if node.read_barrier(deadline).await.is_ok()
+                && node.leader() == Some(node.identity().member_id)
+            {
                 return Ok(());
             }
             sleep(PROBE_PAUSE).await;
@@ -56,14 +60,17 @@ impl World {
         Err(format!("node {host} does not take over the leadership"))
     }
 
-    /// Kills a node whose store has synced nothing since `earlier`. Stalling the store is not enough for that, because in the simulation
-    /// a comparison of hashes writes it too.
+    /// Kills a node whose store has synced nothing since `earlier`. Stalling the store is not
+    /// enough for that, because in the simulation a comparison of hashes writes it too.
     fn crash_before_store_sync(&self, host: Host, earlier: Disks) {
         self.crash(host);
 
         // With snapshots, the store was synced before the log was purged.
         if self.setup.cluster.snapshot_count == NO_SNAPSHOTS {
-            self.servers[host].borrow_mut().machine.restore_store(earlier);
+            self.servers[host]
+                .borrow_mut()
+                .machine
+                .restore_store(earlier);
         }
     }
 }

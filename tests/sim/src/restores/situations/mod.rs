@@ -1,4 +1,5 @@
-//! Situations in which a second cluster or a false fork could arise. This file has the steps that they share.
+//! Situations in which a second cluster or a false fork could arise. This file has the steps that
+//! they share.
 
 mod empty_founder;
 mod missed_terms;
@@ -14,7 +15,8 @@ use tokio::time::{Instant, sleep};
 use super::{Checked, DEADLINE, POLL, World, machines::Role};
 use crate::net::{Host, Net};
 
-/// How long a node is watched for something that it must not do. It covers an election, and a restart by the supervisor.
+/// How long a node is watched for something that it must not do. It covers an election, and a
+/// restart by the supervisor.
 const OBSERVATION: Duration = Duration::from_secs(3);
 /// Pause between two reads from a node that must not serve, not even briefly.
 const PROBE_PAUSE: Duration = Duration::from_millis(20);
@@ -72,7 +74,8 @@ impl World {
         self.servers[host].borrow_mut().flags = Some(flags);
     }
 
-    /// Gives a machine the name of a member, and flags that list either the whole cluster or only that machine.
+    /// Gives a machine the name of a member, and flags that list either the whole cluster or only
+    /// that machine.
     fn configure_as_copy(&self, host: Host, original: Host) {
         let peers = if self.percent(50) {
             self.setup.flags(false)
@@ -87,7 +90,9 @@ impl World {
         let began = Instant::now();
         while self.probe(host).await.is_none() {
             if began.elapsed() > DEADLINE {
-                return Err(format!("the separate cluster on node {host} does not serve"));
+                return Err(format!(
+                    "the separate cluster on node {host} does not serve"
+                ));
             }
             sleep(POLL).await;
         }

@@ -1,5 +1,5 @@
-//! A cluster moves to new machines, whose flags still list the old ones. Those are wiped and found another cluster, which must not
-//! affect the real one.
+//! A cluster moves to new machines, whose flags still list the old ones. Those are wiped and found
+//! another cluster, which must not affect the real one.
 
 use crate::{
     host::Disks,
@@ -13,7 +13,8 @@ impl World {
         let old_hosts = self.member_hosts();
         self.move_members(&old_hosts).await?;
 
-        // A founder that receives one of the last calls for its former member rightly creates no cluster.
+        // A founder that receives one of the last calls for its former member rightly creates no
+        // cluster.
         self.pause(1_000..2_000).await;
 
         if self.percent(20) {
@@ -55,7 +56,8 @@ impl World {
         self.inject(|| self.replace_disks(host, Disks::empty()))
     }
 
-    /// Starts the wiped founders. With their usual static flags, they get the ID of the real cluster.
+    /// Starts the wiped founders. With their usual static flags, they get the ID of the real
+    /// cluster.
     async fn found_again(&self) -> Checked {
         let token = if self.percent(25) {
             "--initial-cluster-token=other"

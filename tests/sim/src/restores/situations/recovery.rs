@@ -1,7 +1,8 @@
-//! Recoveries. A real one must fence the members that it gave up, and one for practice must leave production alone.
+//! Recoveries. A real one must fence the members that it gave up, and one for practice must leave
+//! production alone.
 //!
-//! `quorate recover` reads real directories. Here the survivor's backup comes from its API instead, and only the new identity from the
-//! code of that command.
+//! `quorate recover` reads real directories. Here the survivor's backup comes from its API instead,
+//! and only the new identity from the code of that command.
 
 use std::fs;
 
@@ -68,7 +69,8 @@ impl World {
         self.check_majority().await
     }
 
-    /// Recovers a copy of a running member on a machine outside the cluster, and waits until it serves.
+    /// Recovers a copy of a running member on a machine outside the cluster, and waits until it
+    /// serves.
     pub(super) async fn start_practice_recovery(&self, original: Host, host: Host) -> Checked {
         let recovered = self.recover(original, host).await?;
         self.inject(|| self.replace_disks(host, recovered))?;
@@ -77,7 +79,8 @@ impl World {
         self.until_outsider_serves(host).await
     }
 
-    /// Puts a backup of the survivor into the data directory of `target`. Returns the disks with which that machine must start.
+    /// Puts a backup of the survivor into the data directory of `target`. Returns the disks with
+    /// which that machine must start.
     async fn recover(&self, survivor: Host, target: Host) -> Checked<Disks> {
         let hash = Box::pin(self.save_backup(survivor, target)).await;
         let hash = hash.map_err(|error| format!("cannot back up node {survivor}: {error:#}"))?;
@@ -106,7 +109,8 @@ impl World {
 
     /// Starts the recovered cluster at the survivor's address, and moves the clients to it.
     async fn start_successor(&self, survivor: Host, recovered: Disks, lost: &[Host]) -> Checked {
-        lost.iter().for_each(|host| self.set_role(*host, Role::Outsider));
+        lost.iter()
+            .for_each(|host| self.set_role(*host, Role::Outsider));
         self.take_down(survivor).await?;
         self.inject(|| self.replace_disks(survivor, recovered))?;
         self.set_role(survivor, Role::Intact);
@@ -140,7 +144,8 @@ impl World {
         Ok(())
     }
 
-    /// The replaced members are a majority of their cluster, so only what they have stored keeps them from serving.
+    /// The replaced members are a majority of their cluster, so only what they have stored keeps
+    /// them from serving.
     async fn restart_without_successor(&self, survivor: Host, lost: &[Host]) -> Checked {
         self.net.cut(&links_between(survivor, lost));
         self.inject(|| lost.iter().for_each(|host| self.crash(*host)))?;

@@ -1,4 +1,5 @@
-//! A second process starts at another address, on a copy of a member's disk. The member still responds, so it must keep its place.
+//! A second process starts at another address, on a copy of a member's disk. The member still
+//! responds, so it must keep its place.
 
 use tokio::time::{Instant, sleep};
 
@@ -25,7 +26,8 @@ impl World {
         self.start(copy);
         self.check_not_displaced(original, copy).await?;
 
-        self.transfer_leadership(self.below(self.setup.voters)).await;
+        self.transfer_leadership(self.below(self.setup.voters))
+            .await;
         self.check_not_displaced(original, copy).await?;
         self.check_majority().await?;
 
