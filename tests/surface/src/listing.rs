@@ -46,17 +46,19 @@ impl Listings {
         }
     }
 
-    /// Writes a file of a release, after which nothing of this kind is unreleased.
+    /// Writes the entries that a release adds, after which nothing of this kind is unreleased.
+    /// Without additions the file is empty, so that a later run cannot add to the release.
     ///
     /// # Errors
     /// If the file exists, because replacing it would hide what has disappeared. Otherwise as
     /// [`Listings::update`].
     pub fn release(&self, version: &str, kind: Kind, now: &Entries) -> anyhow::Result<()> {
-        // Once written, a new exhaustive type would count as released.
-        if !self.of_releases(kind)?.is_empty() {
-            self.additions(kind, now)?;
-        }
-        create(&self.releases.join(version), kind, now)?;
+        let additions = if self.of_releases(kind)?.is_empty() {
+            now.clone()
+        } else {
+            self.additions(kind, now)?
+        };
+        create(&self.releases.join(version), kind, &additions)?;
         self.update(kind, now)
     }
 
@@ -125,7 +127,7 @@ impl Listings {
         Ok(now - &released)
     }
 
-    /// The entries of this kind by release, without the releases that are older than the kind.
+    /// The entries of this kind that each release added, without the releases that added none.
     fn of_releases(&self, kind: Kind) -> anyhow::Result<BTreeMap<String, Entries>> {
         let mut listings = BTreeMap::new();
         if !self.releases.exists() {
@@ -240,6 +242,27 @@ mod tests {
         let (_dir, listings) = two_releases();
         let error = listings.compare(Kind::Routes, &entries("/")).unwrap_err();
         assert!(error.to_string().starts_with("no release"), "{error}");
+    }
+
+    #[test]
+    fn a_release_stores_only_its_additions() {
+        let dir = tempfile::tempdir().unwrap();
+        let listings = Listings::at(dir.path());
+        let first = "A implements Send\nB\n";
+        let second = "A implements Send | Sync\nB\nC\n";
+
+        for (version, offered, stored) in [
+            ("1", first, first),
+            ("2", second, "A implements Sync\nC\n"),
+            ("3", second, ""),
+        ] {
+            let now = unfold(offered);
+            listings.release(version, Kind::Items, &now).unwrap();
+            listings.compare(Kind::Items, &now).unwrap();
+
+            let path = listings.releases.join(version).join("items.txt");
+            assert_eq!(fs::read_to_string(path).unwrap(), stored);
+        }
     }
 
     #[test]
