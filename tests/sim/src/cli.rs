@@ -214,7 +214,7 @@ impl Args {
                 seconds,
             } => crate::planted::find(&names, from, seeds, seconds),
             What::Plan { seed, mode } => {
-                println!("{}", serde_json::to_string_pretty(&mode.plan(seed))?);
+                print!("{}", mode.plan(seed).to_json()?);
                 Ok(ExitCode::SUCCESS)
             }
         }

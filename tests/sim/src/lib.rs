@@ -37,6 +37,7 @@ mod net;
 mod operators;
 mod outage;
 mod plan;
+mod plan_json;
 mod planted;
 mod process;
 mod promise;

@@ -28,11 +28,11 @@ pub(crate) fn shrink(mut plan: Plan, out: &Path) -> anyhow::Result<Plan> {
         }
         piece /= 2;
     }
-    fs::write(out, serde_json::to_string_pretty(&plan)?)?;
+    fs::write(out, plan.to_json()?)?;
     Ok(plan)
 }
 
 fn fails(plan: &Plan, path: &Path) -> anyhow::Result<bool> {
-    fs::write(path, serde_json::to_string(plan)?)?;
+    fs::write(path, plan.to_json()?)?;
     Ok(!ChildRun::of_plan(path)?.outcome()?.violations.is_empty())
 }

@@ -165,9 +165,8 @@ impl Simulate {
             && self.restores.is_none()
         {
             let path = folder.join(format!("{}-{seed}.json", self.mode.name()));
-            let plan = serde_json::to_string_pretty(&self.mode.plan(seed))?;
-            fs::write(&path, plan + "\n")
-                .with_context(|| format!("cannot write {}", path.display()))?;
+            let plan = self.mode.plan(seed).to_json()?;
+            fs::write(&path, plan).with_context(|| format!("cannot write {}", path.display()))?;
             println!("  plan: {}", path.display());
         }
         Ok(())
