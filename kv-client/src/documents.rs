@@ -12,6 +12,7 @@ use kv_proto::etcdserverpb::{
 use kv_proto::mvccpb::KeyValue;
 use serde::{Serialize, de::DeserializeOwned};
 
+use crate::key_range::prefix_start;
 use crate::{Client, Error, prefix_end};
 
 /// The documents of one type, stored under a common prefix.
@@ -149,11 +150,11 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
     ) -> Result<Vec<Document<T>>, DocumentError> {
         let first = match after {
             // The smallest key after this document.
-            Some(name) => self.key(name) + "\0",
-            None => self.prefix.clone(),
+            Some(name) => (self.key(name) + "\0").into(),
+            None => prefix_start(self.prefix.as_bytes()),
         };
         let request = RangeRequest {
-            key: first.into(),
+            key: first,
             ..Default::default()
         };
         self.read(request, limit).await
@@ -166,7 +167,7 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
     /// [`DocumentError::Store`], [`DocumentError::Json`].
     pub async fn newest(&self, limit: u32) -> Result<Vec<Document<T>>, DocumentError> {
         let request = RangeRequest {
-            key: self.prefix.clone().into(),
+            key: prefix_start(self.prefix.as_bytes()),
             sort_order: SortOrder::Descend.into(),
             sort_target: SortTarget::Create.into(),
             ..Default::default()

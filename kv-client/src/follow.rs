@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kv_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use kv_proto::mvccpb::{Event, KeyValue};
 
+use crate::key_range::prefix_start;
 use crate::{Client, Error, Watch, WatchItem, prefix_end};
 
 /// The keys with a prefix, and every change to them. Created by [`Client::follow`].
@@ -69,7 +70,7 @@ impl Follow {
     }
 
     async fn list(&mut self) -> Result<Followed, Error> {
-        let key = self.prefix.clone();
+        let key = prefix_start(&self.prefix);
         let range_end = prefix_end(&self.prefix);
         let request = RangeRequest {
             key: key.clone(),

@@ -5,6 +5,11 @@ use bytes::Bytes;
 /// As `range_end`: no upper end. As a key: the smallest one.
 pub const ZERO: &[u8] = b"\0";
 
+/// The smallest key with this prefix. Servers reject an empty key, even as the start of a range.
+pub(crate) fn prefix_start(prefix: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(if prefix.is_empty() { ZERO } else { prefix })
+}
+
 /// The `range_end` that selects all keys with this prefix: the first key after them, or `\0` (no
 /// upper end) if there is none.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {

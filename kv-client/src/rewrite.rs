@@ -15,7 +15,7 @@ use crate::{
     autopilot::{decode, move_on, send},
     connection::Channel,
     failover,
-    key_range::ZERO,
+    key_range::{ZERO, prefix_start},
     prefix_end,
 };
 
@@ -194,7 +194,7 @@ impl<'a> Pages<'a> {
     /// The revision 0 stands for the current one.
     pub fn new(client: &'a Client, prefix: &[u8], revision: i64) -> Pages<'a> {
         let first = RangeRequest {
-            key: Bytes::copy_from_slice(if prefix.is_empty() { ZERO } else { prefix }),
+            key: prefix_start(prefix),
             range_end: prefix_end(prefix),
             limit: FIRST_PAGE_KEYS,
             revision,

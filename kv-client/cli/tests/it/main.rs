@@ -11,6 +11,7 @@ mod exit_codes;
 mod formats;
 mod launcher;
 mod oracle;
+mod prefixes;
 mod process;
 mod recover;
 mod retries;

@@ -41,6 +41,7 @@ pub(crate) enum Step {
 /// A server with a script. After the end of the script, it responds to every request.
 pub(crate) struct Scripted {
     pub(crate) address: SocketAddr,
+    ranges: Arc<Mutex<Vec<RangeRequest>>>,
     calls: Arc<AtomicUsize>,
     relay: Arc<Relay>,
     /// Takes the server's ends of connections in memory, which bypass the relay.
@@ -49,6 +50,7 @@ pub(crate) struct Scripted {
 
 #[derive(Clone)]
 struct Service {
+    ranges: Arc<Mutex<Vec<RangeRequest>>>,
     calls: Arc<AtomicUsize>,
     script: Arc<Mutex<VecDeque<Step>>>,
     relay: Arc<Relay>,
@@ -69,6 +71,7 @@ impl Scripted {
         let calls = Arc::new(AtomicUsize::new(0));
         let script = Arc::new(Mutex::new(script.into_iter().collect()));
         let service = Service {
+            ranges: Arc::default(),
             calls: calls.clone(),
             script,
             relay: relay.clone(),
@@ -79,6 +82,7 @@ impl Scripted {
         tokio::spawn(router().serve_with_incoming(incoming.map(Ok::<_, std::io::Error>)));
         Scripted {
             address,
+            ranges: service.ranges,
             calls,
             relay,
             in_memory,
@@ -88,6 +92,11 @@ impl Scripted {
     /// The number of requests received.
     pub(crate) fn calls(&self) -> usize {
         self.calls.load(Ordering::SeqCst)
+    }
+
+    /// The range requests received.
+    pub(crate) fn ranges(&self) -> Vec<RangeRequest> {
+        self.ranges.lock().unwrap().clone()
     }
 
     pub(crate) fn endpoint(&self) -> String {
@@ -181,7 +190,11 @@ impl Kv for Service {
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         Err(Status::unimplemented("the client reads in pages"))
     }
-    async fn range(&self, _: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
+    async fn range(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<RangeResponse>, Status> {
+        self.ranges.lock().unwrap().push(request.into_inner());
         self.step().await
     }
     async fn put(&self, _: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
