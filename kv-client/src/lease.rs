@@ -26,7 +26,8 @@ const RENEW_AFTER_PART: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(200);
 /// The longest TTL that is taken into account, in seconds. etcd grants no longer ones.
 const TTL_MAX_S: u64 = 9_000_000_000;
-/// Minimum timeout of a renewal, however little is left of the TTL.
+/// Minimum timeout of a renewal, so that a healthy endpoint is not marked as failed. A renewal is
+/// still abandoned when the TTL ends.
 const ATTEMPT_MIN: Duration = Duration::from_millis(100);
 
 impl Client {
@@ -246,7 +247,13 @@ async fn keep(
                 state.send_replace(LeaseState::Lost(LeaseLoss::Unconfirmed));
                 return;
             }
-            match client.renew(id, (ends - now).max(ATTEMPT_MIN)).await {
+
+            let attempt = client.renew(id, (ends - now).max(ATTEMPT_MIN));
+            let Ok(result) = tokio::time::timeout_at(ends, attempt).await else {
+                state.send_replace(LeaseState::Lost(LeaseLoss::Unconfirmed));
+                return;
+            };
+            match result {
                 Ok(renewed) => {
                     asked = now;
                     break Renewal::new(renewed.ttl, renewed.header);
@@ -282,6 +289,7 @@ async fn renew_on(channel: Channel, id: i64) -> Result<LeaseKeepAliveResponse, S
 mod tests {
     use super::*;
     use crate::Config;
+    use crate::client::connect_with;
 
     #[tokio::test(start_paused = true)]
     async fn a_lease_that_cannot_be_renewed_is_lost_in_time() {
@@ -293,5 +301,25 @@ mod tests {
         assert_eq!(lease.lost().await, LeaseLoss::Unconfirmed);
         let after = asked.elapsed();
         assert!(after >= ttl && after <= ttl + 2 * ATTEMPT_MIN, "{after:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pending_renewal_does_not_delay_the_loss_of_a_lease() {
+        let client = Client::new(Config::new(["server.test:2379"])).unwrap();
+        // The connections are in memory. They stay open, and never deliver a response.
+        let server_ends = std::sync::Mutex::new(Vec::new());
+        connect_with(&client, move |_| {
+            let (client_end, server_end) = tokio::io::duplex(64 << 10);
+            server_ends.lock().unwrap().push(server_end);
+            Box::new(client_end)
+        });
+
+        let ttl = Duration::from_secs(2);
+        let granted_at = Instant::now();
+        tokio::time::sleep_until(granted_at + ttl - ATTEMPT_MIN / 2).await;
+        let lease = Lease::spawn(client, 7, Renewal::new(2, None), granted_at);
+
+        assert_eq!(lease.lost().await, LeaseLoss::Unconfirmed);
+        assert_eq!(granted_at.elapsed(), ttl);
     }
 }
