@@ -6,7 +6,7 @@
 //! Each leader has its own task. While calls are in progress, new proposals queue up and are sent
 //! together, so a busy follower needs few calls.
 
-use std::{cell::Cell, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{cell::Cell, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kv_proto::peer::{ProposeRequest, ProposeResponse};
@@ -69,7 +69,33 @@ impl ForwardRequest {
 }
 
 /// The leader that a task forwards to, and the queue of that task.
-type Lane = (Arc<Member>, mpsc::Sender<ForwardRequest>);
+struct Lane {
+    leader: u64,
+    member: Arc<Member>,
+    queue: mpsc::Sender<ForwardRequest>,
+}
+
+/// Keeps only the queue of the latest leader, so that former leaders hold no task or connection.
+#[derive(Default)]
+struct LaneCache(Option<Lane>);
+
+impl LaneCache {
+    /// The queue for this leader, unless its addresses have changed.
+    fn get(&self, leader: u64, member: &Member) -> Option<mpsc::Sender<ForwardRequest>> {
+        let lane = self.0.as_ref()?;
+        let is_current = lane.leader == leader && lane.member.addresses() == member.addresses();
+        is_current.then(|| lane.queue.clone())
+    }
+
+    /// Replaces the queue. The task of the previous one handles what is queued, and then ends.
+    fn set(&mut self, leader: u64, member: Arc<Member>, queue: mpsc::Sender<ForwardRequest>) {
+        self.0 = Some(Lane {
+            leader,
+            member,
+            queue,
+        });
+    }
+}
 
 /// Forwards proposals. Clones share the tasks.
 #[derive(Clone)]
@@ -78,8 +104,7 @@ pub(crate) struct Forwarder {
     leadership: Leadership,
     read_index: ReadIndex,
     call_timeout: Duration,
-    /// The forwarding queues, by leader ID.
-    lanes: Arc<Mutex<BTreeMap<u64, Lane>>>,
+    cache: Arc<Mutex<LaneCache>>,
 }
 
 impl Forwarder {
@@ -95,7 +120,7 @@ impl Forwarder {
             leadership,
             read_index,
             call_timeout,
-            lanes: Arc::default(),
+            cache: Arc::default(),
         }
     }
 
@@ -133,13 +158,11 @@ impl Forwarder {
         leader: u64,
         member: &Arc<Member>,
     ) -> Result<mpsc::Sender<ForwardRequest>, Status> {
-        let mut lanes = self.lanes.lock();
-        if let Some((_, lane)) = lanes
-            .get(&leader)
-            .filter(|(known, _)| known.addresses() == member.addresses())
-        {
-            return Ok(lane.clone());
+        let mut cache = self.cache.lock();
+        if let Some(lane) = cache.get(leader, member) {
+            return Ok(lane);
         }
+
         let client = self.network.forwarding(leader, member)?;
         // Each proposal holds one of `PENDING_MAX` permits, so the queue has room for all of them.
         let (lane, queue) = mpsc::channel(PENDING_MAX);
@@ -153,7 +176,7 @@ impl Forwarder {
             last_answers: self.network.deadlines().last_answers(),
         };
         kv_process::spawn(run_lane(calls, queue));
-        lanes.insert(leader, (member.clone(), lane.clone()));
+        cache.set(leader, member.clone(), lane.clone());
         Ok(lane)
     }
 }
@@ -350,5 +373,25 @@ fn attempts(response: &ProposeResponse, count: usize) -> Vec<Attempt> {
 fn answer_all(batch: Vec<ForwardRequest>, attempt: impl Fn() -> Attempt) {
     for waiting in batch {
         waiting.reply(attempt());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_leader_closes_the_queue_of_the_former_leader() {
+        let member = Arc::new(Member::default());
+        let mut cache = LaneCache::default();
+        let (sender, former_queue) = mpsc::channel(1);
+        cache.set(1, member.clone(), sender);
+        assert!(!former_queue.is_closed());
+
+        let (sender, _queue) = mpsc::channel(1);
+        cache.set(2, member.clone(), sender);
+        assert!(former_queue.is_closed());
+        assert!(cache.get(1, &member).is_none());
+        assert!(cache.get(2, &member).is_some());
     }
 }
