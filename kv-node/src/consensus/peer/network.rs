@@ -311,6 +311,9 @@ impl Network {
     /// Updates the addresses of the members and the set of voters.
     pub fn know(&self, members: BTreeMap<u64, Member>, voters: BTreeSet<u64>) {
         self.shared.lock().retain(|id, _| members.contains_key(id));
+        self.round_trips
+            .lock()
+            .retain(|id, _| members.contains_key(id));
         let mut known = self.known.lock();
         known.found.retain(|id, found| {
             members
@@ -582,5 +585,15 @@ pub(super) mod tests {
         let status = client.read_index(ReadIndexRequest {}).await.unwrap_err();
         closing.await.unwrap();
         assert!(!never_taken(&status), "{status:?}");
+    }
+
+    #[test]
+    fn the_round_trip_of_a_removed_member_is_dropped() {
+        let network = Network::new(1, 1, Arc::new(dial), None);
+        network.beat(2, Some(Duration::ZERO));
+        network.beat(3, Some(Duration::ZERO));
+
+        network.know([(2, Member::default())].into(), [2].into());
+        assert_eq!(network.round_trips(), BTreeMap::from([(2, Duration::ZERO)]));
     }
 }
