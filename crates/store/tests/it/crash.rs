@@ -85,7 +85,13 @@ fn run_and_kill(dir: &Path, lines: u64) -> u64 {
 fn a_killed_store_opens_at_or_above_the_durable_index() {
     let dir = tempfile::tempdir().expect("a directory");
     let dir = dir.path().join("store");
-    let mut numbers = Numbers::new(std::process::id().into());
+    let seed: u64 = match std::env::var("QUORATE_SEED") {
+        Ok(seed) => seed.parse().expect("QUORATE_SEED is a number"),
+        Err(_) => std::process::id().into(),
+    };
+    println!("QUORATE_SEED={seed}");
+    let mut numbers = Numbers::new(seed);
+
     let twin = Store::in_memory(options()).expect("opens");
     let mut previous = 0;
     for round in 0..ROUNDS {
