@@ -132,8 +132,34 @@ async fn a_commit_waits_until_the_stream_is_polled_and_joins_the_next_entries() 
     assert_eq!(peers.appends.lock().last().map(summary), Some((0, third)));
 }
 
+/// `entries_stream` in `consensus/raft/log_store.rs` returns blank entries in place of commands.
+#[tokio::test(start_paused = true)]
+async fn blank_entries_for_the_state_machine_complete_writes_and_are_not_replicated() {
+    let log = Log::default();
+    let (raft, peers) = start_with_log(log.clone()).await;
+    raft.initialize(membership(&[NODE, OTHER])).await.unwrap();
+    until_idle().await;
+    peers.appends.lock().clear();
+
+    let proposal = Proposal {
+        encoded: "put".into(),
+    };
+    let written = raft.client_write(proposal.clone()).await.unwrap().log_id;
+    until_idle().await;
+    assert_eq!(*log.blanked.lock(), [written.index]);
+
+    let appends = peers.appends.lock();
+    let mut sent = appends.iter().flat_map(|request| &request.entries);
+    let entry = sent.find(|entry| entry.log_id == written).unwrap();
+    assert!(matches!(&entry.payload, EntryPayload::Normal(command) if *command == proposal));
+}
+
 /// Starts an instance without timers, as the node does. No lease expires during a test.
 async fn start() -> (Raft, Peers) {
+    start_with_log(Log::default()).await
+}
+
+async fn start_with_log(log: Log) -> (Raft, Peers) {
     let config = Arc::new(Config {
         enable_tick: false,
         enable_elect: false,
@@ -147,7 +173,7 @@ async fn start() -> (Raft, Peers) {
         NODE,
         config,
         peers.clone(),
-        Log::default(),
+        log,
         Plain::default(),
     ));
     (raft.await.unwrap(), peers)
@@ -280,6 +306,8 @@ impl RaftNetworkV2<TypeConfig> for Peers {
 struct Log {
     vote: Arc<Mutex<Option<Vote>>>,
     entries: Arc<Mutex<BTreeMap<u64, Entry>>>,
+    /// The indexes of the commands that were returned as blank entries.
+    blanked: Arc<Mutex<Vec<u64>>>,
 }
 
 impl RaftLogReader<TypeConfig> for Log {
@@ -292,6 +320,24 @@ impl RaftLogReader<TypeConfig> for Log {
             .range(range)
             .map(|(_, entry)| entry.clone())
             .collect())
+    }
+
+    /// Replaces commands with blank entries, as the node's log does.
+    async fn entries_stream<RB>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let mut entries = self.try_get_log_entries(range).await.unwrap();
+        for entry in &mut entries {
+            if matches!(entry.payload, EntryPayload::Normal(_)) {
+                entry.payload = EntryPayload::Blank;
+                self.blanked.lock().push(entry.log_id.index);
+            }
+        }
+        stream::iter(entries.into_iter().map(Ok::<Entry, io::Error>))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
