@@ -449,3 +449,25 @@ async fn stays_set(mut flag: watch::Receiver<bool>, grace: Duration) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kv_proto::internals::hold::DEFAULT_HOLD;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_hold_of_a_watch_ends_after_a_minute_of_uninterrupted_lag() {
+        let is_lagging = watch::Sender::new(true);
+        let mut end = Box::pin(stays_set(is_lagging.subscribe(), DEFAULT_HOLD));
+        assert!(timeout(Duration::from_secs(59), &mut end).await.is_err());
+
+        is_lagging.send_replace(false);
+        assert!(timeout(Duration::from_secs(120), &mut end).await.is_err());
+
+        is_lagging.send_replace(true);
+        assert!(timeout(Duration::from_secs(59), &mut end).await.is_err());
+        assert!(timeout(Duration::from_secs(2), &mut end).await.is_ok());
+    }
+}
