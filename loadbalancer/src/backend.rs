@@ -126,7 +126,7 @@ pub(crate) struct Backend {
     frozen: Arc<Notify>,
     /// Like `frozen`, once it has been so for [`DEFAULT_HOLD`].
     frozen_beyond_grace: Arc<Notify>,
-    frozen_since: Mutex<Option<Instant>>,
+    frozen_since: Mutex<Option<tokio::time::Instant>>,
     name: Mutex<Option<String>>,
     announcement: Mutex<Option<bytes::Bytes>>,
     member_id: AtomicU64,
@@ -263,7 +263,8 @@ impl Backend {
         }
 
         self.frozen.notify_waiters();
-        if frozen_since.get_or_insert_with(Instant::now).elapsed() >= DEFAULT_HOLD {
+        let since = frozen_since.get_or_insert_with(tokio::time::Instant::now);
+        if since.elapsed() >= DEFAULT_HOLD {
             self.frozen_beyond_grace.notify_waiters();
         }
     }
@@ -438,6 +439,56 @@ impl Drop for Lease {
                 health.ended();
                 false
             });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    fn failed_check() -> LastCheck {
+        LastCheck {
+            good: false,
+            text: String::new(),
+            latency: Duration::ZERO,
+            at: Instant::now(),
+            has_response: false,
+            is_concurrent: false,
+            term_id: None,
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_hold_of_gateway_watches_ends_after_a_minute_of_uninterrupted_silence() {
+        let addr = SocketAddr::from(([127, 0, 0, 1], 1000));
+        let node = Backend::new(
+            addr.into(),
+            Kind::Node,
+            Thresholds::default(),
+            &Limits::default(),
+        );
+        let start = tokio::time::Instant::now();
+
+        for (at_s, is_silent, ends_hold) in [
+            (0, true, false),
+            (59, true, false),
+            (61, false, false),
+            (70, true, false),
+            (129, true, false),
+            (131, true, true),
+        ] {
+            tokio::time::sleep_until(start + Duration::from_secs(at_s)).await;
+            let frozen = node.frozen();
+            let hold_end = node.frozen_beyond_grace();
+
+            node.set_silent(is_silent);
+            node.checked(failed_check());
+
+            assert_eq!(frozen.now_or_never().is_some(), is_silent, "{at_s} s");
+            assert_eq!(hold_end.now_or_never().is_some(), ends_hold, "{at_s} s");
         }
     }
 }

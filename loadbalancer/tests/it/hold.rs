@@ -9,7 +9,7 @@ use kv_proto::internals::hold::time_left;
 use loadbalancer::Kind;
 use parking_lot::Mutex;
 
-use crate::retry::{hangs_up, node_that_can_freeze};
+use crate::retry::{hangs_up, hangs_up_with, node_that_can_freeze};
 use crate::support::*;
 
 type Header = (&'static str, &'static str);
@@ -189,6 +189,30 @@ async fn rest_requests_leave_a_node_at_its_connection_limit() {
         assert_eq!(rig.http1(Kind::Node, put).await.1, "other:x");
     }
     assert_eq!(full_node.count(), 1);
+}
+
+#[tokio::test]
+async fn nodes_at_their_connection_limit_are_reported_as_overloaded_to_our_client() {
+    // The frame header, the last processed stream (0), the error code (0) and the reason.
+    const GO_AWAY: &[u8] = b"\0\0\x1c\x07\0\0\0\0\0\
+        \0\0\0\0\0\0\0\0too many connections";
+    let (addr, _) = hangs_up_with(Some(GO_AWAY)).await;
+    let rig = Rig::start(config()).await;
+    rig.names.set("nodes", [addr]);
+    rig.until_usable(Kind::Node, 1).await;
+
+    let mut put = grpc(Method::Put.path(), full("x"));
+    put.headers_mut()
+        .insert("quorate-client", "1".parse().unwrap());
+    let response = rig.http2().await.send(put).await.unwrap();
+
+    assert_eq!(response.headers()["grpc-status"], "8");
+    assert_eq!(response.headers()["quorate-error"], "too_many_requests");
+    assert_eq!(response.headers()["quorate-outcome"], "not-executed");
+
+    // The Go client would not repeat a write after that error.
+    let error = call(&rig, Method::Put, &[GO, ("grpc-timeout", "20m")]).await;
+    assert_eq!(error, NO_CONNECTION);
 }
 
 #[tokio::test]

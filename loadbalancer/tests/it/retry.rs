@@ -69,6 +69,13 @@ async fn a_refused_connection_costs_nothing_but_an_attempt() {
 /// A server that closes each connection once it has received a request, which leaves the outcome
 /// unknown.
 pub(crate) async fn hangs_up() -> (std::net::SocketAddr, Arc<AtomicUsize>) {
+    hangs_up_with(None).await
+}
+
+/// Like [`hangs_up`], but can answer an HTTP/2 request with a GOAWAY frame first.
+pub(crate) async fn hangs_up_with(
+    go_away: Option<&'static [u8]>,
+) -> (std::net::SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let requests = Arc::new(AtomicUsize::new(0));
@@ -107,6 +114,11 @@ pub(crate) async fn hangs_up() -> (std::net::SocketAddr, Arc<AtomicUsize>) {
                     if frame[3] == 1 {
                         if !payload.windows(6).any(|w| w == b"Status") {
                             counter.fetch_add(1, SeqCst);
+                        }
+                        if let Some(go_away) = go_away {
+                            stream.write_all(go_away).await.unwrap();
+                            // Closing with unread input would reset the connection.
+                            let _ = stream.read_to_end(&mut Vec::new()).await;
                         }
                         return;
                     }
