@@ -1,4 +1,8 @@
-"""The faults. Each is a function that gets the cluster and its members, the leader first. `Trio.repair` undoes it."""
+"""The faults.
+
+Each is a function that gets the cluster and its members, the leader first. `Cluster.repair` undoes
+it.
+"""
 
 import shutil
 from collections.abc import Callable, Sequence
@@ -8,14 +12,14 @@ from itertools import permutations
 from launcher.network import Flaw
 from launcher.node import Node
 
+from .cluster import Cluster
 from .slow_read import read_slowly
-from .trio import Trio
 
 Members = Sequence[Node]
-Inject = Callable[[Trio, Members], None]
+Inject = Callable[[Cluster, Members], None]
 
 # Go's resolver keeps the hosts file for 5 s.
-NAMES_KEPT_SECONDS = 6
+HOSTS_CACHE_SECONDS = 6
 LOW_BYTES_PER_SECOND = 125_000
 ALL = (0, 1, 2)
 FAULTS: dict[str, "Fault"] = {}
@@ -30,7 +34,7 @@ class Fault:
     # The members that must serve, by their place in `Members`. If empty, it is enough that some
     # member serves.
     healthy: tuple[int, ...] = (1, 2)
-    prepare: Callable[[Trio], None] = lambda _: None
+    prepare: Callable[[Cluster], None] = lambda _: None
     writes_large_values: bool = False
     # The history lacks what the fault itself writes.
     writes_other_keys: bool = False
@@ -45,83 +49,83 @@ class Fault:
 
 
 @Fault("mtu", "the leader's link drops large packets")
-def _drop_large_packets(trio: Trio, members: Members) -> None:
-    trio.impair_links(members[0], Flaw(bytes_max=1400))
+def _drop_large_packets(cluster: Cluster, members: Members) -> None:
+    cluster.impair_links(members[0], Flaw(bytes_max=1400))
 
 
 @Fault("firewall", "a firewall closes the leader's peer port")
-def _close_peer_port(trio: Trio, members: Members) -> None:
-    trio.close_peer_port(members[0])
+def _close_peer_port(cluster: Cluster, members: Members) -> None:
+    cluster.close_peer_port(members[0])
 
 
 @Fault("thin", "the leader's link has 1 Mbit/s, with values of 1 MB", writes_large_values=True)
-def _limit_bandwidth(trio: Trio, members: Members) -> None:
-    trio.impair_links(members[0], Flaw(bytes_per_second=LOW_BYTES_PER_SECOND))
+def _limit_bandwidth(cluster: Cluster, members: Members) -> None:
+    cluster.impair_links(members[0], Flaw(bytes_per_second=LOW_BYTES_PER_SECOND))
 
 
 @Fault("one-link", "only the link between the leader and one follower fails", ALL)
-def _cut_one_link(trio: Trio, members: Members) -> None:
-    trio.cut_links(members[0], members[1])
+def _cut_one_link(cluster: Cluster, members: Members) -> None:
+    cluster.cut_links(members[0], members[1])
 
 
 # A read takes up to five round trips.
 @Fault("latency", "all round trips rise to 600 ms", ALL, pause_seconds_max=3.5)
-def _lengthen_round_trips(trio: Trio, members: Members) -> None:
+def _lengthen_round_trips(cluster: Cluster, members: Members) -> None:
     for source, destination in permutations(members, 2):
-        trio.impair(source, destination, Flaw(delay_seconds=0.3))
+        cluster.impair(source, destination, Flaw(delay_seconds=0.3))
 
 
 @Fault("dns", "DNS is down, and the leader dies")
-def _kill_leader_without_names(trio: Trio, members: Members) -> None:
-    trio.names.fail()
-    trio.processes.sleep(NAMES_KEPT_SECONDS)
+def _kill_leader_without_names(cluster: Cluster, members: Members) -> None:
+    cluster.names.fail()
+    cluster.processes.sleep(HOSTS_CACHE_SECONDS)
     members[0].process.kill()
 
 
-@Fault("leader-disk", "the leader's disk stalls", prepare=Trio.give_disks)
-def _stall_leader_disk(trio: Trio, members: Members) -> None:
-    trio.disks[members[0]].freeze()
+@Fault("leader-disk", "the leader's disk stalls", prepare=Cluster.give_disks)
+def _stall_leader_disk(cluster: Cluster, members: Members) -> None:
+    cluster.disks[members[0]].freeze()
 
 
-@Fault("follower-disk", "a follower's disk stalls", (0, 2), Trio.give_disks)
-def _stall_follower_disk(trio: Trio, members: Members) -> None:
-    trio.disks[members[1]].freeze()
+@Fault("follower-disk", "a follower's disk stalls", (0, 2), Cluster.give_disks)
+def _stall_follower_disk(cluster: Cluster, members: Members) -> None:
+    cluster.disks[members[1]].freeze()
 
 
 @Fault(
     "slow-read",
     "one read at the leader waits for the disk",
     ALL,
-    Trio.give_disks,
+    Cluster.give_disks,
     writes_other_keys=True,
     is_only_for_quorate=True,
 )
-def _delay_one_read(trio: Trio, members: Members) -> None:
-    read_slowly(trio, members[0])
+def _delay_one_read(cluster: Cluster, members: Members) -> None:
+    read_slowly(cluster, members[0])
 
 
-@Fault("log", "nobody reads the logs", ALL, Trio.give_log_pipes)
-def _block_logs(trio: Trio, _members: Members) -> None:
-    for pipe in trio.pipes:
+@Fault("log", "nobody reads the logs", ALL, Cluster.give_log_pipes)
+def _block_logs(cluster: Cluster, _members: Members) -> None:
+    for pipe in cluster.pipes:
         pipe.block()
 
 
 @Fault("restart", "all members are restarted in turn", ())
-def _restart_in_turn(trio: Trio, members: Members) -> None:
+def _restart_in_turn(cluster: Cluster, members: Members) -> None:
     for node in members:
-        trio.restart(node)
+        cluster.restart(node)
 
 
 @Fault(
     "replace",
     "all disks are replaced in turn with `--join`",
     (),
-    Trio.let_join,
+    Cluster.enable_join,
     is_only_for_quorate=True,
 )
-def _replace_disks_in_turn(trio: Trio, members: Members) -> None:
+def _replace_disks_in_turn(cluster: Cluster, members: Members) -> None:
     for node in members:
         node.process.kill()
         shutil.rmtree(node.data)
-        trio.start_node(node)
-        trio.wait_for(node)
+        cluster.start_node(node)
+        cluster.wait_for(node)

@@ -1,6 +1,7 @@
 """A writer, a reader, a watch and a lease on every member, and the history of what they saw.
 
-Requests go out at a fixed rate, whether or not earlier ones were answered, so that a pause is the store's and not the client's timeout.
+Requests go out at a fixed rate, whether or not earlier ones were answered, so that a pause is the
+store's and not the client's timeout.
 """
 
 import http.client
@@ -28,7 +29,7 @@ TTL_SECONDS = 5
 
 
 @dataclass
-class Seen:
+class Observations:
     """What the clients of one member have seen. Times are those of `time.monotonic`."""
 
     writes: list[float] = field(default_factory=list)
@@ -41,7 +42,7 @@ class Seen:
 class Load(Workers):
     def __init__(self, nodes: list[Node]) -> None:
         super().__init__()
-        self.seen = [Seen() for _ in nodes]
+        self.observations = [Observations() for _ in nodes]
         self.history = History(PREFIX)
         self._nodes = nodes
         # Requests overlap, so each counts as a client of its own.
@@ -49,15 +50,15 @@ class Load(Workers):
         self._sockets: list[socket.socket] = []
 
     def start(self, writes_large_values: bool, renews_anywhere: bool) -> None:
-        """With `renews_anywhere`, each lease is renewed through all members, and not only its own."""
+        """With `renews_anywhere`, each lease is renewed through all members, not only its own."""
         members = range(len(self._nodes))
         for member in members:
             self._start_watch(member)
             grant = {"lease_grant": {"lease": member + 1, "ttl_s": TTL_SECONDS}}
-            if not self._call_lease(
-                member, grant, "lease/grant", {"ID": member + 1, "TTL": TTL_SECONDS}
-            ):
+            body = {"ID": member + 1, "TTL": TTL_SECONDS}
+            if not self._call_lease(member, grant, "lease/grant", body):
                 raise Failure(f"{self._nodes[member].name} grants no lease")
+
         for member in members:
             self.repeat_at_rate(PERIOD_SECONDS, partial(self._write, member))
             self.repeat_at_rate(PERIOD_SECONDS, partial(self._read, member))
@@ -75,34 +76,32 @@ class Load(Workers):
 
     def read_all(self, member: int) -> bool:
         """Shows the checkers what the writes without a response have done."""
-        return (
-            answer_of(self.history.read_all(next(self._clients), self._nodes[member])) is not None
-        )
+        response = self.history.read_all(next(self._clients), self._nodes[member])
+        return answer_of(response) is not None
 
     def _write(self, member: int, size: int = VALUE_BYTES) -> None:
         client = next(self._clients)
-        if answer_of(
-            self.history.put(
-                client, self._nodes[member], str(client), size, is_read_back=size == VALUE_BYTES
-            )
-        ):
-            self.seen[member].writes.append(time.monotonic())
+        node = self._nodes[member]
+        is_read_back = size == VALUE_BYTES
+        response = self.history.put(client, node, str(client), size, is_read_back=is_read_back)
+        if answer_of(response):
+            self.observations[member].writes.append(time.monotonic())
 
     def _read(self, member: int) -> None:
         if answer_of(self.history.read_last(next(self._clients), self._nodes[member])):
-            self.seen[member].reads.append(time.monotonic())
+            self.observations[member].reads.append(time.monotonic())
 
     def _renew(self, member: int, through: int) -> None:
         request = {"lease_keep_alive": {"lease": member + 1}}
         if answer := self._call_lease(through, request, "lease/keepalive", {"ID": member + 1}):
-            self.seen[member].has_lost_lease |= int(answer.get("TTL", 0)) <= 0
+            self.observations[member].has_lost_lease |= int(answer.get("TTL", 0)) <= 0
 
     def _call_lease(self, member: int, request: Json, method: str, body: Json) -> Json | None:
-        return answer_of(
-            self.history.ask(
-                next(self._clients), self._nodes[member], request, method, body, _lease
-            )
+        client = next(self._clients)
+        response = self.history.ask(
+            client, self._nodes[member], request, method, body, _lease_reply
         )
+        return answer_of(response)
 
     def _start_watch(self, member: int) -> None:
         node = self._nodes[member]
@@ -114,25 +113,28 @@ class Load(Workers):
             "POST", "/v3/watch", json.dumps({"create_request": self.history.all_keys}), headers
         )
         self._sockets.append(connection.sock)
+
         stream = connection.getresponse()
         created = json.loads(stream.readline()).get("result")
         if not created:
             raise Failure(f"{node.name} starts no watch")
-        self.spawn(partial(self._follow, member, stream, started, revision_of(created)))
+        self.spawn(partial(self._record_watch, member, stream, started, revision_of(created)))
 
-    def _follow(
+    def _record_watch(
         self, member: int, stream: http.client.HTTPResponse, started: int, revision: int
     ) -> None:
         responses = []
         with suppress(*BROKEN):
-            while (line := stream.readline()).endswith(b"\n") and (
-                answer := json.loads(line).get("result")
-            ):
+            while (line := stream.readline()).endswith(b"\n"):
+                answer = json.loads(line).get("result")
+                if not answer:
+                    break
+
                 events = [
                     {"put": {"kv": key_value(event["kv"])}} for event in answer.get("events", [])
                 ]
                 if events:
-                    self.seen[member].last_event = time.monotonic()
+                    self.observations[member].last_event = time.monotonic()
                     responses.append(
                         {
                             "at_ns": self.history.now(),
@@ -140,7 +142,8 @@ class Load(Workers):
                             "events": events,
                         }
                     )
-        self.seen[member].has_watch_ended = True
+        self.observations[member].has_watch_ended = True
+
         request = {"watch": {"watch": member, "keys": {"prefix": PREFIX}}}
         reply = {"watch": {"responses": responses, "end": {"broken": "the stream has ended"}}}
         self.history.record(
@@ -152,5 +155,5 @@ class Load(Workers):
         )
 
 
-def _lease(answer: Json) -> Json:
+def _lease_reply(answer: Json) -> Json:
     return {"lease": {"ttl_s": max(0, int(answer.get("TTL", 0)))}}

@@ -16,29 +16,29 @@ from launcher.processes import (
 )
 from launcher.verdict import Report, Verdict, Violation, conclude, table
 
+from .cluster import Cluster, NameResolution
 from .faults import FAULTS, Fault
 from .load import Load
-from .result import Result
+from .result import FaultImpact
 from .survival import programs
 from .survival.deployment import SETUPS
 from .survival.matrix import Matrix
 from .survival.scenarios import OUTAGES
-from .trio import Names, Trio
 
 # Has the directory of the installed clients.
-CLIENTS = "QUORATE_OUTAGES_CLIENTS"
+CLIENTS_DIR_VARIABLE = "QUORATE_OUTAGES_CLIENTS"
 # The load runs for this long before the fault.
-CALM_SECONDS = 2
+WARMUP_SECONDS = 2
 JOBS_MAX = 32
 
 
 @dataclass(frozen=True)
-class Bench:
+class Testbed:
     """What all trials share."""
 
     quorate: Path
     network: Network
-    names: Names
+    names: NameResolution
     seconds: float
     is_timed: bool
     out: Path
@@ -73,7 +73,8 @@ def main(description: str) -> int:
     parser.add_argument(
         "--untimed",
         action="store_true",
-        help="for a busy machine: any pause passes that ends before the fault does; --clients gets longer timeouts",
+        help="for a busy machine: any pause passes that ends before the fault does; "
+        "--clients gets longer timeouts",
     )
     parser.add_argument(
         "--out",
@@ -119,11 +120,12 @@ def _add_client_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def _find_programs(needs_etcd: bool, clients: list[str]) -> dict[str, Path]:
-    found = {
-        "QUORATE_BINARY": binaries.quorate_for_chaos(),
-        **({"ETCD": binaries.etcd()} if needs_etcd else {}),
-    }
-    return found | ({CLIENTS: programs.install(clients)} if clients else {})
+    found = {"QUORATE_BINARY": binaries.quorate_for_chaos()}
+    if needs_etcd:
+        found["ETCD"] = binaries.etcd()
+    if clients:
+        found[CLIENTS_DIR_VARIABLE] = programs.install(clients)
+    return found
 
 
 def _enter_namespaces(report: Report, needs_etcd: bool, clients: list[str]) -> None:
@@ -146,11 +148,12 @@ def _compare_clients(args: argparse.Namespace, report: Report) -> None:
         outages,
         clients,
         not args.untimed,
-        Path(os.environ[CLIENTS]),
+        Path(os.environ[CLIENTS_DIR_VARIABLE]),
         report.create_folder(args.out, "outages"),
     )
     if args.reuse_etcd:
         matrix.reuse_etcd_results(args.reuse_etcd)
+
     with temporary_processes("outages") as processes:
         matrix.run(processes, args.jobs)
     matrix.judge()
@@ -159,32 +162,40 @@ def _compare_clients(args: argparse.Namespace, report: Report) -> None:
 def _replay_faults(args: argparse.Namespace, report: Report) -> None:
     _enter_namespaces(report, needs_etcd=args.etcd, clients=[])
     out = report.create_folder(args.out, "outages")
+
     with temporary_processes("outages") as processes:
         network = Network(processes)
-        bench = Bench(
+        testbed = Testbed(
             binaries.quorate_for_chaos(),
             network,
-            Names(processes.folder),
+            NameResolution(processes.folder),
             args.seconds,
             not args.untimed,
             out,
         )
-        violations = _measure_pauses(bench, args.faults, binaries.etcd() if args.etcd else None)
+        violations = _measure_pauses(testbed, args.faults, binaries.etcd() if args.etcd else None)
+
     print(f"\nFiles: {out}")
     if violations:
         raise Violation(f"{'; '.join(violations)}.")
 
 
-def _measure_pauses(bench: Bench, names: list[str], etcd: Path | None) -> list[str]:
-    rows = [["fault", "Quorate", *([f"etcd {binaries.version_of_etcd(etcd)}"] if etcd else [])]]
+def _measure_pauses(testbed: Testbed, names: list[str], etcd: Path | None) -> list[str]:
+    header = ["fault", "Quorate"]
+    if etcd:
+        header.append(f"etcd {binaries.version_of_etcd(etcd)}")
+
+    rows = [header]
     violations = []
     for name in names:
         fault = FAULTS[name]
-        result, violation = _trial(bench, name, None)
-        violations += [f"{name}: {violation}"] if violation else []
+        result, violation = _run_trial(testbed, name, None)
+        if violation:
+            violations.append(f"{name}: {violation}")
         rows.append([fault.title, result])
         if etcd:
-            rows[-1].append("" if fault.is_only_for_quorate else _trial(bench, name, etcd)[0])
+            rows[-1].append("" if fault.is_only_for_quorate else _run_trial(testbed, name, etcd)[0])
+
     _print_table("The longest pause of writes or reads at a member that should serve", rows)
     return violations
 
@@ -193,51 +204,58 @@ def _print_table(title: str, rows: list[list[str]]) -> None:
     print(f"{title}:\n\n{table(rows)}")
 
 
-def _trial(bench: Bench, name: str, etcd: Path | None) -> tuple[str, str | None]:
-    """Runs a fault on a new cluster, of etcd if that is given. Returns the cell of the table, and a violation."""
-    fault, store = FAULTS[name], "etcd" if etcd else "quorate"
-    folder = bench.out / f"{name}-{store}"
+def _run_trial(testbed: Testbed, name: str, etcd: Path | None) -> tuple[str, str | None]:
+    """Runs a fault on a new cluster, of etcd if that is given.
+
+    Returns the cell of the table, and a violation.
+    """
+    fault = FAULTS[name]
+    store = "etcd" if etcd else "quorate"
+    command = [str(etcd)] if etcd else [str(testbed.quorate), "node"]
+    folder = testbed.out / f"{name}-{store}"
+
     with temporary_processes("outage", logs=folder) as processes:
-        trio = Trio(
-            processes,
-            [str(etcd)] if etcd else [str(bench.quorate), "node"],
-            bench.network,
-            bench.names,
-        )
-        fault.prepare(trio)
-        load = Load(trio.start_all().nodes)
+        cluster = Cluster(processes, command, testbed.network, testbed.names)
+        fault.prepare(cluster)
+        load = Load(cluster.start_all().nodes)
         with load.running():
-            result, failure = _measure(trio, load, fault, bench.seconds)
+            result, failure = _measure(cluster, load, fault, testbed.seconds)
+
     cell = str(result) if result else "fails"
     say(f"{name}, {store}: {cell}")
     if etcd or not result:
         return cell, failure
-    violation = result.violation(fault.pause_seconds_max if bench.is_timed else None)
-    return cell, failure or violation or _check_history(bench.quorate, load, fault, folder)
+
+    violation = result.violation(fault.pause_seconds_max if testbed.is_timed else None)
+    return cell, failure or violation or _check_history(testbed.quorate, load, fault, folder)
 
 
 def _measure(
-    trio: Trio, load: Load, fault: Fault, seconds: float
-) -> tuple[Result | None, str | None]:
+    cluster: Cluster, load: Load, fault: Fault, seconds: float
+) -> tuple[FaultImpact | None, str | None]:
     """Also returns what went wrong with the members, such as one that has exited."""
     load.start(fault.writes_large_values, renews_anywhere=not fault.healthy)
-    trio.processes.sleep(CALM_SECONDS)
-    leader = trio.nodes.index(trio.leader())
+    cluster.processes.sleep(WARMUP_SECONDS)
+
+    leader = cluster.nodes.index(cluster.leader())
     members = [(leader + place) % MEMBERS for place in range(MEMBERS)]
-    began, result = time.monotonic(), None
+    healthy = [members[place] for place in fault.healthy]
+
+    began = time.monotonic()
+    result = None
     try:
-        fault.inject(trio, [trio.nodes[member] for member in members])
-        trio.processes.sleep(seconds)
-        result = Result.of(
-            load.seen, [members[place] for place in fault.healthy], began, time.monotonic()
-        )
-        trio.repair()
-        for node in trio.nodes:
+        fault.inject(cluster, [cluster.nodes[member] for member in members])
+        cluster.processes.sleep(seconds)
+        result = FaultImpact.measure(load.observations, healthy, began, time.monotonic())
+
+        cluster.repair()
+        for node in cluster.nodes:
             if node.process.has_exited():
-                trio.start_node(node)
-        trio.wait_until_ready()
+                cluster.start_node(node)
+        cluster.wait_until_ready()
+
         load.stop()
-        trio.wait_until("all keys can be read", lambda: load.read_all(leader))
+        cluster.wait_until("all keys can be read", lambda: load.read_all(leader))
     except Failure as failure:
         return result, str(failure).partition("\n")[0]
     return result, None

@@ -5,14 +5,14 @@ from dataclasses import dataclass
 
 from launcher.history import longest_gap
 
-from .load import PERIOD_SECONDS, Seen
+from .load import PERIOD_SECONDS, Observations
 
 # A watch is silent if it is open, and had no event in this time before the end.
 SILENT_SECONDS = 5
 
 
 @dataclass(frozen=True)
-class Result:
+class FaultImpact:
     pause_seconds: float
     # Whether that pause lasted until the end of the fault.
     is_endless: bool
@@ -22,27 +22,30 @@ class Result:
     silent_watches: int
 
     @staticmethod
-    def of(seen: Sequence[Seen], healthy: Sequence[int], began: float, ended: float) -> "Result":
+    def measure(
+        observations: Sequence[Observations], healthy: Sequence[int], began: float, ended: float
+    ) -> "FaultImpact":
         """Without `healthy` members, the pause is that of a client which uses any member."""
-        groups = [[seen[member]] for member in healthy] or [list(seen)]
-        writes = [[at for one in group for at in one.writes] for group in groups]
-        reads = [[at for one in group for at in one.reads] for group in groups]
+        groups = [[observations[member]] for member in healthy] or [list(observations)]
+        writes = [[at for client in group for at in client.writes] for group in groups]
+        reads = [[at for client in group for at in client.reads] for group in groups]
         pause, end = max(longest_gap(times, began, ended) for times in writes + reads)
-        return Result(
+
+        return FaultImpact(
             pause_seconds=pause,
             is_endless=end == ended and pause > SILENT_SECONDS,
-            lost_leases=sum(one.has_lost_lease for one in seen),
-            wrongly_lost_leases=sum(one.has_lost_lease for group in groups for one in group),
+            lost_leases=sum(client.has_lost_lease for client in observations),
+            wrongly_lost_leases=sum(client.has_lost_lease for group in groups for client in group),
             silent_watches=sum(
-                not one.has_watch_ended and one.last_event < ended - SILENT_SECONDS for one in seen
+                not client.has_watch_ended and client.last_event < ended - SILENT_SECONDS
+                for client in observations
             ),
         )
 
     def violation(self, pause_seconds_max: float | None) -> str | None:
         """Without a limit, leases may expire too."""
-        if self.is_endless or (
-            pause_seconds_max and self.pause_seconds > pause_seconds_max + PERIOD_SECONDS
-        ):
+        is_too_long = pause_seconds_max and self.pause_seconds > pause_seconds_max + PERIOD_SECONDS
+        if self.is_endless or is_too_long:
             return f"clients were not served for {self.pause_seconds:.1f} s"
         if pause_seconds_max and self.wrongly_lost_leases:
             return "a lease was lost although it was being renewed"

@@ -1,4 +1,7 @@
-"""A read of one value that waits for the disk, on a member of Quorate. strace delays the system call."""
+"""A read of one value that waits for the disk, on a member of Quorate.
+
+strace delays the system call.
+"""
 
 import os
 import time
@@ -7,7 +10,7 @@ from launcher.client import encoded
 from launcher.node import Node
 from launcher.processes import Failure
 
-from .trio import CALL_SECONDS_MAX, Trio
+from .cluster import CALL_SECONDS_MAX, Cluster
 
 KEY = "cold"
 # These push the value out of memory, and into a file.
@@ -15,39 +18,31 @@ FILLERS = 8
 FILLER_BYTES = 1_000_000
 
 
-def read_slowly(trio: Trio, node: Node) -> None:
+def read_slowly(cluster: Cluster, node: Node) -> None:
     """Returns when the client has given up."""
     node.must_put(KEY, 2000)
     for _ in range(FILLERS):
         node.must_put("filler", FILLER_BYTES)
-    trio.wait_until(
+    cluster.wait_until(
         "values are in a file",
         lambda: any(
             file.stat().st_size > FILLER_BYTES for file in node.data.glob("store/*/values/*")
         ),
     )
+
     first = min(node.data.glob("store/*/values/*"))
     delay = f"inject=pread64:delay_enter={CALL_SECONDS_MAX + 1}s"
-    tracer = trio.processes.start(
-        "strace",
-        "strace",
-        "-f",
-        "-o",
-        os.devnull,
-        "-p",
-        node.process.pid,
-        "-e",
-        "trace=pread64",
-        "-e",
-        delay,
-        "-P",
-        first,
+    options = ["-e", "trace=pread64", "-e", delay]
+    tracer = cluster.processes.start(
+        "strace", "strace", "-f", "-o", os.devnull, "-p", node.process.pid, *options, "-P", first
     )
+
     try:
-        trio.wait_until("strace is attached", lambda: "attached" in tracer.last_lines())
+        cluster.wait_until("strace is attached", lambda: "attached" in tracer.last_lines())
         with first.open("rb") as file:
             os.fsync(file.fileno())
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
         began = time.monotonic()
         node.call("kv/range", {"key": encoded(KEY)})
         if time.monotonic() - began < CALL_SECONDS_MAX - 1:

@@ -145,7 +145,11 @@ def has_cue(name: str) -> bool:
 
 
 def run_library(uses: LibraryUses, connect: Callable[[Use], object]) -> None:
-    run(dict.fromkeys(uses, lambda use: uses[use.name](use, _call_in_turn(lambda: connect(use)))))
+    def connect_and_perform(use: Use) -> object:
+        client = _call_in_turn(lambda: connect(use))
+        return uses[use.name](use, client)
+
+    run(dict.fromkeys(uses, connect_and_perform))
 
 
 def run(uses: Uses) -> None:

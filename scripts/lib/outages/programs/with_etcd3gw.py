@@ -22,21 +22,19 @@ def post(client: Any, method: str, **request: object) -> Any:
 
 
 def connect(use: Use) -> Any:
-    tls = (
-        {
+    tls = {}
+    if runner.IS_SECURE:
+        tls = {
             "protocol": "https",
             "ca_cert": runner.CA,
             "cert_cert": runner.CERT,
             "cert_key": runner.KEY,
         }
-        if runner.IS_SECURE
-        else {}
-    )
     client = etcd3gw.client(runner.HOST, int(runner.PORT), api_path="/v3/", **tls)
+
     if runner.IS_SECURE:
-        client.session.headers["Authorization"] = post(
-            client, "auth/authenticate", name=use.user, password=runner.PASSWORD
-        )["token"]
+        login = post(client, "auth/authenticate", name=use.user, password=runner.PASSWORD)
+        client.session.headers["Authorization"] = login["token"]
     return client
 
 
@@ -46,9 +44,8 @@ def renew(use: Use, client: Any) -> bool:
 
 
 def acquire(use: Use, client: Any, method: str) -> Any:
-    return post(
-        client, method, name=encoded(use.lock_name), lease=client.lease(LEASE_TTL_SECONDS).id
-    )
+    lease = client.lease(LEASE_TTL_SECONDS)
+    return post(client, method, name=encoded(use.lock_name), lease=lease.id)
 
 
 def read_events_and_report_end(response: Any, callback: Callable[[object], None]) -> None:

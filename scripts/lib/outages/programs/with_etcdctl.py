@@ -25,7 +25,7 @@ COMMANDS = {
 }
 
 
-def lines(use: Use, command: str, stdin: str = "") -> Iterator[str]:
+def stream_etcdctl(use: Use, command: str, stdin: str = "") -> Iterator[str]:
     flags = [
         f"--endpoints={runner.ENDPOINT}",
         f"--command-timeout={runner.DEADLINE_SECONDS}s",
@@ -52,22 +52,22 @@ def lines(use: Use, command: str, stdin: str = "") -> Iterator[str]:
             raise UseFailed(log.read().strip().rpartition("\n")[2])
 
 
-def output(use: Use, command: str, stdin: str = "") -> str:
-    return "".join(lines(use, command, stdin))
+def run_etcdctl(use: Use, command: str, stdin: str = "") -> str:
+    return "".join(stream_etcdctl(use, command, stdin))
 
 
 def grant(use: Use, ttl_seconds: int = LEASE_TTL_SECONDS) -> str:
-    return output(use, f"lease grant {ttl_seconds}").split()[1]
+    return run_etcdctl(use, f"lease grant {ttl_seconds}").split()[1]
 
 
 def run_command(use: Use) -> bool:
     command, expected = COMMANDS[use.name]
-    return use.call_on_cues(lambda: expected in output(use, command))
+    return use.call_on_cues(lambda: expected in run_etcdctl(use, command))
 
 
 def keep_alive(use: Use) -> bool:
     lease = grant(use, int(os.environ["SESSION_TTL_SECONDS"]))
-    for line in lines(use, f"lease keep-alive {lease}"):
+    for line in stream_etcdctl(use, f"lease keep-alive {lease}"):
         if "keepalived" not in line:
             raise UseFailed(line)
         if runner.has_cue("after"):
@@ -78,28 +78,33 @@ def keep_alive(use: Use) -> bool:
 
 def read_lease(use: Use) -> bool:
     lease = grant(use)
-    return use.call_on_cues(lambda: "remaining" in output(use, f"lease timetolive {lease}"))
+    return use.call_on_cues(lambda: "remaining" in run_etcdctl(use, f"lease timetolive {lease}"))
 
 
 def revoke_leases(use: Use) -> bool:
     leases = [grant(use) for _ in range(3)]
-    return use.call_on_cues(lambda: "revoked" in output(use, f"lease revoke {leases.pop()}"))
+    return use.call_on_cues(lambda: "revoked" in run_etcdctl(use, f"lease revoke {leases.pop()}"))
 
 
 def add_roles(use: Use) -> bool:
     numbers = count()
-    return use.call_on_cues(lambda: "created" in output(use, f"role add role-{next(numbers)}"))
+    return use.call_on_cues(lambda: "created" in run_etcdctl(use, f"role add role-{next(numbers)}"))
 
 
 def update_member(use: Use) -> bool:
-    member, _, _, peer_url, *_ = output(use, "member list").split(", ")
+    member, _, _, peer_url, *_ = run_etcdctl(use, "member list").split(", ")
     return use.call_on_cues(
-        lambda: "updated" in output(use, f"member update {member} --peer-urls={peer_url}")
+        lambda: "updated" in run_etcdctl(use, f"member update {member} --peer-urls={peer_url}")
     )
 
 
+def acquire(use: Use, command: str) -> bool:
+    """`lock` and `elect` print their key once they have succeeded."""
+    return next(stream_etcdctl(use, command)).startswith(use.lock_name)
+
+
 def read_first_event(use: Use) -> bool:
-    watch = lines(use, f"watch {use.key}")
+    watch = stream_etcdctl(use, f"watch {use.key}")
     line = next(watch)
     if line.startswith("progress notify") and "MOVES_GO_WATCHES" in os.environ:
         line = next(watch)
@@ -114,25 +119,21 @@ if "--stream" in subprocess.check_output([ETCDCTL, "get", "--help"], text=True):
 
 USES: runner.Uses = {
     **dict.fromkeys(COMMANDS, run_command),
-    "write": lambda use: use.write_on_cues(lambda key: "OK" in output(use, f"put {key} new")),
+    "write": lambda use: use.write_on_cues(lambda key: "OK" in run_etcdctl(use, f"put {key} new")),
     "read-txn": lambda use: use.call_on_cues(
-        lambda: EXISTING_KEY in output(use, "txn", f"\nget {EXISTING_KEY}\n\n\n")
+        lambda: EXISTING_KEY in run_etcdctl(use, "txn", f"\nget {EXISTING_KEY}\n\n\n")
     ),
     "write-txn": lambda use: use.write_on_cues(
-        lambda key: "SUCCESS" in output(use, "txn", f"\nput {key} new\n\n\n")
+        lambda key: "SUCCESS" in run_etcdctl(use, "txn", f"\nput {key} new\n\n\n")
     ),
     "lease": keep_alive,
     "lease-ttl": read_lease,
     "lease-revoke": revoke_leases,
     "auth-write": add_roles,
     "member-update": update_member,
-    "watch": lambda use: "DELETE\n" in lines(use, f"watch {use.key}"),
+    "watch": lambda use: "DELETE\n" in stream_etcdctl(use, f"watch {use.key}"),
     "first-event": read_first_event,
-    "lock": lambda use: next(
-        lines(use, f"lock --ttl={LEASE_TTL_SECONDS} {use.lock_name}")
-    ).startswith(use.lock_name),
-    "election": lambda use: next(lines(use, f"elect {use.lock_name} candidate")).startswith(
-        use.lock_name
-    ),
+    "lock": lambda use: acquire(use, f"lock --ttl={LEASE_TTL_SECONDS} {use.lock_name}"),
+    "election": lambda use: acquire(use, f"elect {use.lock_name} candidate"),
 }
 runner.run(USES)

@@ -24,25 +24,22 @@ class Connection:
         self.channel = grpc.secure_channel(
             runner.ENDPOINT, grpc.ssl_channel_credentials(*files), runner.OWN_CONNECTION
         )
-        self.options["metadata"] = [
-            ("token", self.call("Auth/Authenticate", name=use.user, password=runner.PASSWORD).token)
-        ]
+
+        login = self.call("Auth/Authenticate", name=use.user, password=runner.PASSWORD)
+        self.options["metadata"] = [("token", login.token)]
 
     def call(self, method: str, **fields: object) -> Any:
         service, name = method.split("/")
         types = messages.DESCRIPTOR.services_by_name[service].methods_by_name[name]
         request = getattr(messages, types.input_type.name)(**fields).SerializeToString()
-        response = self.channel.unary_unary(f"/etcdserverpb.{method}")(
-            request, DEADLINE_SECONDS, **self.options
-        )
+
+        rpc = self.channel.unary_unary(f"/etcdserverpb.{method}")
+        response = rpc(request, DEADLINE_SECONDS, **self.options)
         return getattr(messages, types.output_type.name).FromString(response)
 
     def download(self, method: str, request: Any) -> bytes:
-        return b"".join(
-            self.channel.unary_stream(f"/etcdserverpb.{method}")(
-                request.SerializeToString(), DEADLINE_SECONDS, **self.options
-            )
-        )
+        rpc = self.channel.unary_stream(f"/etcdserverpb.{method}")
+        return b"".join(rpc(request.SerializeToString(), DEADLINE_SECONDS, **self.options))
 
     def put(self, key: str) -> Any:
         return self.call("KV/Put", key=key.encode())

@@ -7,6 +7,6 @@
     deployment    the members, their proxy, certificates and users
     comparison    the results of trials, and what counts as a violation
 
-All programs have one endpoint, and calls have fixed times within a fault, so that no outcome depends
-on a client's choice of an endpoint.
+All programs have one endpoint, and calls have fixed times within a fault, so that no outcome
+depends on a client's choice of an endpoint.
 """

@@ -40,9 +40,10 @@ def wrong_writes(versions: Mapping[str, int], acknowledged: Iterable[str]) -> li
         for key, version in versions.items()
         if version > 1
     ]
-    return repeated + [
+    lost = [
         f"the acknowledged write of {key} is lost" for key in acknowledged if key not in versions
     ]
+    return repeated + lost
 
 
 def required_uses(on_etcd: TrialResult, on_quorate: TrialResult) -> list[str]:

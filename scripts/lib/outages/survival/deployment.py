@@ -52,7 +52,7 @@ class Deployment(Site):
     ready_poll_seconds = 0.5
 
     def __init__(self, processes: Processes, setup: Setup, is_etcd: bool, is_timed: bool) -> None:
-        """Without `is_timed`, timeouts are longer, and members connect to each other without TLS."""
+        """Without `is_timed`, timeouts are longer, and peer connections do not use TLS."""
         self._is_timed = is_timed
         self.setup = setup
         self.is_etcd = is_etcd
@@ -111,6 +111,7 @@ class Deployment(Site):
             self.start_seconds_max,
             lambda done: f": {done.stderr}",
         )
+
         self.start_node(node, membership.EXISTING)
         return node
 
@@ -125,9 +126,11 @@ class Deployment(Site):
         return json.loads(self.etcdctl(f"{command} --write-out=json"))
 
     def has_range_stream(self) -> bool:
-        return not self.is_etcd or [
-            int(part) for part in binaries.version_of_etcd(self.etcd).split(".")[:2]
-        ] >= [3, 7]
+        if not self.is_etcd:
+            return True
+
+        major_and_minor = binaries.version_of_etcd(self.etcd).split(".")[:2]
+        return [int(part) for part in major_and_minor] >= [3, 7]
 
     def count_watches(self) -> int:
         watches = sum(node.metric("etcd_debugging_mvcc_watcher_total") for node in self.nodes)
@@ -162,9 +165,8 @@ class Deployment(Site):
         self, name: str, host: str, port: int, credentials: Credentials | None
     ) -> None:
         # etcd 3.5.1 has no /readyz.
-        client = Client(
-            port, credentials.context if credentials else None, self.call_seconds_max, host
-        )
+        tls = credentials.context if credentials else None
+        client = Client(port, tls, self.call_seconds_max, host)
         self.wait_until(f"{name} is healthy", lambda: client.call_once("GET", "/health").is_ok)
 
     def _run_etcdctl(

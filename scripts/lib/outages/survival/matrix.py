@@ -74,10 +74,10 @@ class Matrix:
                 else:
                     row.append("no result" if applies(outage, setup) else "")
 
-        print(
-            f"How many of the uses that survive on etcd {binaries.version_of_etcd(binaries.etcd())} also survive on Quorate:\n"
-        )
+        version = binaries.version_of_etcd(binaries.etcd())
+        print(f"How many of the uses that survive on etcd {version} also survive on Quorate:\n")
         print(f"{table([['outage', *self.setups], *rows.values()])}\n\nFiles: {self.out}")
+
         if violations:
             raise Violation("\n".join(["the rules for clients are violated:", *violations]))
         if unfinished := [trial.name for trial in self.trials() if not self._result(trial)]:
@@ -91,6 +91,7 @@ class Matrix:
         process = processes.add(trial.name)
         process.log = self.out / trial.name / "trial.log"
         process.env["PYTHONPATH"] = str(LIBRARY)
+
         arguments = [
             trial.name,
             str(self.out),

@@ -119,9 +119,9 @@ class Programs:
         acknowledged = [key for use in self.uses.values() for key in use.written_keys]
         stored = self.deployment.etcdctl_json("get /writes/ --prefix").get("kvs", [])
         say(f"{len(acknowledged)} writes were acknowledged, and {len(stored)} executed")
-        return comparison.wrong_writes(
-            {b64decode(entry["key"]).decode(): entry["version"] for entry in stored}, acknowledged
-        )
+
+        versions = {b64decode(entry["key"]).decode(): entry["version"] for entry in stored}
+        return comparison.wrong_writes(versions, acknowledged)
 
     def _awaited_keys(self) -> list[str]:
         return [f"/locks/{client}-{name}/key" for client in self._clients for name in WAITING]
@@ -166,15 +166,13 @@ class Programs:
         return variables
 
     def _start_client(self, client: str, installed: Path, variables: Mapping[str, str]) -> Process:
+        if client == RUST_CLIENT:
+            command = [str(installed / "rust/debug/outage-client")]
+        else:
+            module = f"outages.programs.with_{client.replace('-', '_')}"
+            command = [str(installed / "python/bin/python"), "-m", module]
+
         processes = self.deployment.processes
-        in_python = [
-            str(installed / "python/bin/python"),
-            "-m",
-            f"outages.programs.with_{client.replace('-', '_')}",
-        ]
-        command = (
-            [str(installed / "rust/debug/outage-client")] if client == RUST_CLIENT else in_python
-        )
         return processes.start(
             client, *command, CLIENT=client, CUES=str(processes.folder / client), **variables
         )

@@ -42,7 +42,7 @@ class Outage:
     token_ttl_seconds: int | None = None
 
 
-def _others(programs: Programs) -> list[Node]:
+def _other_nodes(programs: Programs) -> list[Node]:
     return [node for node in programs.deployment.nodes if node is not programs.node]
 
 
@@ -59,7 +59,7 @@ def _call_during_fault(programs: Programs) -> None:
 
 def _lose_quorum(programs: Programs, *, restarts: bool = False) -> None:
     deployment = programs.deployment
-    for node in _others(programs):
+    for node in _other_nodes(programs):
         node.process.kill()
     if restarts:
         deployment.stop(programs.node)
@@ -67,7 +67,7 @@ def _lose_quorum(programs: Programs, *, restarts: bool = False) -> None:
         deployment.wait_until_listening(programs.node)
 
     _call_during_fault(programs)
-    for node in _others(programs):
+    for node in _other_nodes(programs):
         deployment.start_node(node)
 
 
@@ -103,7 +103,7 @@ def _restart_in_turn(programs: Programs) -> None:
             seconds_max=CALL_SECONDS_MAX,
         )
 
-    for node in [*_others(programs), programs.node]:
+    for node in [*_other_nodes(programs), programs.node]:
         if node is not leader:
             deployment.restart(node)
 
@@ -123,7 +123,7 @@ def _start_staggered(programs: Programs) -> None:
     deployment.processes.sleep(HEAD_START_CALLS_AT_SECONDS)
     programs.cue("during")
     deployment.processes.sleep(HEAD_START_SECONDS - HEAD_START_CALLS_AT_SECONDS)
-    for node in _others(programs):
+    for node in _other_nodes(programs):
         deployment.start_node(node)
 
 

@@ -107,11 +107,9 @@ def _is_decided(programs: Programs, reference: Path) -> bool:
 
 def _main() -> int:
     name, out, installed, timing, *clients = sys.argv[1:]
-    return exit_code(
-        partial(
-            _run, Trial(*name.split(".")), Path(out), Path(installed), clients, timing == "timed"
-        )
-    )
+    trial = Trial(*name.split("."))
+    is_timed = timing == "timed"
+    return exit_code(partial(_run, trial, Path(out), Path(installed), clients, is_timed))
 
 
 if __name__ == "__main__":

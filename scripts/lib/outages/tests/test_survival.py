@@ -18,6 +18,7 @@ class ViolationsTest(unittest.TestCase):
             violations(TrialResult({READ: "refused", WATCH: "refused"}), ALL),
             ["nothing survives on etcd"],
         )
+
         broken = TrialResult(SOME.problems, failed_without_fault=[WATCH])
         self.assertEqual(
             violations(broken, SOME), ["aetcd watch fails on etcd without a fault: is silent"]

@@ -18,14 +18,18 @@ def host_name(member: int) -> str:
     return f"n{member}.outage.test"
 
 
-class Names:
-    """The members' names, in a hosts file. The only name server never answers. For a process with a mount namespace of its own."""
+class NameResolution:
+    """The members' names, in a hosts file.
+
+    The only name server never answers. For a process with a mount namespace of its own.
+    """
 
     def __init__(self, folder: Path) -> None:
         self._hosts = folder / "hosts"
         self._server = socket.socket(type=socket.SOCK_DGRAM)
         self._server.bind((ROUTER, 53))
         self.repair()
+
         (folder / "resolv.conf").write_text(f"nameserver {ROUTER}\n")
         for name in ["hosts", "resolv.conf"]:
             output_of(["mount", "--bind", folder / name, f"/etc/{name}"])
@@ -68,13 +72,13 @@ class LogPipe:
                 log.write(lines.lstrip(b"\n"))
 
 
-class Trio(Site):
+class Cluster(Site):
     """Members reach each other by their host names."""
 
     call_seconds_max = CALL_SECONDS_MAX
 
     def __init__(
-        self, processes: Processes, command: list[str], network: Network, names: Names
+        self, processes: Processes, command: list[str], network: Network, names: NameResolution
     ) -> None:
         super().__init__(processes, command, [f"n{member}" for member in range(MEMBERS)], network)
         self.own_flags = {
@@ -91,7 +95,7 @@ class Trio(Site):
             self.pipes.append(LogPipe(node.process.log))
             self.wrappers[node] += ["sh", "-c", 'exec "$@" 2>"$0"', str(self.pipes[-1].path)]
 
-    def let_join(self) -> None:
+    def enable_join(self) -> None:
         """Before the start: Quorate's --join instead of a static list."""
         self._joins = True
 
@@ -104,11 +108,9 @@ class Trio(Site):
     def _bootstrap_flags(self) -> Flags:
         if self._joins:
             return {"join": ",".join(map(_peer_url, range(MEMBERS))), "bootstrap-expect": MEMBERS}
-        return {
-            "initial-cluster": ",".join(
-                f"n{member}={_peer_url(member)}" for member in range(MEMBERS)
-            )
-        }
+
+        members = [f"n{member}={_peer_url(member)}" for member in range(MEMBERS)]
+        return {"initial-cluster": ",".join(members)}
 
 
 def _peer_url(member: int) -> str:
