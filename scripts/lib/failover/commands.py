@@ -14,7 +14,7 @@ COMMAND_SECONDS_MAX = 90
 
 
 @dataclass(frozen=True)
-class Outcome:
+class CommandResult:
     is_ok: bool
     # Both streams.
     text: str
@@ -34,20 +34,19 @@ class Commands:
         process.log.write_text(f"$ quorate {' '.join(words)}\n")
         process.command = [str(self.program), *words]
         process.env = self.environment
+
         process.start()
         process.may_exit = True
         return process
 
-    def finish(self, process: Process) -> Outcome:
+    def finish(self, process: Process) -> CommandResult:
         self.processes.wait_until(
             f"`{' '.join(process.command[1:])}` ends", process.has_exited, 0.02, COMMAND_SECONDS_MAX
         )
-        return Outcome(
-            process.exit_code == 0,
-            process.log.read_text(errors="replace").partition("\n")[2].strip(),
-        )
+        _command, _, output = process.log.read_text(errors="replace").partition("\n")
+        return CommandResult(process.exit_code == 0, output.strip())
 
-    def run(self, *words: str) -> Outcome:
+    def run(self, *words: str) -> CommandResult:
         return self.finish(self.begin(*words))
 
     def status(self, client_flags: list[str]) -> dict[str, Any]:
@@ -61,5 +60,6 @@ class Commands:
             timeout=COMMAND_SECONDS_MAX,
             check=False,
         )
+
         # The exit code also tells of problems that the report describes.
         return dict(json.loads(done.stdout)) if done.stdout.strip() else {}

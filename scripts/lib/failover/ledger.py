@@ -38,7 +38,7 @@ class Ledger:
         self._lock = Lock()
         self._writes: list[Write] = []
         # The items that must never appear, each with the reason.
-        self._void: dict[str, str] = {}
+        self._forbidden: dict[str, str] = {}
         self._refusals: dict[str, float] = {}
         self.acknowledged = 0
 
@@ -49,14 +49,17 @@ class Ledger:
 
     def refuse(self, item: str, site: str, began: float) -> None:
         with self._lock:
-            self._void[item] = f"{site} refused it"
+            self._forbidden[item] = f"{site} refused it"
             self._refusals[site] = began
 
     def has_refused(self, site: str, since: float) -> bool:
         return self._refusals.get(site, since) > since
 
     def writes(self, site: str | None = None, since: float = 0) -> list[Write]:
-        """Those that have not been written off. Take them before reading the contents to compare them with."""
+        """Returns the writes that are still expected.
+
+        Call this before reading the contents to compare them with.
+        """
         with self._lock:
             return [
                 write
@@ -64,38 +67,38 @@ class Ledger:
                 if site in (None, write.site) and write.began >= since
             ]
 
-    def write_off(self, writes: Iterable[Write], why: str | None) -> None:
+    def discard(self, writes: Iterable[Write], why: str | None) -> None:
         """They are no longer expected. With a reason, they must not appear either."""
         items = {write.item for write in writes}
         with self._lock:
             self._writes = [write for write in self._writes if write.item not in items]
             if why:
-                self._void |= dict.fromkeys(items, why)
+                self._forbidden |= dict.fromkeys(items, why)
 
     def clear(self) -> None:
         with self._lock:
             self._writes.clear()
-            self._void.clear()
+            self._forbidden.clear()
 
     def differences(self, expected: Iterable[Write], found: Contents) -> list[str]:
         with self._lock:
             strays = [
-                f"{item} is there, although {self._void[item]}"
+                f"{item} is there, although {self._forbidden[item]}"
                 for item in found
-                if item in self._void
+                if item in self._forbidden
             ]
-        return [*missing(expected, found), *strays]
+        return [*find_missing(expected, found), *strays]
 
 
-def keys_of(writes: Iterable[Write]) -> list[Write]:
+def key_writes(writes: Iterable[Write]) -> list[Write]:
     return [write for write in writes if write.is_key]
 
 
 def last_revision(writes: Iterable[Write]) -> int:
-    return max((write.revision for write in keys_of(writes)), default=0)
+    return max((write.revision for write in key_writes(writes)), default=0)
 
 
-def missing(expected: Iterable[Write], found: Contents) -> list[str]:
+def find_missing(expected: Iterable[Write], found: Contents) -> list[str]:
     wrong = []
     for write in expected:
         if write.item not in found:
@@ -105,9 +108,12 @@ def missing(expected: Iterable[Write], found: Contents) -> list[str]:
     return wrong
 
 
-def holes(writes: Iterable[Write], found: Contents) -> list[str]:
-    """The keys that keep the survivors from being a prefix. Leases and roles have no revisions, and so no order."""
-    keys = keys_of(writes)
+def find_holes(writes: Iterable[Write], found: Contents) -> list[str]:
+    """The keys that keep the survivors from being a prefix.
+
+    Leases and roles have no revisions, and so no order.
+    """
+    keys = key_writes(writes)
     end = last_revision(write for write in keys if write.item in found)
     return [
         f"{write} is missing, although revision {end} is there"
@@ -116,11 +122,16 @@ def holes(writes: Iterable[Write], found: Contents) -> list[str]:
     ]
 
 
-def late(of_old: Iterable[Write], of_new: Iterable[Write], promoted_at: float) -> list[str]:
-    """The writes that the old primary has accepted after a promotion. The new one's first response can precede the command's."""
-    end = min([promoted_at, *(write.ended for write in of_new)])
+def find_late_writes(
+    old_primary_writes: Iterable[Write], new_primary_writes: Iterable[Write], promoted_at: float
+) -> list[str]:
+    """The writes that the old primary has accepted after a promotion.
+
+    The new one's first response can precede the command's.
+    """
+    end = min([promoted_at, *(write.ended for write in new_primary_writes)])
     return [
         f"{write} began {write.began - end:.3f} s after the promotion"
-        for write in of_old
+        for write in old_primary_writes
         if write.began > end
     ]

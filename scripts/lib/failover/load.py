@@ -1,4 +1,4 @@
-"""Clients that write to both clusters, whatever their roles, and note every response in a ledger."""
+"""Clients that write to both clusters, whatever their roles, and record responses in a ledger."""
 
 import itertools
 import time
@@ -27,22 +27,22 @@ class Load(Workers):
 
     def start(self) -> None:
         for number, site in enumerate(self._locks, start=1):
-            self.repeat(
-                PAUSE_SECONDS,
-                partial(
-                    self._step, site, itertools.count(number * 10**9), Random(self._random.random())
-                ),
-            )
+            numbers = itertools.count(number * 10**9)
+            random = Random(self._random.random())
+            self.repeat(PAUSE_SECONDS, partial(self._step, site, numbers, random))
 
     @contextmanager
-    def holding(self, site: Site) -> Iterator[None]:
+    def paused(self, site: Site) -> Iterator[None]:
         """Sends nothing to a cluster meanwhile, and has all its responses in the ledger."""
         with self._locks[site]:
             yield
 
     def drain(self, site: Site) -> float:
-        """Waits until the ledger has all responses of a cluster that has stopped. Later writes begin after the time that it returns."""
-        with self.holding(site):
+        """Waits until the ledger has all responses of a cluster that has stopped.
+
+        Later writes begin after the time that it returns.
+        """
+        with self.paused(site):
             return time.monotonic()
 
     def _step(self, site: Site, numbers: Iterator[int], random: Random) -> None:
@@ -57,6 +57,7 @@ class Load(Workers):
             (f"role {name}", "auth/role/add", {"name": name}),
         ]
         ((item, method, request),) = random.choices(requests, weights=[8, 1, 1])
+
         began = time.monotonic()
         response = random.choice(site.nodes).call(method, request)
         if response.is_ok:

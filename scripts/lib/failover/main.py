@@ -38,6 +38,7 @@ def main(description: str) -> int:
     parser.add_argument(
         "--source", choices=SOURCES, help="what the standby follows (default: the seed decides)"
     )
+
     args = arguments.parse_with_seed(parser)
     args.source = args.source or SOURCES[args.seed % len(SOURCES)]
     return conclude(partial(_run, args))
@@ -48,9 +49,11 @@ def _run(args: argparse.Namespace, report: Report) -> None:
     minio_program = binaries.minio()
     out = report.create_folder(args.out, "failover", args.seed)
     print(
-        f"failover: {args.rounds} drills of {program}, --nodes {args.nodes} --source {args.source} --seed {args.seed}",
+        f"failover: {args.rounds} drills of {program}, "
+        f"--nodes {args.nodes} --source {args.source} --seed {args.seed}",
         flush=True,
     )
+
     begun: list[str] = []
     ledger = Ledger()
     with temporary_processes("failover", logs=out) as processes:
@@ -64,11 +67,12 @@ def _run(args: argparse.Namespace, report: Report) -> None:
             ledger,
             Random(f"{args.seed}/load"),
         )
+
         try:
             minio.start()
             with pair.load.running():
                 pair.load.start()
-                pair.begin()
+                pair.create_clusters()
                 for name in plan.rounds(args.rounds, args.drills, Random(args.seed)):
                     begun.append(name)
                     _run_drill(pair, name, len(begun), args.seed)
@@ -80,6 +84,7 @@ def _run(args: argparse.Namespace, report: Report) -> None:
                 out / "evidence",
                 ignore=shutil.ignore_patterns("*.reserve", "*.log"),
             )
+
             if not begun:
                 raise Undecided(f"before the first drill, {failure}") from None
             raise Violation(f"in drill {len(begun)} ({begun[-1]}), {failure}") from None
@@ -96,12 +101,14 @@ def _run(args: argparse.Namespace, report: Report) -> None:
 
 
 def _run_drill(pair: Pair, name: str, number: int, seed: int) -> None:
-    random, began = Random(f"{seed}/{number}"), time.monotonic()
-    if fault := plan.disturb(pair, random):
+    random = Random(f"{seed}/{number}")
+    began = time.monotonic()
+    if fault := plan.inject_random_fault(pair, random):
         say(f"   {fault}")
+
     pair.wait_for_writes()
     remark = DRILLS[name](pair, random)
-    pair.settle()
-    say(
-        f"{number}. {name} in {time.monotonic() - began:.0f} s: {remark}; {pair.primary.name} is the primary"
-    )
+    pair.check_replication()
+
+    seconds = time.monotonic() - began
+    say(f"{number}. {name} in {seconds:.0f} s: {remark}; {pair.primary.name} is the primary")

@@ -9,10 +9,10 @@ from random import Random
 from launcher.minio import Minio
 from launcher.processes import Failure
 
-from .commands import Commands, Outcome
-from .ledger import Contents, Ledger, Write, holes, keys_of, last_revision, missing
+from .commands import CommandResult, Commands
+from .ledger import Contents, Ledger, Write, find_holes, find_missing, key_writes, last_revision
 from .load import Load
-from .site import TIMEOUT_SECONDS, Report, Site
+from .site import TIMEOUT_SECONDS, Site, StatusSection
 
 DIFFERENCES_SHOWN = 5
 RETRY_SECONDS = 1
@@ -20,12 +20,11 @@ RETRY_SECONDS = 1
 
 def require_none(what: str, differences: list[str]) -> None:
     if differences:
-        raise Failure(
-            "\n  ".join([f"{what} ({len(differences)} in all):", *differences[:DIFFERENCES_SHOWN]])
-        )
+        heading = f"{what} ({len(differences)} in all):"
+        raise Failure("\n  ".join([heading, *differences[:DIFFERENCES_SHOWN]]))
 
 
-def require_ok(what: str, outcome: Outcome) -> None:
+def require_ok(what: str, outcome: CommandResult) -> None:
     if not outcome.is_ok:
         raise Failure(f"{what} has failed: {outcome.text}")
 
@@ -45,38 +44,43 @@ class Pair:
         self.minio = minio
         self.follows_archive = follows_archive
         self.ledger = ledger
-        self.primary, self.standby = Site("east", size, commands), Site("west", size, commands)
+
+        self.primary = Site("east", size, commands)
+        self.standby = Site("west", size, commands)
         self.practice = Site("practice", 1, commands)
         self.load = Load([self.primary, self.standby], ledger, random)
         # Shows what a restore gives. It has no --archive.
         self._probe = Site("probe", 1, commands)
+
         self._paths = (f"archive-{number}" for number in itertools.count(1))
         self._path = ""
         # What the standby and the archive were last seen to have caught up with.
-        self._settled: list[Write] = []
+        self._replicated_writes: list[Write] = []
         self.processes.checks.append(self.load.check)
 
     @property
     def url(self) -> str:
         return self.minio.url(self._path)
 
-    def folder_of(self, timeline: int) -> Path:
+    def timeline_folder(self, timeline: int) -> Path:
         return self.minio.folder(f"{self._path}/{timeline:04}")
 
-    def begin(self) -> None:
+    def create_clusters(self) -> None:
         """Sets up two new clusters, with a new archive."""
         for site in (self.primary, self.standby):
             site.wipe()
             self.load.drain(site)
         self.ledger.clear()
+
         self._path = next(self._paths)
         self.primary.flags = {"archive": self.url}
         self.primary.launch()
         self.wait_for_writes()
-        self.rebuild_standby()
-        self.settle()
 
-    def swap(self) -> None:
+        self.rebuild_standby()
+        self.check_replication()
+
+    def swap_roles(self) -> None:
         self.primary, self.standby = self.standby, self.primary
 
     def start_standby(self) -> None:
@@ -95,11 +99,11 @@ class Pair:
         name, since = self.primary.name, time.monotonic()
         self.processes.wait_until(
             f"{name} accepts writes",
-            lambda: len(keys_of(self.ledger.writes(name, since))) >= count,
+            lambda: len(key_writes(self.ledger.writes(name, since))) >= count,
             seconds_max=TIMEOUT_SECONDS,
         )
 
-    def wait_for_archive(self, writes: list[Write]) -> Report:
+    def wait_for_archive(self, writes: list[Write]) -> StatusSection:
         revision = last_revision(writes)
         return self.primary.wait_for_status(
             "archive",
@@ -121,29 +125,32 @@ class Pair:
             ),
         )
 
-    def settle(self) -> None:
-        """Checks that the primary has all that is expected, and that the standby and the archive keep up with it."""
+    def check_replication(self) -> None:
+        """Checks the primary's contents, and that the standby and the archive keep up with it."""
         self.minio.wait_until_resumed()
         self.wait_for_writes()
         writes = self.ledger.writes()
-        self.require(f"the primary {self.primary.name}", writes, self.primary.contents())
+        self.require_contents(f"the primary {self.primary.name}", writes, self.primary.contents())
+
         self.wait_for_archive(writes)
         self.wait_for_standby(writes)
         self.check_standby(writes)
-        require_ok("`archive verify`", self.verify())
-        self._settled = writes
+        require_ok("`archive verify`", self.verify_archive())
+        self._replicated_writes = writes
 
     def check_standby(self, writes: list[Write]) -> None:
-        self.require(f"the standby {self.standby.name}", keys_of(writes), self.standby_keys())
+        self.require_contents(
+            f"the standby {self.standby.name}", key_writes(writes), self.standby_keys()
+        )
 
     def standby_keys(self) -> Contents:
         # The status is the leader's, and the other nodes may be behind it.
         return self.standby.keys(self.standby.leader())
 
-    def require(self, who: str, writes: list[Write], found: Contents) -> None:
+    def require_contents(self, who: str, writes: list[Write], found: Contents) -> None:
         require_none(f"{who} has wrong items", self.ledger.differences(writes, found))
 
-    def verify(self) -> Outcome:
+    def verify_archive(self) -> CommandResult:
         return self.commands.run(
             "archive", "verify", self.url, "--against-cluster", *self.primary.client_flags()
         )
@@ -154,13 +161,17 @@ class Pair:
         if not outcome.is_ok and may_ask_for_timeline and "--timeline" in outcome.text:
             return
         require_ok("`snapshot restore`", outcome)
+
         self._probe.launch()
         found = self._probe.keys()
         self._probe.wipe()
-        self.require("a restore from the archive", keys_of(writes), found)
+        self.require_contents("a restore from the archive", key_writes(writes), found)
 
-    def within(self, seconds: float, since: float, check: Callable[[], None]) -> None:
-        """Repeats a check until it passes. The last attempt begins at the deadline, so a slow machine does not shorten the time."""
+    def retry_check(self, seconds: float, since: float, check: Callable[[], None]) -> None:
+        """Repeats a check until it passes.
+
+        The last attempt begins at the deadline, so a slow machine does not shorten the time.
+        """
         while True:
             left = since + seconds - time.monotonic()
             try:
@@ -170,33 +181,38 @@ class Pair:
                     raise Failure(f"after {seconds} s, {failure}") from None
             self.processes.sleep(RETRY_SECONDS)
 
-    def force(self, site: Site) -> None:
-        require_ok(
-            f"`standby promote --force` on {site.name}",
-            self.commands.finish(site.begin_promotion("--force", "--yes")),
-        )
+    def force_promotion(self, site: Site) -> None:
+        outcome = self.commands.finish(site.begin_promotion("--force", "--yes"))
+        require_ok(f"`standby promote --force` on {site.name}", outcome)
 
     def take_over_by_force(self, archived: int) -> None:
-        """Promotes the standby of a primary that is down, and writes off what that may lose. `archived` is from the primary's status."""
+        """Promotes the standby of a primary that is down, and discards what that may lose.
+
+        `archived` is from the primary's status.
+        """
         self.minio.wait_until_resumed()
-        writes, had = self.ledger.writes(), self.standby_keys()
-        self.force(self.standby)
-        self.swap()
-        found, name = self.primary.contents(), self.primary.name
+        writes = self.ledger.writes()
+        keys_before = self.standby_keys()
+        self.force_promotion(self.standby)
+        self.swap_roles()
+
+        found = self.primary.contents()
+        name = self.primary.name
+        lost_keys = [item for item, revision in keys_before.items() if found.get(item) != revision]
+        require_none(f"{name} has lost keys that it had", lost_keys)
         require_none(
-            f"{name} has lost keys that it had",
-            [item for item, revision in had.items() if found.get(item) != revision],
+            f"{name} has lost writes of earlier drills",
+            find_missing(self._replicated_writes, found),
         )
-        require_none(f"{name} has lost writes of earlier drills", missing(self._settled, found))
         if self.follows_archive:
-            require_none(
-                f"{name} lacks archived keys",
-                missing((write for write in keys_of(writes) if write.revision <= archived), found),
-            )
-        require_none(f"the keys of {name} are no prefix of the old primary's", holes(writes, found))
-        self.ledger.write_off(
-            [write for write in writes if write.item not in found], "a forced promotion had lost it"
+            archived_writes = [write for write in key_writes(writes) if write.revision <= archived]
+            require_none(f"{name} lacks archived keys", find_missing(archived_writes, found))
+        require_none(
+            f"the keys of {name} are no prefix of the old primary's", find_holes(writes, found)
         )
+
+        lost_writes = [write for write in writes if write.item not in found]
+        self.ledger.discard(lost_writes, "a forced promotion had lost it")
 
 
 Drill = Callable[[Pair, Random], str]
@@ -204,6 +220,9 @@ DRILLS: dict[str, Drill] = {}
 
 
 def drill(run: Drill) -> Drill:
-    """Registers a drill under the name of its function. What a seed chooses depends on the order of registration."""
+    """Registers a drill under the name of its function.
+
+    What a seed chooses depends on the order of registration.
+    """
     DRILLS[run.__name__.replace("_", "-")] = run
     return run

@@ -13,8 +13,11 @@ def rounds(count: int, names: list[str], random: Random) -> list[str]:
     return planned[:count]
 
 
-def disturb(pair: Pair, random: Random) -> str | None:
-    """Injects a fault that needs no operator, so that a drill also meets new leaders and an archive that is catching up."""
+def inject_random_fault(pair: Pair, random: Random) -> str | None:
+    """May inject a fault that needs no operator.
+
+    A drill then also meets new leaders and an archive that is catching up.
+    """
     choice = random.random()
     if choice < 0.4:
         site = random.choice([pair.primary, pair.standby])

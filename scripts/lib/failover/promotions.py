@@ -1,11 +1,14 @@
-"""The drills of docs/operating/standby.md. Each returns what it has done, and leaves a primary and a standby running."""
+"""The drills of docs/operating/standby.md.
+
+Each returns what it has done, and leaves a primary and a standby running.
+"""
 
 import time
 from random import Random
 
 from launcher.processes import Failure, Process
 
-from .ledger import late
+from .ledger import find_late_writes
 from .pair import Pair, drill, require_none
 from .site import TIMEOUT_SECONDS
 
@@ -19,13 +22,11 @@ WRITABLE_SECONDS = 5
 
 @drill
 def switchover(pair: Pair, random: Random) -> str:
-    faults = [
-        random.choice(
-            ["no fault", "primary's leader killed", "standby's leader killed", "MinIO paused"]
-        )
-        for _ in range(2)
-    ]
-    del faults[random.choice([1, 2]) :]
+    choices = ["no fault", "primary's leader killed", "standby's leader killed", "MinIO paused"]
+    faults = [random.choice(choices) for _ in range(2)]
+    switchovers = random.choice([1, 2])
+    faults = faults[:switchovers]
+
     for fault in faults:
         _switch(pair, fault, random)
     return ", and back with ".join(faults)
@@ -34,31 +35,39 @@ def switchover(pair: Pair, random: Random) -> str:
 def _switch(pair: Pair, fault: str, random: Random) -> None:
     old, new = pair.primary, pair.standby
     pair.wait_for_standby(pair.ledger.writes())
+
     victim = {"primary's leader killed": old, "standby's leader killed": new}.get(fault)
     leader = victim.leader() if victim else None
     if fault == "MinIO paused":
         pair.minio.pause(random.uniform(2, 6))
+
     began = time.monotonic()
     command = new.begin_promotion()
     if victim and leader:
         # Through the archive, a promotion takes a second or two.
         pair.processes.sleep(random.uniform(0, 1.5 if pair.follows_archive else 0.15))
         victim.crash(leader)
-    promoted_at = _finish_promotion(pair, command, PROMOTION_ATTEMPTS if fault != "no fault" else 1)
-    pair.swap()
+    attempts = 1 if fault == "no fault" else PROMOTION_ATTEMPTS
+    promoted_at = _finish_promotion(pair, command, attempts)
+    pair.swap_roles()
+
     pair.wait_for_writes()
-    overlap = late(
+    overlap = find_late_writes(
         pair.ledger.writes(old.name, began), pair.ledger.writes(new.name, began), promoted_at
     )
     require_none(f"{old.name} has accepted writes as the old primary", overlap)
-    pair.require(f"the new primary {new.name}", pair.ledger.writes(), new.contents())
+    pair.require_contents(f"the new primary {new.name}", pair.ledger.writes(), new.contents())
+
     if "standby-of" not in old.flags:
         old.stop_all()
         pair.start_standby()
 
 
 def _finish_promotion(pair: Pair, command: Process, attempts: int) -> float:
-    """Runs the command again after a failure, as the manual says. Returns the time of its success."""
+    """Runs the command again after a failure, as the manual says.
+
+    Returns the time of its success.
+    """
     outcome = pair.commands.finish(command)
     for _ in range(attempts - 1):
         if outcome.is_ok:
@@ -68,6 +77,7 @@ def _finish_promotion(pair: Pair, command: Process, attempts: int) -> float:
         # An interrupted promotion goes on by itself.
         if "already accepts writes" in outcome.text:
             return time.monotonic()
+
     if not outcome.is_ok or "Promoted:" not in outcome.text:
         raise Failure(f"{pair.standby.name} was not promoted as planned: {outcome.text}")
     return time.monotonic()
@@ -80,12 +90,14 @@ def force(pair: Pair, random: Random) -> str:
     if is_lagging:
         pair.minio.pause(random.uniform(2, 4))
         pair.wait_for_writes(20)
+
     archived = old.wait_for_status(
         "archive", "reports an archived revision", lambda archive: archive.get("revision")
     )["revision"]
     old.kill()
     killed_at = pair.load.drain(old)
     pair.take_over_by_force(archived)
+
     old.launch()
     old.wait_for_status(
         "standby", "learns that it was replaced", lambda standby: standby["state"] == "diverged"
@@ -95,15 +107,19 @@ def force(pair: Pair, random: Random) -> str:
     pair.processes.wait_until(
         f"{old.name} refuses a write", lambda: pair.ledger.has_refused(old.name, diverged_at)
     )
+
     old.kill()
     pair.load.drain(old)
     strays = pair.ledger.writes(old.name, killed_at)
     require_none(
-        f"{old.name} has accepted writes as a diverged cluster", late(strays, [], diverged_at)
+        f"{old.name} has accepted writes as a diverged cluster",
+        find_late_writes(strays, [], diverged_at),
     )
-    pair.ledger.write_off(strays, "only the replaced primary had it")
+    pair.ledger.discard(strays, "only the replaced primary had it")
+
     pair.rebuild_standby()
-    return f"{'MinIO paused before, ' if is_lagging else ''}the old primary accepted {len(strays)} more writes"
+    prefix = "MinIO paused before, " if is_lagging else ""
+    return f"{prefix}the old primary accepted {len(strays)} more writes"
 
 
 @drill
@@ -112,6 +128,7 @@ def rescue(pair: Pair, _random: Random) -> str:
     leader = primary.leader()
     began = time.monotonic()
     command = standby.begin_promotion()
+
     pair.processes.wait_until(
         f"{primary.name} is fenced",
         lambda: leader.call("kv/range", {"key": "AA=="}).is_refusal,
@@ -121,18 +138,21 @@ def rescue(pair: Pair, _random: Random) -> str:
     standby.kill()
     command.kill()
     pair.load.drain(standby)
+
     # If the kill came too late, the standby was the primary for a moment, and the old one may have
     # copied some of its writes.
-    of_standby = pair.ledger.writes(standby.name, began)
-    pair.ledger.write_off(of_standby, None)
-    pair.force(primary)
+    standby_writes = pair.ledger.writes(standby.name, began)
+    pair.ledger.discard(standby_writes, None)
+
+    pair.force_promotion(primary)
     forced_at = time.monotonic()
     pair.processes.sleep(WRITABLE_SECONDS)
     pair.rebuild_standby()
+
     if not pair.ledger.has_refused(primary.name, forced_at):
-        pair.settle()
+        pair.check_replication()
     if pair.ledger.has_refused(primary.name, forced_at):
         raise Failure(
             f"{primary.name} refuses writes after `standby promote --force` has succeeded"
         )
-    return f"the standby had accepted {len(of_standby)} writes"
+    return f"the standby had accepted {len(standby_writes)} writes"

@@ -1,4 +1,7 @@
-"""The drills of docs/operating/archive.md. Each returns what it has done, and leaves a primary and a standby running."""
+"""The drills of docs/operating/archive.md.
+
+Each returns what it has done, and leaves a primary and a standby running.
+"""
 
 import shutil
 import time
@@ -9,7 +12,7 @@ from launcher.processes import Failure
 
 from .ledger import Write, last_revision
 from .pair import Pair, drill, require_ok
-from .site import BUMP
+from .site import BUMP_FLAGS
 
 # An empty cluster can pass this revision in seconds. A forced promotion or a restore jumps far
 # beyond it.
@@ -30,36 +33,44 @@ def empty_disks(pair: Pair, _random: Random) -> str:
         or last_revision(pair.ledger.writes()) > REACHABLE_REVISION
     )
     if is_new:
-        pair.begin()
-    impostor, real = pair.primary, pair.ledger.writes()
-    archived = pair.wait_for_archive(real)["revision"]
-    pair.wait_for_standby(real)
-    impostor.wipe()
-    wiped_at = pair.load.drain(impostor)
+        pair.create_clusters()
+
+    emptied = pair.primary
+    original_writes = pair.ledger.writes()
+    archived = pair.wait_for_archive(original_writes)["revision"]
+    pair.wait_for_standby(original_writes)
+
+    emptied.wipe()
+    wiped_at = pair.load.drain(emptied)
     # Some room for writes that got no response.
     goal = last_revision(pair.ledger.writes()) + 50
+
     # An empty cluster with the archive would serve nobody.
-    flags, impostor.flags = impostor.flags, {}
-    impostor.launch()
-    while (revision := impostor.put("impostor")) <= goal:
+    flags = emptied.flags
+    emptied.flags = {}
+    emptied.launch()
+    while (revision := emptied.put("impostor")) <= goal:
         pair.processes.check()
-    impostor.call("kv/compaction", {"revision": revision})
-    impostor.kill()
-    impostor.flags = flags
-    impostor.launch()
-    impostor.wait_for_status(
+    emptied.call("kv/compaction", {"revision": revision})
+    emptied.kill()
+
+    emptied.flags = flags
+    emptied.launch()
+    emptied.wait_for_status(
         "archive",
         "is refused by the archive, or uses it",
         lambda archive: archive.get("error") or archive.get("revision"),
     )
     pair.processes.sleep(OBSERVE_SECONDS)
-    impostor.kill()
-    pair.load.drain(impostor)
-    pair.ledger.write_off(
-        pair.ledger.writes(impostor.name, wiped_at), "only the cluster with empty disks had it"
+
+    emptied.kill()
+    pair.load.drain(emptied)
+    pair.ledger.discard(
+        pair.ledger.writes(emptied.name, wiped_at), "only the cluster with empty disks had it"
     )
-    pair.check_restore(real)
-    pair.check_standby(real)
+    pair.check_restore(original_writes)
+    pair.check_standby(original_writes)
+
     pair.take_over_by_force(archived)
     pair.rebuild_standby()
     return f"{'on new clusters, ' if is_new else ''}compacted at revision {revision}"
@@ -68,15 +79,21 @@ def empty_disks(pair: Pair, _random: Random) -> str:
 @drill
 def clean_stop(pair: Pair, random: Random) -> str:
     primary = pair.primary
-    is_one_at_a_time, is_bumped = random.random() < 0.5, random.random() < 0.5
+    is_one_at_a_time = random.random() < 0.5
+    is_bumped = random.random() < 0.5
+
     primary.stop_all(is_one_at_a_time)
     pair.load.drain(primary)
     writes = pair.ledger.writes()
-    require_ok("`snapshot restore`", primary.restore(pair.url, *(BUMP if is_bumped else [])))
+
+    require_ok("`snapshot restore`", primary.restore(pair.url, *(BUMP_FLAGS if is_bumped else [])))
     primary.launch()
-    pair.require(f"{primary.name}, restored after a clean stop,", writes, primary.contents())
+    pair.require_contents(
+        f"{primary.name}, restored after a clean stop,", writes, primary.contents()
+    )
     pair.wait_for_writes()
     pair.wait_for_archive(pair.ledger.writes())
+
     # The error from the time without a primary does not count.
     pair.processes.sleep(OBSERVE_SECONDS)
     pair.standby.wait_for_status(
@@ -85,34 +102,42 @@ def clean_stop(pair: Pair, random: Random) -> str:
         lambda standby: standby.get("error"),
     )
     pair.rebuild_standby()
-    return f"stopped {'one at a time' if is_one_at_a_time else 'at once'}, restored {'with' if is_bumped else 'without'} a bump"
+
+    order = "one at a time" if is_one_at_a_time else "at once"
+    return f"stopped {order}, restored {'with' if is_bumped else 'without'} a bump"
 
 
 @drill
 def practice(pair: Pair, random: Random) -> str:
-    site, is_bumped = pair.practice, random.random() < 0.5
-    require_ok("`snapshot restore`", site.restore(pair.url, *(BUMP if is_bumped else [])))
+    site = pair.practice
+    is_bumped = random.random() < 0.5
+    require_ok("`snapshot restore`", site.restore(pair.url, *(BUMP_FLAGS if is_bumped else [])))
     site.flags = dict(pair.primary.flags)
     site.launch()
     timeline = site.wait_for_status(
         "archive", "has a timeline", lambda archive: archive.get("backup_unix_ms")
     )["timeline"]
+
     began = time.monotonic()
     # Only production has these.
     pair.wait_for_writes()
     writes = pair.ledger.writes()
     if pair.wait_for_archive(writes)["timeline"] == timeline:
         raise Failure(f"the cluster for practice writes to production's timeline {timeline}")
-    pair.within(NOTICE_SECONDS, began, lambda: _check_beside_practice(pair, writes))
+    pair.retry_check(NOTICE_SECONDS, began, lambda: _check_beside_practice(pair, writes))
+
     site.wipe()
-    shutil.rmtree(pair.folder_of(timeline))
+    shutil.rmtree(pair.timeline_folder(timeline))
     pair.check_restore(writes)
     return f"timeline {timeline}, restored {'with' if is_bumped else 'without'} a bump"
 
 
 def _check_beside_practice(pair: Pair, writes: list[Write]) -> None:
-    """Gives the practice the latest change, so that production is not chosen merely for being busier."""
-    with pair.load.holding(pair.primary):
+    """Checks a restore while the practice cluster has the latest change.
+
+    Otherwise, production could be chosen merely for being busier.
+    """
+    with pair.load.paused(pair.primary):
         pair.wait_for_archive(pair.ledger.writes())
         revision = pair.practice.put("practice")
         pair.practice.wait_for_status(
@@ -126,22 +151,24 @@ def _check_beside_practice(pair: Pair, writes: list[Write]) -> None:
 @drill
 def lost_object(pair: Pair, random: Random) -> str:
     pair.wait_for_writes(WRITES_BEFORE_DELETION)
-    folder = pair.folder_of(pair.wait_for_archive(pair.ledger.writes())["timeline"])
-    lost = _delete_newest(
-        folder,
-        *random.choice([("log/*", 1), ("log/*", 2), ("backup/*.db", 1), ("backup/*.info", 1)]),
+    archive = pair.wait_for_archive(pair.ledger.writes())
+    folder = pair.timeline_folder(archive["timeline"])
+    pattern, place = random.choice(
+        [("log/*", 1), ("log/*", 2), ("backup/*.db", 1), ("backup/*.info", 1)]
     )
+    lost = _delete_newest(folder, pattern, place)
     began = time.monotonic()
+
     # Without later writes, an archive that ends before the hole would pass.
     pair.wait_for_writes()
     writes = pair.ledger.writes()
 
     def check() -> None:
         pair.check_restore(writes)
-        require_ok("`archive verify`", pair.verify())
+        require_ok("`archive verify`", pair.verify_archive())
 
     try:
-        pair.within(HEAL_SECONDS, began, check)
+        pair.retry_check(HEAL_SECONDS, began, check)
     except Failure as failure:
         raise Failure(f"{lost} was deleted, and {failure}") from None
     return f"{lost} deleted, restored after {time.monotonic() - began:.0f} s"

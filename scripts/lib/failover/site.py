@@ -10,17 +10,17 @@ from launcher.client import ALL_KEYS, encoded
 from launcher.node import Node, as_words
 from launcher.processes import Failure, Process
 
-from .commands import Commands, Outcome
+from .commands import CommandResult, Commands
 from .ledger import Contents
 
 # Ends a wait for something that takes seconds, also on a busy machine.
 TIMEOUT_SECONDS = 60
 STATUS_POLL_SECONDS = 0.3
 # As in the manual.
-BUMP: list[str] = ["--bump-revision=1000000000", "--mark-compacted"]
+BUMP_FLAGS: list[str] = ["--bump-revision=1000000000", "--mark-compacted"]
 
 # The field `archive` or `standby` of the status.
-Report = dict[str, Any]
+StatusSection = dict[str, Any]
 
 
 def put_request(key: str) -> object:
@@ -45,23 +45,26 @@ class Site(site.Site):
     def begin_promotion(self, *flags: str) -> Process:
         return self._commands.begin("standby", "promote", *flags, *self.client_flags())
 
-    def restore(self, url: str, *flags: str) -> Outcome:
+    def restore(self, url: str, *flags: str) -> CommandResult:
         """Replaces the data of all nodes, and leaves them stopped."""
         self.wipe()
+
         members = ",".join(f"{node.name}={node.peer_url}" for node in self.nodes)
         for node in self.nodes:
-            own = {
+            node_flags = {
                 "data-dir": node.data,
                 "name": node.name,
                 "initial-advertise-peer-urls": node.peer_url,
                 "initial-cluster": members,
             }
-            outcome = self._commands.run("snapshot", "restore", url, *flags, *as_words(own))
+            outcome = self._commands.run("snapshot", "restore", url, *flags, *as_words(node_flags))
             if not outcome.is_ok:
                 break
         return outcome
 
-    def wait_for_status(self, field: str, what: str, is_true: Callable[[Report], object]) -> Report:
+    def wait_for_status(
+        self, field: str, what: str, is_true: Callable[[StatusSection], object]
+    ) -> StatusSection:
         """Waits until a field of the status meets a condition, and returns it."""
         return self.processes.poll(
             f"{self.name} {what}",
@@ -76,11 +79,12 @@ class Site(site.Site):
         return int(self.call("kv/put", put_request(key))["header"]["revision"])
 
     def keys(self, node: Node | None = None) -> Contents:
-        """With a node, they are what that one has, which even a standby tells."""
+        """With a node, reads its local keys, which is possible even on a standby."""
+        request = ALL_KEYS | {"serializable": node is not None}
+        response = self.call("kv/range", request, node)
+
         found = {}
-        for kv in self.call("kv/range", ALL_KEYS | {"serializable": node is not None}, node).get(
-            "kvs", []
-        ):
+        for kv in response.get("kvs", []):
             key = b64decode(kv["key"]).decode()
             if kv.get("value") != kv["key"]:
                 raise Failure(f"{self.name} has a wrong value for {key}: {kv}")

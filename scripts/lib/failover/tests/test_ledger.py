@@ -1,6 +1,6 @@
 import unittest
 
-from failover.ledger import Ledger, Write, holes, last_revision, late, missing
+from failover.ledger import Ledger, Write, find_holes, find_late_writes, find_missing, last_revision
 
 
 def key(revision, site="east", began=0.0):
@@ -14,33 +14,33 @@ def contents(*writes):
 LEASE = Write("lease 7", "east", 9, 0, 1)
 
 
-class Checks(unittest.TestCase):
+class ChecksTest(unittest.TestCase):
     def test_a_key_needs_its_revision_and_a_lease_only_has_to_exist(self):
-        self.assertEqual(missing([key(2), LEASE], contents(key(2), key(3), LEASE)), [])
-        self.assertEqual(len(missing([key(2), LEASE], {})), 2)
-        self.assertIn("has revision 5", missing([key(2)], {key(2).item: 5})[0])
+        self.assertEqual(find_missing([key(2), LEASE], contents(key(2), key(3), LEASE)), [])
+        self.assertEqual(len(find_missing([key(2), LEASE], {})), 2)
+        self.assertIn("has revision 5", find_missing([key(2)], {key(2).item: 5})[0])
 
-    def test_only_the_end_may_be_lost(self):
+    def test_a_lost_key_is_a_hole_only_if_a_later_one_survives(self):
         writes = [key(2), key(3), key(4), LEASE]
         for survivors in ([], [key(2)], [key(2), LEASE], writes):
-            self.assertEqual(holes(writes, contents(*survivors)), [])
-        (hole,) = holes(writes, contents(key(2), key(4)))
+            self.assertEqual(find_holes(writes, contents(*survivors)), [])
+        (hole,) = find_holes(writes, contents(key(2), key(4)))
         self.assertIn("east/3", hole)
 
     def test_a_lease_has_no_revision_to_wait_for(self):
         self.assertEqual(last_revision([key(2), LEASE]), 2)
 
     def test_a_write_is_late_only_if_it_began_after_the_promotion(self):
-        self.assertEqual(late([key(2, began=9.5)], [], promoted_at=10), [])
-        self.assertEqual(len(late([key(2, began=10.5)], [], promoted_at=10)), 1)
+        self.assertEqual(find_late_writes([key(2, began=9.5)], [], promoted_at=10), [])
+        self.assertEqual(len(find_late_writes([key(2, began=10.5)], [], promoted_at=10)), 1)
 
     def test_a_response_of_the_new_primary_proves_the_promotion(self):
         self.assertEqual(
-            len(late([key(2, began=9.5)], [key(3, "west", began=8)], promoted_at=10)), 1
+            len(find_late_writes([key(2, began=9.5)], [key(3, "west", began=8)], promoted_at=10)), 1
         )
 
 
-class Bookkeeping(unittest.TestCase):
+class LedgerTest(unittest.TestCase):
     def setUp(self):
         self.ledger = Ledger()
         for write in (key(2), key(3, began=5), key(4, "west", began=6)):
@@ -49,8 +49,8 @@ class Bookkeeping(unittest.TestCase):
     def test_writes_are_selected_by_cluster_and_time(self):
         self.assertEqual(self.ledger.writes("east", since=1), [key(3, began=5)])
 
-    def test_what_was_lost_must_not_return(self):
-        self.ledger.write_off(self.ledger.writes("west"), "it was lost")
+    def test_a_lost_write_must_not_reappear(self):
+        self.ledger.discard(self.ledger.writes("west"), "it was lost")
         kept = self.ledger.writes()
         self.assertEqual(self.ledger.differences(kept, contents(*kept)), [])
         self.assertEqual(
@@ -58,8 +58,8 @@ class Bookkeeping(unittest.TestCase):
             ["key west/4 is there, although it was lost"],
         )
 
-    def test_what_is_in_doubt_may_be_there_or_not(self):
-        self.ledger.write_off(self.ledger.writes(), None)
+    def test_a_write_discarded_without_a_reason_may_be_present_or_absent(self):
+        self.ledger.discard(self.ledger.writes(), None)
         for found in ({}, contents(key(2))):
             self.assertEqual(self.ledger.differences(self.ledger.writes(), found), [])
 
