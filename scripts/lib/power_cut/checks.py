@@ -14,7 +14,7 @@ from .load import PRESENT, state_of_key
 DIFFERENCES_SHOWN = 10
 
 
-def nothing_is_set_aside(nodes: list[Node]) -> None:
+def require_no_damaged_store(nodes: list[Node]) -> None:
     for node in nodes:
         for path in node.data.glob("store.damaged-*"):
             raise Failure(
@@ -22,19 +22,14 @@ def nothing_is_set_aside(nodes: list[Node]) -> None:
             )
 
 
-def nothing_is_lost(cluster: Site, ledger: Ledger) -> None:
+def require_no_data_loss(cluster: Site, ledger: Ledger) -> None:
     """Asks each node, because each answers from its own store."""
     hashes: dict[str, int] = {}
     for node in cluster.nodes:
-        if differences := ledger.compare(_contents(cluster, node)):
-            raise Failure(
-                "\n  ".join(
-                    [
-                        f"{node.name} has {len(differences)} wrong items:",
-                        *differences[:DIFFERENCES_SHOWN],
-                    ]
-                )
-            )
+        if differences := ledger.compare(_read_contents(cluster, node)):
+            heading = f"{node.name} has {len(differences)} wrong items:"
+            raise Failure("\n  ".join([heading, *differences[:DIFFERENCES_SHOWN]]))
+
         # The hash covers the history, too.
         hashed = _read(cluster, node, "maintenance/hashkv", {})
         revision = int(hashed["header"]["revision"])
@@ -42,28 +37,30 @@ def nothing_is_lost(cluster: Site, ledger: Ledger) -> None:
         history = f"the revisions {compacted} to {revision}"
         if revision < ledger.revision or compacted < ledger.compacted:
             raise Failure(
-                f"{node.name} has {history}, but {ledger.compacted} to {ledger.revision} were acknowledged"
+                f"{node.name} has {history}, "
+                f"but {ledger.compacted} to {ledger.revision} were acknowledged"
             )
         if hashes.setdefault(history, hashed["hash"]) != hashed["hash"]:
             raise Failure(f"{node.name} differs from another node in {history}")
+
     if alarms := _read(cluster, cluster.nodes[0], "maintenance/alarm", {}).get("alarms"):
         raise Failure(f"the cluster has alarms: {alarms}")
 
 
-def _contents(cluster: Site, node: Node) -> dict[str, str]:
+def _read_contents(cluster: Site, node: Node) -> dict[str, str]:
     keys = _read(cluster, node, "kv/range", ALL_KEYS).get("kvs", [])
     leases = _read(cluster, node, "lease/leases", {}).get("leases", [])
     users = _read(cluster, node, "auth/user/list", {}).get("users", [])
-    return (
-        {
-            f"key {b64decode(kv['key']).decode()}": state_of_key(
-                kv.get("value", ""), int(kv.get("lease", 0))
-            )
-            for kv in keys
-        }
-        | {f"lease {lease['ID']}": PRESENT for lease in leases}
-        | {f"user {name.rstrip('-')}": PRESENT for name in users}
-    )
+
+    contents = {}
+    for kv in keys:
+        key = b64decode(kv["key"]).decode()
+        contents[f"key {key}"] = state_of_key(kv.get("value", ""), int(kv.get("lease", 0)))
+    for lease in leases:
+        contents[f"lease {lease['ID']}"] = PRESENT
+    for name in users:
+        contents[f"user {name.rstrip('-')}"] = PRESENT
+    return contents
 
 
 def _read(cluster: Site, node: Node, method: str, request: object) -> Any:

@@ -1,4 +1,7 @@
-"""Counts changes of files with inotify. A cut that follows one hits the short steps that a random time would miss."""
+"""Counts changes of files with inotify.
+
+A cut that follows one hits the short steps that a random time would miss.
+"""
 
 import ctypes
 import errno
@@ -24,6 +27,7 @@ class FileChanges:
         self._descriptor = libc.inotify_init1(os.O_CLOEXEC)
         if self._descriptor < 0:
             raise OSError(ctypes.get_errno(), "cannot use inotify")
+
         for folder, _, _ in os.walk(root):
             watch = libc.inotify_add_watch(
                 self._descriptor,
@@ -33,12 +37,13 @@ class FileChanges:
             if watch < 0 and ctypes.get_errno() != errno.ENOENT:
                 raise OSError(ctypes.get_errno(), f"cannot watch {folder}")
 
-    def reach(self, count: int, quiet_seconds: float) -> bool:
+    def wait_for_count(self, count: int, quiet_seconds: float) -> bool:
         """Waits until there were so many changes. False if none comes for `quiet_seconds`."""
         while self._seen < count and select.select([self._descriptor], [], [], quiet_seconds)[0]:
             events = os.read(self._descriptor, 1 << 16)
             while events:
-                events = events[EVENT.size + EVENT.unpack_from(events)[-1] :]
+                name_bytes = EVENT.unpack_from(events)[-1]
+                events = events[EVENT.size + name_bytes :]
                 self._seen += 1
         return self._seen >= count
 

@@ -10,7 +10,10 @@ Change = Mapping[str, str | None]
 
 @dataclass
 class Ledger:
-    """The load leaves an item alone after a change whose outcome is unknown, so that change may take effect at any later time."""
+    """The expected items, and the changes whose outcome is unknown.
+
+    The load leaves an item alone after such a change, so it may take effect at any later time.
+    """
 
     items: dict[str, str] = field(default_factory=dict)
     unknown: list[Change] = field(default_factory=list)
@@ -28,11 +31,15 @@ class Ledger:
             self.revision = max(self.revision, revision)
 
     def compare(self, found: Mapping[str, str]) -> list[str]:
-        """Returns the differences. An unknown change must be there entirely or not at all, and must stay once it was seen."""
+        """Returns the differences.
+
+        An unknown change must be there entirely or not at all, and must stay once it was seen.
+        """
         for change in list(self.unknown):
             if all(found.get(item) == state for item, state in change.items()):
                 self.unknown.remove(change)
                 self._apply(change)
+
         wrong = {item for item, _ in self.items.items() ^ found.items()}
         return [
             f"{item} should be {self.items.get(item, 'absent')}, but is {found.get(item, 'absent')}"

@@ -1,4 +1,7 @@
-"""Clients that change keys, leases and users, compact and defragment, and note every outcome in a ledger."""
+"""Clients that change keys, leases and users, compact and defragment.
+
+They record every outcome in a ledger.
+"""
 
 import itertools
 import zlib
@@ -29,12 +32,15 @@ def state_of_key(value_in_base64: str, lease: int) -> str:
     return f"a value with checksum {zlib.crc32(value_in_base64.encode()):08x} and lease {lease}"
 
 
-class Outage(Exception):
+class UnknownOutcome(Exception):
     """The outcome of a request is unknown."""
 
 
 class Writer:
-    """Has items of its own. It takes one from `_owned` to change it, and puts it back only after a response."""
+    """Has items of its own.
+
+    It takes one from `_owned` to change it, and puts it back only after a response.
+    """
 
     def __init__(self, number: int, ledger: Ledger, random: Random) -> None:
         self._ledger = ledger
@@ -43,28 +49,27 @@ class Writer:
         self._owned: list[int] = []
 
     def change_keys(self, client: Client) -> None:
-        old = self._take(KEY_GROUPS_MAX)
+        old = self._take_owned_item(KEY_GROUPS_MAX)
         group = old or next(self._numbers)
         keys = [f"{group}/{index}" for index in range(1 + group % 4)]
+
         if old and self._random.random() < 0.3:
             request = {"key": encoded(f"{group}/"), "range_end": encoded(f"{group}0")}
             self._call(client, "kv/deleterange", request, {f"key {key}": None for key in keys})
         else:
-            self._put(client, {key: self._value() for key in keys}, lease=0)
+            self._put(client, {key: self._random_value() for key in keys}, lease=0)
             self._owned.append(group)
 
     def change_lease(self, client: Client, has_key: bool = False) -> None:
-        old = self._take(KEY_GROUPS_MAX if has_key else LEASES_MAX)
+        old = self._take_owned_item(KEY_GROUPS_MAX if has_key else LEASES_MAX)
         lease = old or next(self._numbers)
         keys = [f"leased/{lease}"] if has_key else []
+
         if old:
-            self._call(
-                client,
-                "lease/revoke",
-                {"ID": lease},
-                dict.fromkeys([f"lease {lease}", *(f"key {key}" for key in keys)]),
-            )
+            deleted = [f"lease {lease}", *(f"key {key}" for key in keys)]
+            self._call(client, "lease/revoke", {"ID": lease}, dict.fromkeys(deleted))
             return
+
         self._call(
             client,
             "lease/grant",
@@ -79,10 +84,11 @@ class Writer:
         self.change_lease(client, has_key=True)
 
     def change_user(self, client: Client) -> None:
-        old = self._take(USERS_MAX)
+        old = self._take_owned_item(USERS_MAX)
         user = old or next(self._numbers)
         # Names are keys in sled, so long ones fill its segments with few requests.
         name = str(user).ljust(NAME_BYTES, "-")
+
         if old:
             self._call(client, "auth/user/delete", {"name": name}, {f"user {user}": None})
         else:
@@ -95,7 +101,10 @@ class Writer:
             self._owned.append(user)
 
     def fill_log(self, client: Client) -> None:
-        """A branch that is not taken makes the log begin and reuse segments, and leaves the store small."""
+        """Makes the log begin and reuse segments.
+
+        The value is in a branch that is not taken, so the store stays small.
+        """
         put = {"key": encoded("never"), "value": encoded("x" * FILLER_BYTES)}
         self._call(client, "kv/txn", {"failure": [{"request_put": put}]}, {})
 
@@ -111,12 +120,12 @@ class Writer:
             self._call(client, "kv/compaction", {"revision": revision}, {})
             self._ledger.compacted = revision
 
-    def _take(self, owned_max: int) -> int | None:
+    def _take_owned_item(self, owned_max: int) -> int | None:
         """The more items there are, the more likely it returns one."""
         index = self._random.randrange(owned_max)
         return self._owned.pop(index) if index < len(self._owned) else None
 
-    def _value(self) -> str:
+    def _random_value(self) -> str:
         """Values are inline, share a block or fill some, and half of them can be compressed."""
         (size,) = self._random.choices([16, 200, 3000, 100_000], weights=[30, 40, 27, 3])
         repeats = self._random.choice([1, 2])
@@ -127,21 +136,19 @@ class Writer:
             {"request_put": {"key": encoded(key), "value": value, "lease": lease}}
             for key, value in values.items()
         ]
-        self._call(
-            client,
-            "kv/txn",
-            {"success": puts},
-            {f"key {key}": state_of_key(value, lease) for key, value in values.items()},
-        )
+        change = {f"key {key}": state_of_key(value, lease) for key, value in values.items()}
+        self._call(client, "kv/txn", {"success": puts}, change)
 
     def _call(self, client: Client, method: str, request: object, change: Change) -> None:
         response = client.call("POST", f"/v3/{method}", request)
         if response.is_outage:
             self._ledger.unknown.append(change)
-            raise Outage
+            raise UnknownOutcome
         if not response.is_ok:
             raise Failure(f"{method} of {list(change) or request} was refused: {response}")
-        self._ledger.acknowledge(change, int(response.json().get("header", {}).get("revision", 0)))
+
+        revision = int(response.json().get("header", {}).get("revision", 0))
+        self._ledger.acknowledge(change, revision)
 
 
 Step = Callable[[Writer, Client], None]
@@ -170,10 +177,9 @@ class Load(Workers):
 
     @contextmanager
     def writing(self, has_keys: bool) -> Iterator[None]:
+        clients = CLIENTS if has_keys else METADATA_CLIENTS
         with ExitStack() as connections, self.running():
-            for writer, (step, pause) in zip(
-                self._writers, CLIENTS if has_keys else METADATA_CLIENTS, strict=False
-            ):
+            for writer, (step, pause) in zip(self._writers, clients, strict=False):
                 node = self._random.choice(self._nodes)
                 client = connections.enter_context(closing(node.client()))
                 self.repeat(pause, partial(self._attempt, step, writer, client, node))
@@ -182,7 +188,7 @@ class Load(Workers):
     def _attempt(self, step: Step, writer: Writer, client: Client, node: Node) -> None:
         try:
             step(writer, client)
-        except Outage:
+        except UnknownOutcome:
             # Each further attempt would cost the writer an item.
             while not self.stopping.wait(OUTAGE_PAUSE_SECONDS) and not node.is_ready():
                 pass

@@ -35,24 +35,35 @@ def main(description: str) -> int:
 def _run(args: argparse.Namespace, report: Report) -> None:
     namespaces.require_root("power cuts need root, to mount ext4 on loop devices")
     namespaces.enter(["--mount"])
+
     program = binaries.quorate_for_chaos()
     out = report.create_folder(args.out, "power-cut", args.seed)
     print(f"power-cut: {args.rounds} cuts of {program}, seed {args.seed}", flush=True)
+
     counts = Counts()
     try:
         _run_clusters(args, program, out, counts)
     except Failure as failure:
-        raise (Violation if counts.cuts else Undecided)(
-            f"after {counts.cuts} cuts, {failure}"
-        ) from None
+        error_type = Violation if counts.cuts else Undecided
+        raise error_type(f"after {counts.cuts} cuts, {failure}") from None
     finally:
         report.figures = {"seed": args.seed, **asdict(counts)}
         report.summary = [
-            f"Cuts: {counts.cuts}, of which {counts.cuts_of_single_nodes} on a single node and {counts.cuts_during_starts} during a start.",
-            f"Acknowledged requests: {counts.acknowledged}. Copies of an index that were restored: {counts.indexes_restored}.",
-            f"Control: {counts.controls_dropped} of {counts.controls} unsynced writes were dropped.",
+            (
+                f"Cuts: {counts.cuts}, of which {counts.cuts_of_single_nodes} on a single node "
+                f"and {counts.cuts_during_starts} during a start."
+            ),
+            (
+                f"Acknowledged requests: {counts.acknowledged}. "
+                f"Copies of an index that were restored: {counts.indexes_restored}."
+            ),
+            (
+                f"Control: {counts.controls_dropped} of {counts.controls} "
+                "unsynced writes were dropped."
+            ),
         ]
         report.footer = [f"Files: {out}"]
+
     # Another program's `sync` can save a control now and then.
     if 2 * counts.controls_dropped <= counts.controls:
         raise Undecided("on this machine, the cuts do not drop unsynced data.")

@@ -38,7 +38,10 @@ class Round:
 
 
 def clusters(cuts: int, nodes: int | None) -> list[tuple[int, int]]:
-    """The number of nodes and of cuts for each cluster. Unless `nodes` is given, a third of the cuts are on three nodes."""
+    """The number of nodes and of cuts for each cluster.
+
+    Unless `nodes` is given, a third of the cuts are on three nodes.
+    """
     shares = {nodes: cuts} if nodes else {1: cuts - cuts // 3, 3: cuts // 3}
     return [
         (size, min(CLUSTER_CUTS_MAX, share - done))
@@ -59,15 +62,15 @@ def rounds(cuts: int, nodes: int, random: Random) -> list[Round]:
                 requests=BURST_REQUESTS if random.random() < 0.1 else 1,
                 load_seconds=random.uniform(0, LOAD_SECONDS_MAX),
                 has_keys=random.random() < 0.6,
-                under_load=_cut(victims, random),
-                during_starts=[_cut(victims, random) for _ in range(starts)],
+                under_load=_random_cut(victims, random),
+                during_starts=[_random_cut(victims, random) for _ in range(starts)],
             )
         )
         cuts -= 1 + starts
     return planned
 
 
-def _cut(victims: list[int], random: Random) -> Cut:
+def _random_cut(victims: list[int], random: Random) -> Cut:
     return Cut(
         victims,
         file_changes=random.randint(1, random.choice([4, 16])),

@@ -26,7 +26,7 @@ ABSENCE_SECONDS = 1
 TIMEOUTS = ["--heartbeat-interval=50", "--election-timeout=500"]
 # Without a line for each user.
 LOG_LEVEL = "--log-level=kv_node::api::etcd::auth=warn,openraft=off,info"
-RESTORED = "restoring one copy"
+INDEX_RESTORED_MESSAGE = "restoring one copy"
 
 
 @dataclass
@@ -47,6 +47,7 @@ class Trial:
         self._processes = processes
         self._random = random
         self._counts = counts
+
         self._cluster = Site(
             processes,
             [str(program), "node", *TIMEOUTS, LOG_LEVEL],
@@ -55,27 +56,32 @@ class Trial:
         self._cluster.give_disks()
         self._nodes = self._cluster.nodes
         self._cluster.ready_poll_seconds = 0.05
+
         self._ledger = Ledger()
         self._load = Load(self._nodes, self._ledger, Random(random.random()))
-        processes.checks.append(lambda: checks.nothing_is_set_aside(self._nodes))
+        processes.checks.append(lambda: checks.require_no_damaged_store(self._nodes))
 
     def run(self, rounds: list[Round]) -> None:
         self._cluster.start({"snapshot-count": min(SNAPSHOT_COUNTS)})
         # Otherwise a node could replace a lost store from its log.
         with self._load.writing(has_keys=True):
             self._processes.wait_until("all logs are purged", self._are_logs_purged)
+
         for planned in rounds:
             self._run_round(planned)
 
     def add_final_counts(self) -> None:
         self._counts.acknowledged += self._ledger.acknowledged
         for log in self._processes.folder.glob("*.log"):
-            self._counts.indexes_restored += log.read_text(errors="replace").count(RESTORED)
+            self._counts.indexes_restored += log.read_text(errors="replace").count(
+                INDEX_RESTORED_MESSAGE
+            )
 
     def keep_evidence(self, out: Path) -> None:
         self._cluster.kill()
         out.mkdir()
         (out / "expected.json").write_text(json.dumps(asdict(self._ledger), indent=1))
+
         for node in self._nodes:
             for folder in filter(Path.exists, [node.data, self._store_after_cut(node)]):
                 shutil.copytree(
@@ -97,18 +103,21 @@ class Trial:
                 "writes are acknowledged", lambda: self._ledger.acknowledged >= enough
             )
             self._processes.sleep(planned.load_seconds)
+
             with closing(FileChanges(self._nodes[cut.victims[0]].data / "store")) as changes:
-                changes.reach(cut.file_changes, QUIET_SECONDS)
+                changes.wait_for_count(cut.file_changes, QUIET_SECONDS)
                 self._cut(cut, "under load")
             if 2 * len(cut.victims) < len(self._nodes):
                 self._processes.sleep(ABSENCE_SECONDS)
+
             # A node without a quorum holds its clients' requests until the others are back.
             self._load.stopping.set()
             for next_cut in planned.during_starts:
                 self._interrupt_start(next_cut)
             self._start(cut)
             self._cluster.wait_until_ready()
-        checks.nothing_is_lost(self._cluster, self._ledger)
+
+        checks.require_no_data_loss(self._cluster, self._ledger)
         self._processes.check()
 
     def _interrupt_start(self, cut: Cut) -> None:
@@ -117,7 +126,7 @@ class Trial:
             self._start(cut)
             self._processes.wait_until(
                 f"{node.name} starts",
-                lambda: changes.reach(cut.file_changes, QUIET_SECONDS) or node.is_ready(),
+                lambda: changes.wait_for_count(cut.file_changes, QUIET_SECONDS) or node.is_ready(),
                 poll_seconds=0.001,
             )
             self._cut(cut, "during the start")
@@ -127,6 +136,7 @@ class Trial:
         victims = [self._nodes[index] for index in cut.victims]
         for node in victims:
             node.process.check()
+
         # A node must not live to see its disk fail. Not waiting for its end lets the cut interrupt
         # a sync.
         for node in victims:
@@ -138,11 +148,12 @@ class Trial:
             if cut.commits_journal:
                 self._cluster.disks[node].commit_journal()
             self._cluster.disks[node].cut()
+
         self._counts.cuts += 1
         self._counts.cuts_of_single_nodes += len(self._nodes) == 1
-        say(
-            f"cut {self._counts.cuts}: {', '.join(node.name for node in victims)} of {len(self._nodes)}, {when}"
-        )
+        names = ", ".join(node.name for node in victims)
+        say(f"cut {self._counts.cuts}: {names} of {len(self._nodes)}, {when}")
+
         for node in victims:
             node.process.kill()
             with node.process.log.open("a") as log:

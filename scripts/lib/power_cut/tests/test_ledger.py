@@ -18,7 +18,7 @@ class LedgerTest(unittest.TestCase):
             ],
         )
 
-    def test_an_unknown_change_may_come_late_but_not_go_again(self) -> None:
+    def test_an_unknown_change_may_appear_late_but_must_then_persist(self) -> None:
         ledger = Ledger(unknown=[{"a": "1"}])
         self.assertEqual(ledger.compare({}), [])
         self.assertEqual(ledger.compare({"a": "1"}), [])
