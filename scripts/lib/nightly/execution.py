@@ -11,7 +11,7 @@ from pathlib import Path
 
 from launcher.processes import ROOT, TERMINATE_SECONDS_MAX, say
 
-from .model import Context, Result, Step
+from .model import SectionContext, Step, StepResult
 
 # Only ends a step that hangs. The longest steps are first builds.
 STEP_SECONDS_MAX = 3600
@@ -19,26 +19,29 @@ PROGRESS_SECONDS = 60
 COUNTS = re.compile(r"^\s*(\d+) \w+, \d+ failed", re.MULTILINE)
 # The lines in which the simulation, nextest and the drills name a failure.
 FAILURE = re.compile(
-    r"^(?:seed \d+: |\S+\.json: | +(?:FAIL|TIMEOUT|SIG[A-Z]+) \[|FAILED|UNDECIDED|[Ee]rror: |\[\d+ left\] .*FAILED$).*",
+    r"^(?:seed \d+: |\S+\.json: | +(?:FAIL|TIMEOUT|SIG[A-Z]+) \["
+    r"|FAILED|UNDECIDED|[Ee]rror: |\[\d+ left\] .*FAILED$).*",
     re.MULTILINE,
 )
 LINE_LENGTH_MAX = 200
 
 
-def execute(context: Context, step: Step) -> Result:
+def execute(context: SectionContext, step: Step) -> StepResult:
     context.folder.mkdir(parents=True, exist_ok=True)
     log = context.folder / f"{step.name}.log"
     title = f"{context.section}: {step.name}"
     say(title)
+
     began = time.monotonic()
     problem = _run(step, log, title)
     result = read_result(step, log, problem, time.monotonic() - began)
+
     for failure in result.failures:
         say(f"  {failure}")
     return result
 
 
-def read_result(step: Step, log: Path, problem: str | None, seconds: float) -> Result:
+def read_result(step: Step, log: Path, problem: str | None, seconds: float) -> StepResult:
     output = log.read_text(errors="replace")
     amount = step.amount
     if amount is None:
@@ -47,14 +50,11 @@ def read_result(step: Step, log: Path, problem: str | None, seconds: float) -> R
         if not amount:
             problem = problem or "has not reported any work"
     if not problem:
-        return Result(step.name, amount, seconds, [])
+        return StepResult(step.name, amount, seconds, [])
+
     details = dict.fromkeys(line.strip()[:LINE_LENGTH_MAX] for line in FAILURE.findall(output))
-    return Result(
-        step.name,
-        amount,
-        seconds,
-        [f"step {step.name} {problem}; see {os.path.relpath(log, ROOT)}", *details],
-    )
+    summary = f"step {step.name} {problem}; see {os.path.relpath(log, ROOT)}"
+    return StepResult(step.name, amount, seconds, [summary, *details])
 
 
 def _run(step: Step, log: Path, title: str) -> str | None:
@@ -62,6 +62,7 @@ def _run(step: Step, log: Path, title: str) -> str | None:
     command = [str(word) for word in step.command]
     variables = [f"{name}={value}" for name, value in step.env.items()]
     log.write_text(f"$ {shlex.join([*variables, *command])}\n")
+
     with log.open("ab") as output:
         try:
             child = subprocess.Popen(
@@ -77,6 +78,7 @@ def _run(step: Step, log: Path, title: str) -> str | None:
             )
         except OSError as error:
             return f"cannot be started: {error}"
+
     try:
         return _wait(child, title)
     finally:
@@ -95,7 +97,7 @@ def _wait(child: subprocess.Popen[bytes], title: str) -> str | None:
 
 
 def _stop(child: subprocess.Popen[bytes]) -> None:
-    """Drills get time to remove their mounts and containers before the rest of the process group is killed."""
+    """Kills the process group, after giving drills time to remove their mounts and containers."""
     with suppress(ProcessLookupError):
         os.killpg(child.pid, signal.SIGTERM)
         with suppress(subprocess.TimeoutExpired):

@@ -4,14 +4,14 @@ import json
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from .model import Result
+from .model import StepResult
 
 
 @dataclass
-class Record:
+class SectionRecord:
     """What one section has done."""
 
-    results: list[Result] = field(default_factory=list)
+    results: list[StepResult] = field(default_factory=list)
     # The amount of work in a section that has a fixed list of steps.
     total: int | None = None
 
@@ -35,7 +35,7 @@ class Journal:
     seed: int
     plant: str | None
     budget_seconds: int
-    sections: dict[str, Record]
+    sections: dict[str, SectionRecord]
 
     def save(self, path: Path) -> None:
         """Replaces the file atomically, because the run may be interrupted at any time."""
@@ -47,7 +47,7 @@ class Journal:
 def load(path: Path) -> Journal:
     fields = json.loads(path.read_text())
     sections = {
-        name: Record([Result(**result) for result in record["results"]], record["total"])
+        name: SectionRecord([StepResult(**result) for result in record["results"]], record["total"])
         for name, record in fields.pop("sections").items()
     }
     return Journal(sections=sections, **fields)

@@ -17,16 +17,19 @@ from launcher.verdict import Verdict
 
 from . import journal, report
 from .execution import execute
-from .journal import Journal, Record
+from .journal import Journal, SectionRecord
 from .schedule import Schedule
 from .sections import SECTIONS, SIMULATION, TARGET
 
-DESCRIPTION = """Runs the long forms of the tests, and prints a table of what has run and what has failed.
-
-Each section gets a share of the budget. Builds do not count, and a step that has begun is finished. Most sections need root,
-Docker or micromamba; with CI=true, missing Debian packages are installed. Logs, failing plans and the journal are in
-target/nightly, and those of the run before it in target/nightly.previous.
-Exit code: 0 if all sections passed, 1 if one failed, 2 if one did not run."""
+DESCRIPTION = (
+    "Runs the long forms of the tests, and prints a table of what has run and what has failed.\n\n"
+    "Each section gets a share of the budget. Builds do not count, "
+    "and a step that has begun is finished. Most sections need root,\n"
+    "Docker or micromamba; with CI=true, missing Debian packages are installed. "
+    "Logs, failing plans and the journal are in\n"
+    "target/nightly, and those of the run before it in target/nightly.previous.\n"
+    "Exit code: 0 if all sections passed, 1 if one failed, 2 if one did not run."
+)
 FOLDER = TARGET / "nightly"
 JOURNAL = FOLDER / "journal.json"
 BUDGET_SECONDS = 2 * 3600
@@ -35,15 +38,17 @@ UNITS = {"h": 3600, "m": 60, "s": 1}
 
 
 def main() -> int:
-    args = _parse()
+    args = _parse_arguments()
     exit_on_signals()
+
     try:
         if not shutil.which("cargo-nextest"):
             raise Failure("cargo-nextest is missing: run cargo install --locked cargo-nextest")
         with _lock():
             if subprocess.run([ROOT / "scripts/test", "setup", "build"], check=False).returncode:
                 raise Failure("the tests cannot be built")
-            return _run(_resumed(args) if args.resume else _new(args), args.complete)
+            run = _resume_run(args) if args.resume else _create_run(args)
+            return _run(run, args.complete)
     except (Failure, OSError) as error:
         print(f"UNDECIDED: {error}")
         return Verdict.UNDECIDED
@@ -51,7 +56,10 @@ def main() -> int:
 
 @contextmanager
 def _lock() -> Iterator[None]:
-    """Steps inherit the lock, so that no run begins beside a step that has outlived a killed run."""
+    """Excludes other runs.
+
+    Steps inherit the lock, so that no run begins beside a step that has outlived a killed run.
+    """
     TARGET.mkdir(exist_ok=True)
     with (TARGET / "nightly.lock").open("w") as lock:
         try:
@@ -66,38 +74,44 @@ def _lock() -> Iterator[None]:
 
 def _run(run: Journal, is_complete: bool) -> int:
     sections = [section for section in SECTIONS if section.name in run.sections]
-    say(f"seed {run.seed}, budget {report.duration(run.budget_seconds)}")
+    say(f"seed {run.seed}, budget {report.format_duration(run.budget_seconds)}")
     run.save(JOURNAL)
     os.environ.setdefault("QUORATE_BINARY", str(TARGET / "ci/quorate"))
+
     try:
-        Schedule(run, FOLDER, is_complete, execute, lambda: run.save(JOURNAL)).run(sections)
+        schedule = Schedule(run, FOLDER, is_complete, execute, lambda: run.save(JOURNAL))
+        schedule.run(sections)
         verdict = report.verdict(run)
         conclusion = report.conclusion(run)
     except SystemExit:
         verdict = Verdict.UNDECIDED
         conclusion = "UNDECIDED: interrupted. Continue with --resume."
+
     summary = f"{report.table(run, sections)}\n{report.failures(run)}\n\n{conclusion}\n"
     (FOLDER / "summary.md").write_text(summary)
     print(f"\n{summary}", end="")
     return verdict
 
 
-def _resumed(args: argparse.Namespace) -> Journal:
+def _resume_run(args: argparse.Namespace) -> Journal:
     try:
         run = journal.load(JOURNAL)
     except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
         raise Failure(
             f"cannot read {JOURNAL} ({error!r}): begin a new run without --resume"
         ) from None
-    if run.code != _code():
+
+    if run.code != _hash_code_under_test():
         raise Failure("the code has changed since the last run: begin a new one without --resume")
     if args.seed not in (None, run.seed) or args.plant not in (None, run.plant):
         raise Failure(
-            "--seed or --plant differs from the last run: leave them out, or begin a new run without --resume"
+            "--seed or --plant differs from the last run: "
+            "leave them out, or begin a new run without --resume"
         )
+
     run.budget_seconds = args.budget or run.budget_seconds
     wanted = args.sections or ([section.name for section in SECTIONS] if args.complete else [])
-    run.sections = {name: Record() for name in wanted} | run.sections
+    run.sections = {name: SectionRecord() for name in wanted} | run.sections
     return run
 
 
@@ -113,36 +127,39 @@ def _check_mistake(name: str) -> None:
         raise Failure(f"--plant: {trial.stderr.partition(os.linesep)[0]}")
 
 
-def _new(args: argparse.Namespace) -> Journal:
+def _create_run(args: argparse.Namespace) -> Journal:
     if args.plant:
         _check_mistake(args.plant)
+
     if FOLDER.exists():
         previous = FOLDER.with_suffix(".previous")
         shutil.rmtree(previous, ignore_errors=True)
         FOLDER.rename(previous)
     FOLDER.mkdir()
+
     seed = secrets.randbits(31) if args.seed is None else args.seed
     names = args.sections or [section.name for section in SECTIONS]
+    records = {name: SectionRecord() for name in names}
     return Journal(
-        _code(), seed, args.plant, args.budget or BUDGET_SECONDS, {name: Record() for name in names}
+        _hash_code_under_test(), seed, args.plant, args.budget or BUDGET_SECONDS, records
     )
 
 
-def _code() -> str:
+def _hash_code_under_test() -> str:
     """A hash of the programs under test and, in a git checkout, of all tracked files."""
     digest = hashlib.sha256()
     for program in [os.environ.get("QUORATE_BINARY") or TARGET / "ci/quorate", SIMULATION]:
         with open(shutil.which(program) or program, "rb") as file:
             while block := file.read(1 << 20):
                 digest.update(block)
+
     for command in ["git rev-parse HEAD", "git diff HEAD"]:
-        digest.update(
-            subprocess.run(command, shell=True, cwd=ROOT, capture_output=True, check=False).stdout
-        )
+        git = subprocess.run(command, shell=True, cwd=ROOT, capture_output=True, check=False)
+        digest.update(git.stdout)
     return digest.hexdigest()
 
 
-def _parse() -> argparse.Namespace:
+def _parse_arguments() -> argparse.Namespace:
     listed = "".join(f"\n  {section.name:15} {section.description}" for section in SECTIONS)
     parser = argparse.ArgumentParser(
         prog="scripts/test nightly",
@@ -150,6 +167,7 @@ def _parse() -> argparse.Namespace:
         epilog=f"sections:{listed}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
+
     add = parser.add_argument
     add(
         "sections",
@@ -158,7 +176,12 @@ def _parse() -> argparse.Namespace:
         type=one_of([section.name for section in SECTIONS]),
         help="run only these sections (default: all)",
     )
-    add("--budget", type=budget, metavar="TIME", help="such as 90s, 20m or 1h30m (default: 2h)")
+    add(
+        "--budget",
+        type=parse_budget,
+        metavar="TIME",
+        help="such as 90s, 20m or 1h30m (default: 2h)",
+    )
     add("--seed", type=int, metavar="N", help="repeats the choices of a run (default: random)")
     add(
         "--resume",
@@ -178,13 +201,14 @@ def _parse() -> argparse.Namespace:
     return parser.parse_intermixed_args()
 
 
-def budget(text: str) -> int:
+def parse_budget(text: str) -> int:
     """Returns seconds."""
     compact = text.replace(" ", "").lower().replace("min", "m")
     if not re.fullmatch(r"([0-9]{1,6}[hms]){1,3}", compact):
         raise argparse.ArgumentTypeError(
             f"{text!r} is not a time with units, such as 90s, 20m or 1h30m"
         )
+
     seconds = sum(int(number) * UNITS[unit] for number, unit in re.findall(r"(\d+)(\w)", compact))
     if not 1 <= seconds <= BUDGET_SECONDS_MAX:
         raise argparse.ArgumentTypeError(

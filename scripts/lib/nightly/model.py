@@ -8,7 +8,10 @@ from random import Random
 
 @dataclass(frozen=True)
 class Step:
-    """One command, which passes if it exits with 0. An interrupted run is resumed with the step that did not finish."""
+    """One command, which passes if it exits with 0.
+
+    An interrupted run is resumed with the step that did not finish.
+    """
 
     # Unique within its section, and equal in all runs with the same seed.
     name: str
@@ -20,7 +23,7 @@ class Step:
 
 
 @dataclass(frozen=True)
-class Context:
+class SectionContext:
     """What a section needs to make its steps."""
 
     section: str
@@ -43,14 +46,14 @@ class Section:
     minutes: int
     unit: str
     # Returns a list if the section has a fixed amount of work, and otherwise an endless iterator.
-    steps: Callable[[Context], Iterable[Step]]
+    steps: Callable[[SectionContext], Iterable[Step]]
     # A command that builds or installs what the steps need. Its time does not count against the
     # budget.
     preparation: Sequence[str] = ()
 
 
 @dataclass(frozen=True)
-class Result:
+class StepResult:
     step: str
     amount: int
     seconds: float

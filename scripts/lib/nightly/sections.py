@@ -19,7 +19,7 @@ from outages.survival.scenarios import OUTAGES
 from runbooks import book
 from runbooks.catalog import NOT_PROVOKED
 
-from .model import Context, Section, Step
+from .model import Section, SectionContext, Step
 
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 SIMULATION = TARGET / "ci/quorate-sim"
@@ -37,41 +37,45 @@ INSTALL_CLIENTS = ["scripts/lib/outages/programs/install"]
 CHECK_MACOS = ["scripts/lib/nightly/macos"]
 
 
-def _shuffled(context: Context, names: Iterable[str]) -> list[str]:
+def _shuffled(context: SectionContext, names: Iterable[str]) -> list[str]:
     """A budget that is too small for a whole list covers another part of it with each seed."""
     ordered = sorted(names)
     Random(context.seed("order")).shuffle(ordered)
     return ordered
 
 
-def _workers(context: Context, index: int) -> dict[str, str]:
+def _worker_threads_env(context: SectionContext, index: int) -> dict[str, str]:
     """Every other step has four worker threads per node, as on a server with eight cores."""
     return {"TOKIO_WORKER_THREADS": "4"} if (context.run_seed + index) % 2 else {}
 
 
-def _out(context: Context, step: str) -> list[str | Path]:
+def _out_flag(context: SectionContext, step: str) -> list[str | Path]:
     """Drills refuse a folder that is not empty, and an interrupted step leaves one."""
     folder = context.folder / step
-    return [
-        "--out",
-        next(path for attempt in count(1) if not (path := folder / str(attempt)).exists()),
-    ]
+    attempt = 1
+    while (folder / str(attempt)).exists():
+        attempt += 1
+    return ["--out", folder / str(attempt)]
 
 
-def _time_limit(context: Context) -> str:
+def _time_limit(context: SectionContext) -> str:
     return str(max(1, min(STEP_SECONDS_MAX, round(context.seconds_left()))))
 
 
-def _runner(section: str) -> list[str]:
+def _runner_flags(section: str) -> list[str]:
     return ["--config", f"target.'cfg(unix)'.runner = ['scripts/test-runner', '{section}']"]
 
 
-def _nextest(filterset: str, *options: str) -> list[str]:
+def _nextest_command(filterset: str, *options: str) -> list[str]:
     return ["cargo", "nextest", "run", *NEXTEST, "--color", "never", "-E", filterset, *options]
 
 
-def batches_of(tests: list[str]) -> list[list[str]]:
-    """A test in containers gets a step of its own, because its cluster would starve beside other tests (tests/sections.txt)."""
+def split_into_batches(tests: list[str]) -> list[list[str]]:
+    """Divides tests into steps.
+
+    A test in containers gets a step of its own, because its cluster would starve beside other tests
+    (tests/sections.txt).
+    """
     batches: list[list[str]] = []
     shared: list[str] = []
     for test in tests:
@@ -85,16 +89,16 @@ def batches_of(tests: list[str]) -> list[list[str]]:
     return batches
 
 
-def _listed_tests(section: str) -> Callable[[Context], list[Step]]:
+def _listed_tests(section: str) -> Callable[[SectionContext], list[Step]]:
     """The tests that tests/sections.txt assigns to a section."""
 
-    def steps(context: Context) -> list[Step]:
+    def steps(context: SectionContext) -> list[Step]:
         command = [
             "cargo",
             "nextest",
             "list",
             *NEXTEST,
-            *_runner(section),
+            *_runner_flags(section),
             "--message-format",
             "json",
             "--cargo-quiet",
@@ -108,17 +112,18 @@ def _listed_tests(section: str) -> Callable[[Context], list[Step]]:
         ]
         if not tests:
             raise Failure(f"cannot list the tests of the section {section}")
-        batches = batches_of(_shuffled(context, tests))
-        options = [*_runner(section), "--test-threads", str(2 * CORES)]
+
+        batches = split_into_batches(_shuffled(context, tests))
+        options = [*_runner_flags(section), "--test-threads", str(2 * CORES)]
         return [
-            Step(str(index), _nextest(" | ".join(batch), *options), amount=len(batch))
+            Step(str(index), _nextest_command(" | ".join(batch), *options), amount=len(batch))
             for index, batch in enumerate(batches)
         ]
 
     return steps
 
 
-def _larger_tests(context: Context) -> list[Step]:
+def _larger_tests(context: SectionContext) -> list[Step]:
     seed = str(context.seed("tests"))
     tests = {
         "archive": ("package(kv-archive) & binary(simulation)", {"QUORATE_ARCHIVE_SEEDS": "100"}),
@@ -141,101 +146,85 @@ def _larger_tests(context: Context) -> list[Step]:
         ),
         "checkers": ("package(quorate-checkers) & test(two_million_operations)", {}),
     }
+
     options = ["--profile", "nightly", "--run-ignored", "all"]
     steps = {
-        name: Step(name, _nextest(filterset, *options), variables)
+        name: Step(name, _nextest_command(filterset, *options), variables)
         for name, (filterset, variables) in tests.items()
     }
     steps["later-etcd"] = Step("later-etcd", ["scripts/test", "later-etcd"])
     return [steps[name] for name in _shuffled(context, steps)]
 
 
-def _open_plans(context: Context) -> list[Step]:
-    """Without an open plan, the step replays a folder that has none, so that the section counts as run."""
+def _open_plans(context: SectionContext) -> list[Step]:
+    """Without an open plan, replays a folder that has none, so that the section counts as run."""
     folder = ROOT / "tests/sim/regressions/open"
-    return [
-        Step(
-            "replay",
-            [SIMULATION, "replay", folder if any(folder.glob("*.json")) else context.folder],
-            amount=None,
-        )
-    ]
+    if not any(folder.glob("*.json")):
+        folder = context.folder
+    return [Step("replay", [SIMULATION, "replay", folder], amount=None)]
 
 
-def _outages(context: Context) -> list[Step]:
+def _outages(context: SectionContext) -> list[Step]:
     return [
         Step(
             name,
-            ["scripts/chaos/outages", "--faults", name, *_out(context, name)],
-            _workers(context, index),
+            ["scripts/chaos/outages", "--faults", name, *_out_flag(context, name)],
+            _worker_threads_env(context, index),
         )
         for index, name in enumerate(_shuffled(context, FAULTS))
     ]
 
 
-def _clients(context: Context) -> list[Step]:
+def _clients(context: SectionContext) -> list[Step]:
     """A step runs one outage in all setups."""
     return [
         Step(
             name,
-            ["scripts/chaos/outages", "--clients", name, *_out(context, name)],
-            _workers(context, index),
+            ["scripts/chaos/outages", "--clients", name, *_out_flag(context, name)],
+            _worker_threads_env(context, index),
         )
         for index, name in enumerate(_shuffled(context, OUTAGES))
     ]
 
 
-def _failover(context: Context) -> list[Step]:
+def _failover(context: SectionContext) -> list[Step]:
+    names = [f"{drill}.{source}" for drill in DRILLS for source in SOURCES]
+
     steps = []
-    for index, name in enumerate(
-        _shuffled(context, (f"{drill}.{source}" for drill in DRILLS for source in SOURCES))
-    ):
+    for index, name in enumerate(_shuffled(context, names)):
         drill, source = name.split(".")
-        options = [
-            "--drills",
-            drill,
-            "--rounds",
-            "1",
-            "--source",
-            source,
-            "--seed",
-            str(context.seed(name)),
-        ]
-        steps.append(
-            Step(
-                name,
-                ["scripts/chaos/failover", *options, *_out(context, name)],
-                _workers(context, index),
-            )
-        )
+        seed = str(context.seed(name))
+        options = ["--drills", drill, "--rounds", "1", "--source", source, "--seed", seed]
+        command = ["scripts/chaos/failover", *options, *_out_flag(context, name)]
+        steps.append(Step(name, command, _worker_threads_env(context, index)))
     return steps
 
 
-def _runbooks(context: Context) -> list[Step]:
+def _runbooks(context: SectionContext) -> list[Step]:
     names = (runbook.name for runbook in book.read() if runbook.heading not in NOT_PROVOKED)
     return [
         Step(
             name,
-            ["scripts/chaos/runbooks", "--only", name, *_out(context, name)],
-            _workers(context, index),
+            ["scripts/chaos/runbooks", "--only", name, *_out_flag(context, name)],
+            _worker_threads_env(context, index),
         )
         for index, name in enumerate(_shuffled(context, names))
     ]
 
 
-def _kubernetes(context: Context) -> list[Step]:
+def _kubernetes(context: SectionContext) -> list[Step]:
     runs = {
         "short": ["--short"],
         "quorate": ["--stores", "quorate"],
         "balancer": ["--stores", "balancer"],
     }
     return [
-        Step(name, ["scripts/kubernetes", *options], _workers(context, index))
+        Step(name, ["scripts/kubernetes", *options], _worker_threads_env(context, index))
         for index, (name, options) in enumerate(runs.items())
     ]
 
 
-def _chart(context: Context) -> list[Step]:
+def _chart(context: SectionContext) -> list[Step]:
     return [
         Step(
             name, ["bash", "-c", f"AGAINST_BINARY={EARLIER_BINARY} exec scripts/chart-trial {name}"]
@@ -244,22 +233,22 @@ def _chart(context: Context) -> list[Step]:
     ]
 
 
-def _arm64(_context: Context) -> list[Step]:
+def _arm64(_context: SectionContext) -> list[Step]:
     return [
         Step(name, ["scripts/lib/nightly/arm64", name])
         for name in ["demo", "formats", "log", "store"]
     ]
 
 
-def _macos(_context: Context) -> list[Step]:
-    """The same command also prepares the section, because compiling does not count against the budget."""
+def _macos(_context: SectionContext) -> list[Step]:
+    """The same command prepares the section, so that compiling is outside the budget."""
     return [Step("check", CHECK_MACOS)]
 
 
-def _fuzzing(context: Context) -> list[Step]:
-    targets = _shuffled(
-        context, (path.name for path in (ROOT / "tests/fuzzing/fuzz/corpus").iterdir())
-    )
+def _fuzzing(context: SectionContext) -> list[Step]:
+    corpus = ROOT / "tests/fuzzing/fuzz/corpus"
+    targets = _shuffled(context, (path.name for path in corpus.iterdir()))
+
     # A fifth of the time is left for starting the targets.
     seconds = str(max(1, int(0.8 * context.seconds_left() / len(targets))))
     return [
@@ -272,17 +261,17 @@ def _fuzzing(context: Context) -> list[Step]:
     ]
 
 
-def _properties(context: Context) -> Iterator[Step]:
+def _properties(context: SectionContext) -> Iterator[Step]:
     for index in count():
         variables = {"PROPTEST_RNG_SEED": str(context.seed(index)), "TEST_PROFILE": "ci"}
         yield Step(str(index), ["scripts/test", "quick", "slow"], variables)
 
 
-def _etcd(context: Context) -> Iterator[Step]:
+def _etcd(context: SectionContext) -> Iterator[Step]:
     sequences = 100
     for index in count():
         variables = {"QUORATE_SEED": str(context.seed(index)), "QUORATE_SEQUENCES": str(sequences)}
-        test = _nextest(
+        test = _nextest_command(
             "package(kv-node-tests) & test(the_same_answers_as_etcd)", "--profile", "nightly"
         )
         yield Step(
@@ -293,14 +282,18 @@ def _etcd(context: Context) -> Iterator[Step]:
         )
 
 
-def _upgrade(context: Context) -> Iterator[Step]:
+def _upgrade(context: SectionContext) -> Iterator[Step]:
     for index in count():
-        options = ["--seed", str(context.seed(index)), *_out(context, str(index))]
+        options = ["--seed", str(context.seed(index)), *_out_flag(context, str(index))]
         script = f'exec scripts/chaos/run upgrade --binary {EARLIER_BINARY} "$@"'
-        yield Step(str(index), ["bash", "-c", script, "bash", *options], _workers(context, index))
+        yield Step(
+            str(index),
+            ["bash", "-c", script, "bash", *options],
+            _worker_threads_env(context, index),
+        )
 
 
-def _chaos(context: Context) -> Iterator[Step]:
+def _chaos(context: SectionContext) -> Iterator[Step]:
     # An odd number, so that each runs with both numbers of worker threads in turn.
     runs = [
         ["soak", "--seconds", "45"],
@@ -312,12 +305,12 @@ def _chaos(context: Context) -> Iterator[Step]:
         options += ["--seed", str(context.seed(index))]
         yield Step(
             f"{index}-{script}",
-            [f"scripts/chaos/{script}", *options, *_out(context, str(index))],
-            _workers(context, index),
+            [f"scripts/chaos/{script}", *options, *_out_flag(context, str(index))],
+            _worker_threads_env(context, index),
         )
 
 
-def _frontend(context: Context) -> list[Step]:
+def _frontend(context: SectionContext) -> list[Step]:
     faults = [
         "kill-webapp",
         "pause-webapp",
@@ -326,30 +319,34 @@ def _frontend(context: Context) -> list[Step]:
         "kill-balancer",
         "restart-balancer",
     ]
+
     steps = []
     for index, name in enumerate(_shuffled(context, faults)):
-        options = ["--rounds", "3", "--seed", str(context.seed(name)), *_out(context, name)]
-        steps.append(Step(name, [f"scripts/chaos/{name}", *options], _workers(context, index)))
+        options = ["--rounds", "3", "--seed", str(context.seed(name)), *_out_flag(context, name)]
+        steps.append(
+            Step(name, [f"scripts/chaos/{name}", *options], _worker_threads_env(context, index))
+        )
     return steps
 
 
-def _power_cuts(context: Context) -> Iterator[Step]:
+def _power_cuts(context: SectionContext) -> Iterator[Step]:
     cuts = 9
     for index in count():
-        options = [
-            "--rounds",
-            str(cuts),
-            "--seed",
-            str(context.seed(index)),
-            *_out(context, str(index)),
-        ]
+        seed = str(context.seed(index))
+        options = ["--rounds", str(cuts), "--seed", seed, *_out_flag(context, str(index))]
         yield Step(
-            str(index), ["scripts/chaos/power-cut", *options], _workers(context, index), cuts
+            str(index),
+            ["scripts/chaos/power-cut", *options],
+            _worker_threads_env(context, index),
+            cuts,
         )
 
 
-def _disk(context: Context) -> Iterator[Step]:
-    """Each step sweeps one size of cluster. It gets much time, because a new step starts again with the first cases."""
+def _disk(context: SectionContext) -> Iterator[Step]:
+    """Each step sweeps one size of cluster.
+
+    It gets much time, because a new step starts again with the first cases.
+    """
     for index in count():
         size = [1, 3][index % 2]
         seconds = min(1800, context.seconds_left() / (2 - index % 2))
@@ -359,7 +356,8 @@ def _disk(context: Context) -> Iterator[Step]:
             "SECONDS": max(10, round(seconds)),
         }
         variables = {f"QUORATE_SWEEP_{name}": str(value) for name, value in settings.items()}
-        test = _nextest(
+
+        test = _nextest_command(
             "binary(system) & test(=disk::long::every_case)",
             "--profile",
             "nightly",
@@ -367,21 +365,17 @@ def _disk(context: Context) -> Iterator[Step]:
             "only",
             "--no-capture",
         )
-        yield Step(str(index), test, variables | _workers(context, index // 2), amount=None)
+        yield Step(
+            str(index), test, variables | _worker_threads_env(context, index // 2), amount=None
+        )
 
 
 def _simulation(name: str, description: str, minutes: int, *mode: str) -> Section:
-    def steps(context: Context) -> Iterator[Step]:
+    def steps(context: SectionContext) -> Iterator[Step]:
         plant = ["--plant", context.plant] if context.plant else []
         for index in count():
-            options = [
-                "--from",
-                str(context.seed(index)),
-                "--budget",
-                _time_limit(context),
-                "--jobs",
-                str(CORES),
-            ]
+            seed = str(context.seed(index))
+            options = ["--from", seed, "--budget", _time_limit(context), "--jobs", str(CORES)]
             yield Step(
                 str(index),
                 [SIMULATION, "simulate", *mode, *options, *plant, "--keep", context.folder],
@@ -393,7 +387,7 @@ def _simulation(name: str, description: str, minutes: int, *mode: str) -> Sectio
 
 # Without cargo-fuzz, scripts/fuzz runs the same checks as property tests, and the table must not
 # call that fuzzing.
-_FUZZED = "targets" if shutil.which("cargo-fuzz") else "targets, without libFuzzer"
+_FUZZING_UNIT = "targets" if shutil.which("cargo-fuzz") else "targets, without libFuzzer"
 
 # Most sections with fixed lists come first, so that the endless ones can use the time that is left
 # over. Sections whose steps take minutes come last, because one such step could use up a short
@@ -452,7 +446,7 @@ SECTIONS = [
         _macos,
         CHECK_MACOS,
     ),
-    Section("fuzzing", "each decoder", 4, _FUZZED, _fuzzing, ["scripts/fuzz", "--build"]),
+    Section("fuzzing", "each decoder", 4, _FUZZING_UNIT, _fuzzing, ["scripts/fuzz", "--build"]),
     Section(
         "etcd",
         "new sequences of requests, compared with etcd",

@@ -1,4 +1,7 @@
-"""The budget, the resumption of a run, and its verdict. Steps of the schedule take simulated time."""
+"""The budget, the resumption of a run, and its verdict.
+
+Steps of the schedule take simulated time.
+"""
 
 import argparse
 import unittest
@@ -8,11 +11,11 @@ from launcher.processes import temporary_folder
 from launcher.verdict import Verdict
 from nightly import journal, report
 from nightly.execution import execute
-from nightly.journal import Journal, Record
-from nightly.main import BUDGET_SECONDS, budget
-from nightly.model import Context, Result, Section, Step
+from nightly.journal import Journal, SectionRecord
+from nightly.main import BUDGET_SECONDS, parse_budget
+from nightly.model import Section, SectionContext, Step, StepResult
 from nightly.schedule import Schedule
-from nightly.sections import SECTIONS, TESTS_PER_STEP, batches_of
+from nightly.sections import SECTIONS, TESTS_PER_STEP, split_into_batches
 
 
 def listed(name, length, preparation=()):
@@ -43,16 +46,20 @@ class Scheduling(unittest.TestCase):
         if name == self.interrupted_at:
             raise SystemExit
         self.executed.append(name)
-        return Result(step.name, 1, 10, ["broken"] if name in self.failing else [])
+        return StepResult(step.name, 1, 10, ["broken"] if name in self.failing else [])
 
     def run_sections(self, sections, seconds, is_complete=False):
         """Resumes the saved run, if there is one."""
-        new = Journal("code", 1, None, seconds, {section.name: Record() for section in sections})
+        new = Journal(
+            "code", 1, None, seconds, {section.name: SectionRecord() for section in sections}
+        )
         run = journal.load(self.path) if self.path.exists() else new
         run.budget_seconds = seconds
-        Schedule(run, self.folder, is_complete, self.execute, lambda: run.save(self.path)).run(
-            sections
+
+        schedule = Schedule(
+            run, self.folder, is_complete, self.execute, lambda: run.save(self.path)
         )
+        schedule.run(sections)
         return run
 
     def test_unused_time_passes_on_to_later_sections(self):
@@ -79,6 +86,7 @@ class Scheduling(unittest.TestCase):
         self.failing = {"a/0"}
         self.interrupted_at = "b/1"
         self.assertRaises(SystemExit, self.run_sections, sections, 50)
+
         self.failing = set()
         self.interrupted_at = None
         self.assertEqual(report.verdict(self.run_sections(sections, 50)), Verdict.FAILED)
@@ -88,6 +96,7 @@ class Scheduling(unittest.TestCase):
         sections = [listed("a", 1, ["build"])]
         self.failing = {"a/preparation"}
         self.assertEqual(report.verdict(self.run_sections(sections, 10)), Verdict.FAILED)
+
         self.failing = set()
         self.assertEqual(report.verdict(self.run_sections(sections, 10)), Verdict.PASSED)
         self.assertEqual(self.executed, ["a/preparation", "a/preparation", "a/0"])
@@ -103,14 +112,14 @@ class Scheduling(unittest.TestCase):
 
 
 class Results(unittest.TestCase):
-    def result_of(self, command, amount=1):
+    def run_step(self, command, amount=1):
         folder = self.enterContext(temporary_folder("test"))
         return execute(
-            Context("test", 1, folder, None, lambda: 1), Step("step", command, amount=amount)
+            SectionContext("test", 1, folder, None, lambda: 1), Step("step", command, amount=amount)
         )
 
     def test_a_failure_names_its_seeds(self):
-        result = self.result_of(
+        result = self.run_step(
             ["sh", "-c", "echo 'seed 7: a write is lost'; echo '12 seeds, 1 failed; more'; exit 1"],
             None,
         )
@@ -118,13 +127,13 @@ class Results(unittest.TestCase):
         self.assertEqual(result.failures[1:], ["seed 7: a write is lost"])
 
     def test_an_undecided_drill_and_a_missing_program_fail(self):
-        self.assertIn("has exited with 2", self.result_of(["sh", "-c", "exit 2"]).failures[0])
-        self.assertIn("cannot be started", self.result_of(["./missing"]).failures[0])
+        self.assertIn("has exited with 2", self.run_step(["sh", "-c", "exit 2"]).failures[0])
+        self.assertIn("cannot be started", self.run_step(["./missing"]).failures[0])
 
     def test_a_step_that_has_done_nothing_fails(self):
         self.assertIn(
             "has not reported any work",
-            self.result_of(["echo", "0 seeds, 0 failed"], None).failures[0],
+            self.run_step(["echo", "0 seeds, 0 failed"], None).failures[0],
         )
 
 
@@ -133,14 +142,16 @@ class Batches(unittest.TestCase):
         others = [f"test(=console::{index})" for index in range(TESTS_PER_STEP + 1)]
         contained = "test(=containers::chaos)"
         self.assertEqual(
-            batches_of([others[0], contained, *others[1:]]), [others[:-1], [contained], others[-1:]]
+            split_into_batches([others[0], contained, *others[1:]]),
+            [others[:-1], [contained], others[-1:]],
         )
 
 
 class Budget(unittest.TestCase):
-    def test_it_needs_units(self):
+    def test_a_budget_needs_units_and_must_be_in_range(self):
         self.assertEqual(
-            [budget(text) for text in ["90s", "20m", "20 min", "1H30m"]], [90, 1200, 1200, 5400]
+            [parse_budget(text) for text in ["90s", "20m", "20 min", "1H30m"]],
+            [90, 1200, 1200, 5400],
         )
         for text in ["", "20", "0s", "-1m", "1.5h", "999h"]:
-            self.assertRaises(argparse.ArgumentTypeError, budget, text)
+            self.assertRaises(argparse.ArgumentTypeError, parse_budget, text)
