@@ -113,11 +113,13 @@ impl PeerService {
     /// stream is full. With a full disk, this node would keep the contents of one more window in
     /// memory every minute.
     fn replace_append(&self, leader: Option<u64>) -> CancellationToken {
+        let metrics = self.raft.server_metrics();
+        let stored = metrics.borrow_watched().membership_config.clone();
+        let members: Vec<u64> = stored.membership().nodes().map(|(id, _)| *id).collect();
+
         let over = self.stop.child_token();
-        if let Some(leader) = leader
-            && let Some(previous) = self.appending.lock().insert(leader, over.clone())
-        {
-            previous.cancel();
+        if let Some(leader) = leader {
+            replace_stream(&mut self.appending.lock(), leader, over.clone(), &members);
         }
         over
     }
@@ -559,5 +561,34 @@ impl Peer for PeerService {
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(ReadIndexResponse { index }))
+    }
+}
+
+/// Cancels the previous stream of `leader`, and drops the tokens of removed members. The leader's
+/// token is always kept, because a node that is catching up may not know it as a member yet.
+fn replace_stream(
+    streams: &mut BTreeMap<u64, CancellationToken>,
+    leader: u64,
+    token: CancellationToken,
+    members: &[u64],
+) {
+    streams.retain(|id, _| *id == leader || members.contains(id));
+    if let Some(previous) = streams.insert(leader, token) {
+        previous.cancel();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_stream_drops_the_tokens_of_removed_members() {
+        let mut streams = BTreeMap::from([1_u64, 2, 3].map(|id| (id, CancellationToken::new())));
+        let previous = streams[&3].clone();
+
+        replace_stream(&mut streams, 3, CancellationToken::new(), &[2]);
+        assert!(previous.is_cancelled());
+        assert_eq!(streams.into_keys().collect::<Vec<_>>(), [2, 3]);
     }
 }
