@@ -265,5 +265,4 @@ fn forbidden(c: char) -> Option<&'static str> {
 }
 
 #[cfg(test)]
-#[path = "name_tests.rs"]
 mod tests;

@@ -266,5 +266,4 @@ pub(crate) fn print(out: impl AsRef<[u8]>) -> Result<(), Failure> {
 }
 
 #[cfg(test)]
-#[path = "output_tests.rs"]
 mod tests;

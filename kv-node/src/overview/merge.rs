@@ -444,5 +444,4 @@ fn decided(decision: &DecisionReport) -> Event {
 }
 
 #[cfg(test)]
-#[path = "merge_tests.rs"]
 mod tests;

@@ -350,5 +350,4 @@ fn room(voters: usize, learners: usize, max_voters: usize) -> usize {
 }
 
 #[cfg(test)]
-#[path = "autopilot_tests.rs"]
 mod tests;
