@@ -6,9 +6,8 @@ use std::{collections::BTreeSet, fs, time::Duration};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use kv_core::KeyRange;
 use kv_proto::rewrite::Data;
+use quorate_harness::{DEADLINE, Launcher, eventually};
 use serde_json::{Value, json};
-
-use crate::harness::{DEADLINE, Launcher, eventually};
 
 const KEY: &str = "pay/card";
 const SECRET: &str = "private-value";

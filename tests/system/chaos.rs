@@ -12,10 +12,9 @@ mod visitors;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quorate_harness::{Execute, quorate};
 use quorate_needs::Need;
 use serde_json::Value;
-
-use crate::harness::{Execute, quorate};
 
 /// The output and the files of a run.
 struct Run {

@@ -4,10 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use quorate_harness::{Execute, quorate_path};
 use quorate_needs::Need;
 use tempfile::TempDir;
-
-use crate::harness::{Execute, QUORATE};
 
 /// Runs Git with the line endings of Git for Windows, and without the user's settings. Returns its
 /// output.
@@ -64,7 +63,7 @@ fn with_autocrlf_scripts_start_and_fixtures_keep_their_bytes() {
     assert_eq!(fs::read_to_string(clone.join(fixture)).unwrap(), bytes);
     for script in ["scripts/demo", "scripts/chaos/kill-leader"] {
         let mut command = Command::new(clone.join(script));
-        command.arg("--help").env("QUORATE_BINARY", QUORATE);
+        command.arg("--help").env("QUORATE_BINARY", quorate_path());
         command.run().assert_success();
     }
 }

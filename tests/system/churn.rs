@@ -10,12 +10,11 @@ use std::time::{Duration, Instant};
 
 use kv_client::{AutopilotMember, Client};
 use kv_proto::etcdserverpb::RangeRequest;
+use quorate_harness::{Cluster, Launcher, Wait, put_request};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
-
-use crate::harness::{Cluster, Launcher, Wait, put_request};
 
 /// Number of changes by default.
 const CHANGES: usize = 8;

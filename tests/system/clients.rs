@@ -6,11 +6,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use kv_proto::etcdserverpb::RangeRequest;
+use quorate_harness::{Process, System, eventually_within, put};
 use quorate_needs::Need;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
-
-use crate::harness::{Process, System, eventually_within, put};
 
 const PAGE: &str = include_str!("../../docs/start/clients.md");
 /// The balancer of `quorate demo`, which the program uses.

@@ -7,8 +7,8 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::{
-    Execute, Process, QUORATE, System, eventually, make_files_open, open_to_others, quorate,
+use quorate_harness::{
+    Execute, Process, System, eventually, make_files_open, open_to_others, quorate, quorate_path,
 };
 
 /// A command for `line`, whose first word is the name under which the program is called.
@@ -90,7 +90,7 @@ fn links_stand_for_the_parts_of_the_system() {
     ] {
         let link = dir.path().join(name);
         if !link.exists() {
-            std::os::unix::fs::symlink(QUORATE, &link).unwrap();
+            std::os::unix::fs::symlink(quorate_path(), &link).unwrap();
         }
         let printed = Command::new(&link).args(args).run().text();
         assert!(printed.contains(expected), "{name} {args:?}: {printed}");

@@ -17,12 +17,12 @@ use kv_proto::etcdserverpb::{
     alarm_request::AlarmAction, request_op::Request as Op,
 };
 use quorate_browser::Browser;
+use quorate_harness::{DEADLINE, Launcher, eventually, free_ports, put, put_request};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::demo::{Demo, PORTS};
-use crate::harness::{DEADLINE, Launcher, eventually, free_ports, put, put_request};
 
 /// Size of the pictures.
 const PICTURE: (u32, u32) = (1280, 1060);
@@ -330,7 +330,7 @@ async fn an_election_and_a_partition_can_be_watched() {
     browser.press("Cluster").await;
     // The balancer's page has the reason, too.
     let stats =
-        crate::harness::Browser::new(format!("http://127.0.0.1:{}", console.demo.base_port + 2));
+        quorate_harness::Browser::new(format!("http://127.0.0.1:{}", console.demo.base_port + 2));
     eventually("the failed check", || async {
         let (_, page) = stats.page("/").await?;
         page.contains("[-]leader failed").then_some(()).ok_or(page)

@@ -7,9 +7,8 @@ use kv_proto::etcdserverpb::{
     PutRequest, RequestOp, request_op::Request as Op,
 };
 use quorate_browser::Browser;
+use quorate_harness::{Process, eventually, put_request, single_node};
 use serde_json::{Value, json};
-
-use crate::harness::{Process, eventually, put_request, single_node};
 
 const MARKUP: &str = "<img src=x onerror=alert(1)>";
 /// Each service with its paths and instances. The time of a lease is left out, because it passes.

@@ -22,12 +22,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use kv_client::{Client, Config};
+use quorate_harness::{
+    Browser, Execute, Load, Outcome, StateHash, eventually, free_ports, programs, quorate_path,
+};
 use quorate_needs::Need;
 use serde_json::{Value, json};
-
-use crate::harness::{
-    Browser, Execute, Load, Outcome, QUORATE, StateHash, eventually, free_ports, programs,
-};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// Pause between two inspections of the containers. Without it, Docker's processes take a whole
@@ -480,7 +479,7 @@ fn build_around(image: &str, dockerfile: &str, binaries: &[&str]) {
     let context = tempfile::tempdir().unwrap();
     let place = |file: &str| context.path().join(file);
     for binary in binaries {
-        let built = programs::beside(Path::new(QUORATE), binary);
+        let built = programs::beside(Path::new(quorate_path()), binary);
         std::fs::copy(built, place(binary)).unwrap();
         // Most of the binary is debug information. If strip is not installed, the image is only
         // larger.
@@ -897,12 +896,11 @@ fn the_builder_stage_gets_every_crate() {
     let read = |file| std::fs::read_to_string(Path::new(ROOT).join(file)).unwrap();
     let workspace = read("Cargo.toml");
     let context = read(".dockerignore");
-    let members = workspace
-        .lines()
-        .find_map(|line| line.strip_prefix("members = ["))
-        .expect("the members of the workspace are on one line");
-    for member in members.trim_end_matches(']').split(", ") {
-        let folders = Path::new(member.trim_matches('"')).ancestors();
+    let (_, rest) = workspace.split_once("\nmembers = [\n").unwrap();
+    let (members, _) = rest.split_once(']').unwrap();
+    for member in members.lines() {
+        let member = member.trim().trim_end_matches(',').trim_matches('"');
+        let folders = Path::new(member).ancestors();
         let is_included = folders
             .map(|folder| format!("!{}", folder.display()))
             .any(|line| context.lines().any(|it| it == line));

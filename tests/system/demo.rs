@@ -8,14 +8,13 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 
+use quorate_harness::{
+    Browser, DEADLINE, Execute, Load, Outcome, eventually, free_ports, make_files_open,
+    open_to_all, open_to_others, quorate, quorate_dir, quorate_path,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
-
-use crate::harness::{
-    Browser, DEADLINE, Execute, Load, Outcome, QUORATE, eventually, free_ports, make_files_open,
-    open_to_all, open_to_others, quorate, quorate_dir,
-};
 
 /// Number of ports from the base port on that a demo with up to five nodes uses.
 pub(crate) const PORTS: u16 = 52;
@@ -34,7 +33,7 @@ pub(crate) struct Demo {
 impl Demo {
     /// Starts a demo that keeps all its files in `dir`, including temporary ones.
     pub(crate) fn start(dir: &Path, base_port: u16, args: &[&str]) -> Demo {
-        let mut child = Command::new(QUORATE)
+        let mut child = Command::new(quorate_path())
             .args(["demo", "--base-port", &base_port.to_string()])
             .args(args)
             .current_dir(dir)

@@ -5,12 +5,11 @@ use std::path::Path;
 use std::process::Command;
 
 use quorate_browser::Browser;
-use serde_json::{Value, json};
-
-use crate::harness::{
-    Cluster, Execute, Launcher, Load, Process, QUORATE, System, eventually, free_ports, quorate,
-    single_node,
+use quorate_harness::{
+    Cluster, Execute, Launcher, Load, Process, System, eventually, free_ports, quorate,
+    quorate_path, single_node,
 };
+use serde_json::{Value, json};
 
 /// Both outputs of `quorate WORDS`, whatever its exit code.
 async fn output_of(dir: &Path, endpoint: &str, words: &str) -> String {
@@ -173,7 +172,7 @@ async fn node_with_tls(dir: &Path) -> (Process, [u16; 3]) {
     let script = r#""$0" certs . && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj /CN=node \
         -addext subjectAltName=IP:127.0.0.1 -CA client-ca.pem -CAkey client-ca-key.pem -addext basicConstraints=CA:false -keyout day-key.pem -out day.pem"#;
     let mut command = Command::new("sh");
-    command.args(["-c", script, QUORATE]);
+    command.args(["-c", script, quorate_path()]);
     command.current_dir(dir).run_async().await.assert_success();
     let first = free_ports(3);
     let client = first;

@@ -1,9 +1,8 @@
 //! The client library's typed documents, on a real node.
 
 use kv_client::{Document, DocumentError, Documents};
+use quorate_harness::{put, single_node};
 use serde::{Deserialize, Serialize};
-
-use crate::harness::{put, single_node};
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Product {

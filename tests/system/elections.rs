@@ -4,9 +4,8 @@
 
 use std::time::Duration;
 
+use quorate_harness::{Cluster, Execute, Launcher, Process, eventually_within, put, quorate};
 use rustix::process::Signal;
-
-use crate::harness::{Cluster, Execute, Launcher, Process, eventually_within, put, quorate};
 
 /// Timeout for a leader to be elected.
 const LED_WITHIN: Duration = Duration::from_secs(30);

@@ -5,19 +5,18 @@ use std::fs::File;
 use std::process::Stdio;
 use std::time::Duration;
 
+use quorate_harness::{
+    DEADLINE, Execute, Load, Process, System, client_command, eventually, free_ports, quorate,
+    quorate_path,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
-use crate::harness::{
-    DEADLINE, Execute, Load, Process, QUORATE, System, client_command, eventually, free_ports,
-    quorate,
-};
-
 /// `quorate ARGS`, with its output in a pipe.
 fn piped(args: &[&str]) -> Command {
-    let mut command = Command::new(QUORATE);
+    let mut command = Command::new(quorate_path());
     command.args(args).stdout(Stdio::piped()).kill_on_drop(true);
     command
 }

@@ -3,9 +3,8 @@
 
 use std::{fs, hash::BuildHasher, path::Path};
 
+use quorate_harness::{Cluster, Execute, Launcher, client_command, eventually, put};
 use regex::bytes::Regex;
-
-use crate::harness::{Cluster, Execute, Launcher, client_command, eventually, put};
 
 const PASSWORD: &str = "pw-[0-9a-f]{16}";
 /// zstd's magic number.

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use kv_client::{Client, Error, Watch, WatchItem, prefix_end};
 use kv_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
-
-use crate::harness::{System, put_request};
+use quorate_harness::{System, put_request};
 
 /// Number of writes, and those after which the leader is killed.
 const WRITES: usize = 60;

@@ -8,9 +8,8 @@ use std::path::PathBuf;
 
 use kv_proto::etcdserverpb::DeleteRangeRequest;
 use quorate_browser::Browser;
+use quorate_harness::{Outcome, System, eventually, put};
 use serde_json::json;
-
-use crate::harness::{Outcome, System, eventually, put};
 
 /// Size of the pictures.
 const PICTURE: (u32, u32) = (900, 784);
@@ -22,7 +21,7 @@ async fn open() -> (System, Browser) {
     let browser = Browser::open(PICTURE.0, true).await;
     // On a busy machine, a backend would otherwise miss its health checks, and with them its turns.
     let system = System::start_with_balancer_flags(3, &["--check-timeout", "60s"]).await;
-    let stats = crate::harness::Browser::new(format!("http://{}", system.stats_address()));
+    let stats = quorate_harness::Browser::new(format!("http://{}", system.stats_address()));
     eventually("three nodes and two web apps", || async {
         let (_, text) = stats.page("/stats.json").await?;
         let report: serde_json::Value = serde_json::from_str(&text).unwrap();

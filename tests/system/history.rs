@@ -3,9 +3,10 @@
 
 use std::{fs, path::Path, process::Command};
 
+use quorate_harness::{
+    Execute, Finished, Launcher, System, client_command, eventually, quorate_path,
+};
 use serde_json::{Value, json};
-
-use crate::harness::{Execute, Finished, Launcher, QUORATE, System, client_command, eventually};
 
 /// The command line, with an endpoint and a user.
 struct Person<'a>(&'a str, &'a str);
@@ -305,7 +306,7 @@ async fn only_a_terminal_is_told_that_two_arguments_are_a_range() {
         let mut script = Command::new("script");
         script
             .args(["-qec", &command, "/dev/null"])
-            .env("PROGRAM", QUORATE);
+            .env("PROGRAM", quorate_path());
         let shown = String::from_utf8(script.run().stdout).unwrap();
         assert!(
             shown.contains(r#"all keys from "alan" up to "turing""#),

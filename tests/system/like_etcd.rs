@@ -13,10 +13,9 @@ use std::process::Command;
 
 use clap::Args;
 use kv_node::cli::like_etcd::rewrite;
+use quorate_harness::{DEADLINE, Execute, Process, eventually, free_ports, quorate, quorate_path};
 use quorate_oracle as oracle;
 use rcgen::{KeyPair, PKCS_RSA_SHA256, RsaKeySize};
-
-use crate::harness::{DEADLINE, Execute, Process, QUORATE, eventually, free_ports, quorate};
 
 async fn status(url: &str) -> Result<u16, String> {
     let response = reqwest::get(url).await.map_err(|error| error.to_string())?;
@@ -103,7 +102,7 @@ fn all_flags_of_etcd_are_known() {
 async fn a_unit_with_variables_and_a_notification() {
     let dir = tempfile::tempdir().unwrap();
     let etcd = dir.path().join("etcd");
-    symlink(QUORATE, &etcd).unwrap();
+    symlink(quorate_path(), &etcd).unwrap();
     let version = Command::new(&etcd).arg("--version").run();
     assert!(
         version.stdout.starts_with(b"etcd Version: 3.7."),
@@ -149,9 +148,10 @@ async fn a_notification_reaches_an_abstract_socket() {
     let manager = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
     manager.set_read_timeout(Some(DEADLINE)).unwrap();
     let script = format!(
-        "NOTIFY_SOCKET=@{name} exec {QUORATE} node --data-dir data --listen-client-urls http://127.0.0.1:{port} \
+        "NOTIFY_SOCKET=@{name} exec {quorate} node --data-dir data --listen-client-urls http://127.0.0.1:{port} \
          --listen-peer-urls http://127.0.0.1:{}",
-        port + 1
+        port + 1,
+        quorate = quorate_path()
     );
     let mut node = Process::shell("node", dir.path(), &script);
     let mut buffer = [0; 100];
@@ -173,13 +173,14 @@ async fn the_static_pod_of_kubeadm() {
     let [client, peer, metrics] =
         [port, port + 1, port + 2].map(|port| format!("127.0.0.1:{port}"));
     let script = format!(
-        "exec {QUORATE} node --advertise-client-urls=https://{client} --cert-file=pki/server.pem --client-cert-auth=true \
+        "exec {quorate} node --advertise-client-urls=https://{client} --cert-file=pki/server.pem --client-cert-auth=true \
          --data-dir=data --feature-gates=InitialCorruptCheck=true --initial-advertise-peer-urls=https://{peer} \
          --initial-cluster=master=https://{peer} --key-file=pki/server-key.pem --listen-client-urls=https://{client} \
          --listen-metrics-urls=http://{metrics} --listen-peer-urls=https://{peer} --name=master \
          --peer-cert-file=pki/peer.pem --peer-client-cert-auth=true --peer-key-file=pki/peer-key.pem \
          --peer-trusted-ca-file=pki/peer-ca.pem --snapshot-count=10000 --trusted-ca-file=pki/client-ca.pem \
          --watch-progress-notify-interval=5s",
+        quorate = quorate_path()
     );
     let mut node = Process::shell("node", dir.path(), &script);
     for probe in [
@@ -205,7 +206,7 @@ async fn the_static_pod_of_kubeadm() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_variables_of_bitnamis_chart() {
     let dir = tempfile::tempdir().unwrap();
-    symlink(QUORATE, dir.path().join("etcd")).unwrap();
+    symlink(quorate_path(), dir.path().join("etcd")).unwrap();
     let key = KeyPair::generate_rsa_for(&PKCS_RSA_SHA256, RsaKeySize::_2048).unwrap();
     std::fs::write(dir.path().join("jwt-token.pem"), key.serialize_pem()).unwrap();
     let port = free_ports(6);
@@ -236,7 +237,7 @@ async fn the_variables_of_bitnamis_chart() {
         "{log}"
     );
     // The chart's container then creates the user root, whose tokens are signed with the key.
-    let client = format!("{QUORATE} --endpoints");
+    let client = format!("{} --endpoints", quorate_path());
     let first = url(0);
     let second = url(1);
     let script = format!(
@@ -278,9 +279,10 @@ async fn own_certificates_and_a_unix_socket() {
     let cluster = format!("a={},b={}", url(2), url(3));
     let start = |name: &str, client: String, peer: String| {
         let script = format!(
-            "umask 007; exec {QUORATE} node --name {name} --initial-cluster {cluster} --peer-auto-tls --auto-tls --data-dir {name} \
+            "umask 007; exec {quorate} node --name {name} --initial-cluster {cluster} --peer-auto-tls --auto-tls --data-dir {name} \
              --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --advertise-client-urls {client} \
-             --listen-client-urls {client},unix://{name}.sock"
+             --listen-client-urls {client},unix://{name}.sock",
+            quorate = quorate_path()
         );
         Process::shell(name, dir.path(), &script)
     };

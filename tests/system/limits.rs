@@ -11,12 +11,11 @@ use kv_client::{Client, Config, WatchItem, prefix_end};
 use kv_proto::etcdserverpb::{
     PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, watch_request::RequestUnion,
 };
+use quorate_harness::{
+    Attacker, Process, System, eventually, framed, free_ports, put_request, quorate_path,
+};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
-
-use crate::harness::{
-    Attacker, Process, QUORATE, System, eventually, framed, free_ports, put_request,
-};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -267,7 +266,7 @@ async fn silent_connections_leave_files_for_log_and_store() {
     let args = [
         "-c",
         "ulimit -n 1024 && exec \"$0\" \"$@\"",
-        QUORATE,
+        quorate_path(),
         "node",
         "--data-dir",
         &dir.path().join("data").display().to_string(),

@@ -4,8 +4,7 @@ use std::time::Instant;
 
 use kv_client::prefix_end;
 use kv_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
-
-use crate::harness::{Browser, DEADLINE, Listener, Outcome, System, eventually};
+use quorate_harness::{Browser, DEADLINE, Listener, Outcome, System, eventually};
 
 /// Registers a name, with retries, and waits until every listener has received it. The next event
 /// must contain only this name.

@@ -3,9 +3,6 @@
 // A panic fails the test, also in helper functions.
 #![allow(clippy::unwrap_used)]
 
-#[path = "../harness/mod.rs"]
-mod harness;
-
 mod announce;
 mod audit;
 mod chaos;

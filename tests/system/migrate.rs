@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_client::{Client, Config, Credentials, Error};
 use kv_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
+use quorate_harness::{DEADLINE, Execute, Process, eventually, put, quorate};
 use quorate_oracle as oracle;
 
 use crate::etcdctl::{fill, target::Target};
-use crate::harness::{DEADLINE, Execute, Process, eventually, put, quorate};
 
 /// etcd's errors once it rejects writes.
 const STOPPED: [&str; 2] = [

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kv_client::{Client, Config, Error, Rewrite};
-
-use crate::harness::{DEADLINE, Execute, System, eventually, put, quorate};
+use quorate_harness::{DEADLINE, Execute, System, eventually, put, quorate};
 
 /// One command for each way in which a request reaches the log, and two reads.
 const COMMANDS: [&str; 14] = [

@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
+use quorate_harness::{Execute, Load, Process, System, eventually, free_ports};
 use quorate_needs::Need;
 use regex::{Captures, Regex};
 use serde_json::Value;
-
-use crate::harness::{Execute, Load, Process, System, eventually, free_ports};
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/observe");
 /// Replaces the time ranges of all expressions.

@@ -4,11 +4,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use serde_json::json;
-
-use crate::harness::{
+use quorate_harness::{
     Browser, Launcher, Process, eventually_within, free_ports, peers, put_request,
 };
+use serde_json::json;
 
 /// Longer than the harness's deadline, because it also limits the whole run of `clients.py`.
 const WITHIN: Duration = Duration::from_secs(180);

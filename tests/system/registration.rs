@@ -5,8 +5,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-
-use crate::harness::{Browser, DEADLINE, Outcome, StateHash, System, eventually};
+use quorate_harness::{Browser, DEADLINE, Outcome, StateHash, System, eventually};
 
 /// The names on the pages, newest first. A read can fail during an election.
 async fn names_of(browser: &Browser) -> Vec<String> {

@@ -3,10 +3,9 @@
 
 mod scaling;
 
+use quorate_harness::{DEADLINE, Execute, Process, eventually, free_ports, quorate, quorate_path};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::harness::{DEADLINE, Execute, Process, QUORATE, eventually, free_ports, quorate};
 
 /// Machines with a common working directory.
 struct Hosts {
@@ -33,9 +32,10 @@ impl Hosts {
     /// Starts a node with the URLs to listen on, and these flags.
     fn start(&self, i: u16, flags: &str) -> Process {
         let script = format!(
-            "exec {QUORATE} node --listen-client-urls {} --listen-peer-urls {} {flags}",
+            "exec {quorate} node --listen-client-urls {} --listen-peer-urls {} {flags}",
             self.client(i),
             self.peer(i),
+            quorate = quorate_path()
         );
         Process::shell(&format!("n{i}"), self.dir.path(), &script)
     }

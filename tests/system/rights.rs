@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use crate::harness::{
+use quorate_harness::{
     Browser, Execute, Launcher, Outcome, Process, eventually, free_ports, quorate,
 };
 

@@ -11,10 +11,11 @@ use http_body_util::Full;
 use kv_client::Client;
 use kv_proto::etcdserverpb::DeleteRangeRequest;
 use kv_serve::{Clients, Port, Security, Timing};
+use quorate_harness::{
+    Browser, Cluster, Launcher, Process, eventually, free_ports, put_eventually,
+};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-
-use crate::harness::{Browser, Cluster, Launcher, Process, eventually, free_ports, put_eventually};
 
 /// The limit of each path.
 const IN_FLIGHT_MAX: usize = 8;

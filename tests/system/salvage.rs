@@ -15,10 +15,9 @@ use std::{
     time::SystemTime,
 };
 
+use quorate_harness::{DEADLINE, Execute, Finished, Process, free_ports, quorate};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::harness::{DEADLINE, Execute, Finished, Process, free_ports, quorate};
 
 const LOGIN: &str = "--user root:secret";
 const ENABLE_AUTH: [&str; 4] = [

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use quorate_browser::Browser;
+use quorate_harness::{Process, eventually, free_ports, peers};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::routes::{Shop, serve};
-use crate::harness::{Process, eventually, free_ports, peers};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/services");
 

@@ -2,9 +2,8 @@
 
 use std::process::Command;
 
+use quorate_harness::{Cluster, Execute, Launcher, eventually, free_ports, put};
 use quorate_oracle as oracle;
-
-use crate::harness::{Cluster, Execute, Launcher, eventually, free_ports, put};
 
 /// Three members. The first one never catches up, because the leader cannot reach it.
 async fn with_a_starting_member() -> Cluster {

@@ -3,11 +3,12 @@
 //! tokio's threads for blocking work have the same name as its workers, and a server starts a few
 //! of them. So the tests ask for far more workers than that.
 
-use crate::demo::PORTS;
-use crate::harness::{
+use quorate_harness::{
     Cluster, DEADLINE, Execute, Finished, Launcher, Process, eventually, free_ports, quorate,
     runtime_threads,
 };
+
+use crate::demo::PORTS;
 
 const VARIABLE: &str = "TOKIO_WORKER_THREADS";
 const COMPLAINT: &str = "TOKIO_WORKER_THREADS must be a whole number from 1 to 1024";

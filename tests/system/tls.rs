@@ -5,9 +5,8 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use kv_tls::testing::{Authority, Wanted};
+use quorate_harness::{Cluster, Execute, Launcher, Process, eventually, free_ports, quorate_dir};
 use quorate_oracle as oracle;
-
-use crate::harness::{Cluster, Execute, Launcher, Process, eventually, free_ports, quorate_dir};
 
 /// Runs a shell script in a directory, with `quorate` and etcd's programs in PATH. Returns its
 /// output, or its error messages if it failed.

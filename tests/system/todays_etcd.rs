@@ -1,9 +1,8 @@
 //! The answers, metrics and flags of etcdctl that etcd has added since 3.5. The expected values are
 //! those of etcd 3.7.1.
 
+use quorate_harness::{Cluster, Execute, Launcher, client_command};
 use serde_json::{Value, json};
-
-use crate::harness::{Cluster, Execute, Launcher, client_command};
 
 struct Node {
     url: String,

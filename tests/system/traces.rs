@@ -23,14 +23,13 @@ use opentelemetry_proto::tonic::common::v1::{KeyValue, any_value};
 use opentelemetry_proto::tonic::trace::v1::{Span, span::SpanKind, status::StatusCode};
 use parking_lot::Mutex;
 use prost::Message;
+use quorate_harness::{DEADLINE, Execute, Process, eventually, free_ports, quorate, quorate_path};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::codec::CompressionEncoding;
 use tonic::codegen::Service;
-
-use crate::harness::{DEADLINE, Execute, Process, QUORATE, eventually, free_ports, quorate};
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const PARENT: &str = "00f067aa0ba902b7";
@@ -210,7 +209,7 @@ impl Server {
             .iter()
             .map(|&variable| variable.to_owned())
             .collect();
-        words.push(QUORATE.to_owned());
+        words.push(quorate_path().to_owned());
         words.extend(flags(port).split(' ').map(|word| match word {
             "data" => dir.path().join(word).display().to_string(),
             _ => word.to_owned(),

@@ -9,10 +9,9 @@ use std::{
 
 use bytes::Bytes;
 use kv_proto::etcdserverpb::RangeRequest;
+use quorate_harness::{Cluster, Execute, Launcher, eventually, put, quorate};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-
-use crate::harness::{Cluster, Execute, Launcher, eventually, put, quorate};
 
 /// Together, they exceed the limit of one revision.
 const KEYS: usize = 320;

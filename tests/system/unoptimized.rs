@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use crate::harness::{Execute, free_ports, quorate, single_node};
+use quorate_harness::{Execute, free_ports, quorate, single_node};
 
 const NOTE: &str = "this build is not optimized";
 

@@ -2,18 +2,16 @@
 //! responses as from those builds. tests/fixtures/README.md describes the data.
 
 mod failover;
-#[path = "../fixtures/mod.rs"]
-mod fixtures;
 mod forks;
 mod history;
 mod nodes;
 
 use std::path::Path;
 
+use quorate_harness::fixtures::{recorded, unpacked};
+use quorate_harness::{Cluster, Execute, Launcher, quorate};
 use quorate_oracle as oracle;
 
-use crate::harness::{Cluster, Execute, Launcher, quorate, wait};
-use fixtures::{recorded, unpacked};
 use nodes::{DATA, Nodes, ROOT, peers, run};
 
 const NODES: usize = 3;

@@ -5,14 +5,12 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that panics fails")]
 
-#[allow(dead_code, unused_imports, reason = "the system tests use the rest")]
-#[path = "../harness/mod.rs"]
-mod harness;
-
 use std::path::Path;
 use std::process::Command;
 
-use harness::{DEADLINE, Execute, Launcher, Outcome, QUORATE, System, eventually, put};
+use quorate_harness::{
+    DEADLINE, Execute, Launcher, Outcome, System, eventually, put, quorate_path,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kv_client_stores_a_key_and_undoes_its_deletion() {
@@ -99,7 +97,7 @@ fn a_chaos_script_kills_the_leader_under_load() {
 
     let output = Command::new(script)
         .args(["--rounds", "1", "--seed", "7", "--allow-ram"])
-        .env("QUORATE_BINARY", QUORATE)
+        .env("QUORATE_BINARY", quorate_path())
         .current_dir(&dir)
         .run()
         .assert_success();

@@ -9,21 +9,10 @@ use std::path::Path;
 
 use chrono::{DateTime, Utc};
 use kv_process::child::{Program, Running, Signal};
+use quorate_harness::fixtures::{demo, difference, recorded, unpacked};
+use quorate_harness::{DEADLINE, Wait, programs};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-#[path = "../../../tests/fixtures/demo.rs"]
-mod demo;
-#[path = "../../../tests/fixtures/mod.rs"]
-mod fixtures;
-#[path = "../../../tests/harness/programs.rs"]
-mod programs;
-#[expect(dead_code, reason = "other tests use the rest of it")]
-#[path = "../../../tests/harness/wait.rs"]
-mod wait;
-
-use fixtures::{difference, recorded, unpacked};
-use wait::{DEADLINE, Wait};
 
 /// A library that was started by `scripts/example library`.
 struct Library {

@@ -2,10 +2,10 @@
 //! looks at `quorate services`.
 
 use kv_process::child::Signal;
+use quorate_harness::free_ports;
 use serde_json::json;
 
 use super::rig::{Rig, all_answer, url};
-use crate::harness::free_ports;
 
 const GUIDE: &str = include_str!("../../../docs/how-to/announce.md");
 

@@ -3,9 +3,9 @@
 use kv_process::child::Signal;
 use kv_proto::etcdserverpb::DeleteRangeRequest;
 use kv_proto::mvccpb::KeyValue;
+use quorate_harness::{DEADLINE, eventually, free_ports};
 
 use super::rig::{Rig, exit_code, get, is_listening, url};
-use crate::harness::{DEADLINE, eventually, free_ports};
 
 /// Waits until the key has been written again.
 async fn restored(rig: &Rig, lost: &KeyValue) -> KeyValue {

@@ -5,13 +5,13 @@ use std::path::Path;
 use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::alarm_request::AlarmAction;
 use kv_proto::etcdserverpb::{AlarmRequest, AlarmType, DeleteRangeRequest, PutRequest};
-use serde_json::json;
-
-use super::rig::{get, url};
-use crate::harness::{
+use quorate_harness::{
     Browser, Cluster, Execute, Launcher, Process, client_command, eventually, free_ports,
     put_request, quorate,
 };
+use serde_json::json;
+
+use super::rig::{get, url};
 use crate::routes::serve;
 
 /// A TTL that outlasts every test.

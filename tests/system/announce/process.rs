@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use kv_process::child::Signal;
+use quorate_harness::{DEADLINE, eventually};
 
 use super::rig::{Rig, all_answer, exit_code, get, is_listening};
-use crate::harness::{DEADLINE, eventually};
 
 /// A script that does not pass signals on to its server.
 const WRAPPED: &str = r#"-- sh -c "echo \$\$ >wrapper; python -m server $port; exit 1""#;
@@ -108,7 +108,7 @@ async fn the_command_runs_as_it_would_alone() {
     };
     let announce = format!(
         "quorate announce app --address 127.0.0.1:{}",
-        crate::harness::free_ports(1)
+        quorate_harness::free_ports(1)
     );
     let script = format!(
         r#"unset QUORATE_EXIT_WITH_PARENT

@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 use kv_client::{Client, prefix_end};
 use kv_proto::etcdserverpb::RangeRequest;
 use kv_proto::mvccpb::KeyValue;
-use serde_json::Value;
-
-use crate::harness::{
+use quorate_harness::{
     Browser, Cluster, DEADLINE, Launcher, Process, eventually, free_ports, peers, quorate_dir,
 };
+use serde_json::Value;
 
 /// The folder with the Python programs.
 pub(super) const PROGRAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/announce");

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use kv_process::child::Signal;
 use parking_lot::Mutex;
+use quorate_harness::{DEADLINE, Process, eventually};
 use tokio::task::JoinSet;
 
 use super::rig::{Rig, all_answer, exit_code, url};
-use crate::harness::{DEADLINE, Process, eventually};
 
 /// Each `quorate announce` writes the ID of the process group of its command to a file that is
 /// named after the port.

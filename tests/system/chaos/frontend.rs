@@ -1,7 +1,8 @@
 //! The faults of the balancer and the web apps on a temporary cluster.
 
+use quorate_harness::{Execute, quorate};
+
 use super::{folder, passes};
-use crate::harness::{Execute, quorate};
 
 /// Injects a fault once. Returns the output of the run, and how often the web apps have started and
 /// have stopped gracefully.

@@ -2,9 +2,8 @@
 
 use std::process::Command;
 
+use quorate_harness::{Execute, quorate_path};
 use quorate_needs::Need;
-
-use crate::harness::{Execute, QUORATE};
 
 fn has_namespaces() -> bool {
     let need = Need {
@@ -33,7 +32,7 @@ fn a_leader_behind_a_faulty_link_gives_way() {
         env!("CARGO_MANIFEST_DIR"),
         "/scripts/chaos/outages"
     ))
-    .env("QUORATE_BINARY", QUORATE)
+    .env("QUORATE_BINARY", quorate_path())
     // The simulation checks the timing. Here, other tests keep the machine busy.
     .args(["--faults", "mtu", "--seconds", "15", "--untimed", "--out"])
     .arg(out.path())

@@ -5,10 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
+use quorate_harness::{Execute, quorate_path};
 use quorate_needs::Need;
 use serde_json::Value;
-
-use crate::harness::{Execute, QUORATE};
 
 fn can_cut_power() -> bool {
     let need = Need {
@@ -51,7 +50,7 @@ fn power_cuts_lose_nothing_on_one_node_and_on_three() {
     let mut out = tempfile::tempdir().unwrap();
     // The evidence of a failure may be hard to get again.
     out.disable_cleanup(true);
-    let verdict = power_cut(Path::new(QUORATE), out.path(), "9", 0);
+    let verdict = power_cut(Path::new(quorate_path()), out.path(), "9", 0);
     out.disable_cleanup(false);
     assert_eq!(verdict["cuts"], 9);
     assert_eq!(verdict["cuts_of_single_nodes"], 6);
@@ -68,8 +67,9 @@ fn a_node_that_comes_back_empty_fails_the_run() {
     let script = format!(
         r#"#!/bin/sh
 for flag; do case $flag in --data-dir=*) rm -rf "${{flag#*=}}" ;; esac; done
-exec "{QUORATE}" "$@"
-"#
+exec "{quorate}" "$@"
+"#,
+        quorate = quorate_path()
     );
     fs::write(&forgetful, script).unwrap();
     fs::set_permissions(&forgetful, PermissionsExt::from_mode(0o755)).unwrap();

@@ -2,9 +2,8 @@
 
 use std::process::Command;
 
+use quorate_harness::{Execute, quorate_path};
 use quorate_needs::Need;
-
-use crate::harness::{Execute, QUORATE};
 
 #[test]
 fn the_commands_of_two_runbooks_make_the_cluster_healthy() {
@@ -20,7 +19,7 @@ fn the_commands_of_two_runbooks_make_the_cluster_healthy() {
         env!("CARGO_MANIFEST_DIR"),
         "/scripts/chaos/runbooks"
     ))
-    .env("QUORATE_BINARY", QUORATE)
+    .env("QUORATE_BINARY", quorate_path())
     .args([
         "--only",
         "QuorateFinding,QuorateNoFailureTolerance",

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::harness::{Execute, QUORATE};
+use quorate_harness::{Execute, quorate_path};
 
 const SOURCE: &str = "crates/chaos/src/lib.rs";
 
@@ -103,7 +103,7 @@ fn the_help_of_each_script_describes_its_own_fault() {
 
         let help = Command::new(&script)
             .arg("--help")
-            .env("QUORATE_BINARY", QUORATE)
+            .env("QUORATE_BINARY", quorate_path())
             .run()
             .text();
         assert!(

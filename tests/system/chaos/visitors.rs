@@ -7,12 +7,12 @@ use std::process::Stdio;
 
 use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::RangeRequest;
+use quorate_harness::{Browser, DEADLINE, Execute, free_ports, quorate, quorate_path};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 
 use super::{Run, chaos, folder};
 use crate::demo::{Demo, PORTS};
-use crate::harness::{Browser, DEADLINE, Execute, QUORATE, free_ports, quorate};
 use faulty_site::Mistake;
 
 /// Runs on a site with these mistakes. Exactly one check must fail for each of the explanations,
@@ -132,7 +132,7 @@ async fn an_interrupted_run_removes_only_its_own_names() {
 /// Starts a run on the demo, does something during its first fault, and presses Ctrl-C. Returns the
 /// output.
 async fn interrupted_run(dir: &Path, meanwhile: impl Future) -> String {
-    let mut run = tokio::process::Command::new(QUORATE)
+    let mut run = tokio::process::Command::new(quorate_path())
         .args([
             "chaos",
             "add-webapp",

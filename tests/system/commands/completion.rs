@@ -2,8 +2,9 @@
 
 use std::process::Command;
 
+use quorate_harness::Execute;
+
 use super::called_as;
-use crate::harness::Execute;
 
 /// Calls the registered function as bash does for a Tab after the last argument.
 const PRESS_TAB: &str = r#"

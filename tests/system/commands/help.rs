@@ -1,7 +1,8 @@
 //! Help texts and suggestions, as the program prints them.
 
+use quorate_harness::{Execute, Launcher};
+
 use super::called_as;
-use crate::harness::{Execute, Launcher};
 
 fn help(line: &str) -> String {
     called_as(line).env("COLUMNS", "80").run().assert_success()

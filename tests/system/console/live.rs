@@ -2,10 +2,10 @@
 //! cluster with a long history.
 
 use quorate_browser::{ENTER, TAB};
+use quorate_harness::{eventually, put};
 use serde_json::json;
 
 use super::{Console, FOCUSED, UP, write_folders};
-use crate::harness::{eventually, put};
 
 const END: &str = "\u{e010}";
 

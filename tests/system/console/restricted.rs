@@ -3,10 +3,10 @@
 use kv_client::{Client, Credentials};
 use kv_proto::authpb::{Permission, permission::Type};
 use kv_proto::etcdserverpb::{AuthRoleAddRequest, AuthUserGrantRoleRequest, PutRequest};
+use quorate_harness::put_request;
 use serde_json::json;
 
 use super::{Console, NAMES, enable_users};
-use crate::harness::put_request;
 
 const ROWS: &str =
     "return [...document.querySelectorAll('.tree li')].map((row) => row.textContent)";

@@ -1,9 +1,9 @@
 //! The selected key is highlighted, and is part of the page's address.
 
+use quorate_harness::put;
 use serde_json::json;
 
 use super::Console;
-use crate::harness::put;
 
 /// The address, the highlighted row and the value.
 const SELECTION: &str = "const text = (part) => document.querySelector(part)?.textContent;

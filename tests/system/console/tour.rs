@@ -92,7 +92,7 @@ async fn the_tour_registers_a_name_and_keeps_the_focus() {
     browser.go(link.as_str().unwrap()).await;
     browser.sees("<i>Ada").await;
     let site =
-        crate::harness::Browser::new(format!("http://127.0.0.1:{}", console.demo.base_port + 1));
+        quorate_harness::Browser::new(format!("http://127.0.0.1:{}", console.demo.base_port + 1));
     assert_eq!(site.names().await.unwrap(), ["<i>Ada"]);
     console.end().await;
 }

@@ -1,10 +1,10 @@
 //! Undo in the console: with a request that times out, and after later changes.
 
 use kv_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
+use quorate_harness::put;
 use serde_json::json;
 
 use super::{Console, write_folders};
-use crate::harness::put;
 
 /// Answers the next confirmed change as a node does at its deadline, after MEANWHILE has happened.
 /// A real timeout would leave that to chance.

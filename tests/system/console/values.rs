@@ -1,10 +1,10 @@
 //! Views, diffs, previews and the editor show a value as it is stored.
 
 use kv_proto::etcdserverpb::RangeRequest;
+use quorate_harness::put;
 use serde_json::json;
 
 use super::Console;
-use crate::harness::put;
 
 const VIEW: &str = "return document.querySelector('.viewer pre')?.textContent";
 const DIFF: &str = "return document.querySelector('.revisions .diff')?.textContent";

@@ -3,8 +3,9 @@
 
 use std::path::Path;
 
+use quorate_harness::{Execute, quorate};
+
 use super::{Compose, Project, ROOT, docker, sorted_names};
-use crate::harness::{Execute, quorate};
 
 /// Injects a fault once, and checks the exit code and the output.
 fn chaos(project: &Project, fault: &str, code: i32, words: &str) {

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::process::Command;
 
+use quorate_harness::Execute;
 use quorate_needs::Need;
 use serde_json::{Value, json};
 
 use super::{Compose, ROOT};
-use crate::harness::Execute;
 
 const FOLDERS: [&str; 3] = ["", "examples/shop", "examples/library"];
 

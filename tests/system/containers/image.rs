@@ -6,8 +6,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::UNIX_EPOCH;
 
+use quorate_harness::{Execute, Finished, quorate_path};
+
 use super::ROOT;
-use crate::harness::{Execute, Finished, QUORATE};
 
 const MANIFEST: &str = r#"
 [package]
@@ -134,7 +135,7 @@ fn image_on_macos(binary: &str) -> Finished {
 
 #[test]
 fn only_a_linux_binary_is_packaged_and_never_under_the_name_of_the_release() {
-    for (binary, is_packaged) in [("", false), (QUORATE, true)] {
+    for (binary, is_packaged) in [("", false), (quorate_path(), true)] {
         let finished = image_on_macos(binary);
         let calls = finished.stderr_text();
         finished.assert_success();

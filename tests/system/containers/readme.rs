@@ -3,8 +3,9 @@
 
 use std::process::Command;
 
+use quorate_harness::{Execute, Finished, eventually, quorate_path};
+
 use super::{Compose, INSPECT_PAUSE, Project, ROOT};
-use crate::harness::{Execute, Finished, QUORATE, eventually};
 
 const README: &str = include_str!("../../../README.md");
 
@@ -70,7 +71,7 @@ impl Example {
             .args(&project.compose)
             .current_dir(ROOT)
             .env("COMPOSE_PROJECT_NAME", &project.name)
-            .env("QUORATE_BINARY", QUORATE)
+            .env("QUORATE_BINARY", quorate_path())
             .env("QUORATE_REAP_AFTER", project.reap_after)
             .run()
     }

@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 
 use kv_client::{Client, Config};
+use quorate_harness::{Browser, Execute, eventually, quorate};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
 use super::{Compose, Project, REAP_AFTER, register_in_the_end};
-use crate::harness::{Browser, Execute, eventually, quorate};
 
 const ROUNDS: usize = 5;
 /// The number of nodes in docker-compose.yml.

@@ -2,9 +2,10 @@
 
 use std::process::Command;
 
+use quorate_harness::Execute;
+
 use super::{Compose, Project};
 use crate::clients::installed;
-use crate::harness::Execute;
 
 const PAGE: &str = include_str!("../../../docs/operating/docker.md");
 

@@ -2,10 +2,10 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf};
 
+use quorate_harness::eventually;
 use serde_json::Value;
 
 use super::World;
-use crate::harness::eventually;
 
 fn timelines(world: &World, url: &str) -> Vec<Value> {
     let listed: Value =

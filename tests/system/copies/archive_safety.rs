@@ -2,8 +2,9 @@
 
 use std::fs;
 
+use quorate_harness::{Execute, eventually, put_eventually, quorate};
+
 use super::{Site, World, standby_safety::overtake_and_compact};
-use crate::harness::{Execute, eventually, put_eventually, quorate};
 
 impl World {
     /// Makes all requests to the `file://` archive fail, by putting a link to itself in its place.

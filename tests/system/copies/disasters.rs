@@ -2,9 +2,9 @@
 //! events.
 
 use kv_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest, request_op::Request};
+use quorate_harness::{DEADLINE, Execute, eventually, put_request, quorate, quorate_path};
 
 use super::{Site, World};
-use crate::harness::{DEADLINE, Execute, QUORATE, eventually, put_request, quorate};
 
 impl Site<'_> {
     pub(super) async fn stop(&mut self) {
@@ -475,7 +475,7 @@ fn a_switchover_and_a_forced_promotion_under_load_lose_nothing_that_was_copied()
         env!("CARGO_MANIFEST_DIR"),
         "/scripts/chaos/failover"
     ))
-    .env("QUORATE_BINARY", QUORATE)
+    .env("QUORATE_BINARY", quorate_path())
     .env("MINIO", minio)
     .args([
         "--nodes",

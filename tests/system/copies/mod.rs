@@ -13,10 +13,9 @@ use age::secrecy::ExposeSecret;
 use kv_client::{Client, Config};
 use kv_proto::{copies::Copies, etcdserverpb::RangeRequest, mvccpb::KeyValue};
 use quorate_chaos::minio::Minio;
+use quorate_harness::{Cluster, Execute, Finished, Launcher, eventually, put_eventually, quorate};
 use quorate_needs::Need;
 use tempfile::TempDir;
-
-use crate::harness::{Cluster, Execute, Finished, Launcher, eventually, put_eventually, quorate};
 
 /// The program of MinIO. Without it, the test counts as skipped, and should return.
 pub(crate) fn minio() -> Option<&'static str> {

@@ -8,10 +8,10 @@ use kv_core::{Source, StandbyChange};
 use kv_proto::etcdserverpb::{
     AuthRoleAddRequest, WatchCreateRequest, WatchRequest, watch_client::WatchClient,
 };
+use quorate_harness::{DEADLINE, eventually, put};
 use serde_json::Value;
 
 use super::{Site, World, value_of};
-use crate::harness::{DEADLINE, eventually, put};
 
 /// Writes until the cluster refuses because it is a standby. Returns the acknowledged keys.
 async fn write_until_fenced(client: Client, prefix: &str) -> Vec<String> {

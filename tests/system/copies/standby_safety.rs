@@ -3,10 +3,10 @@
 
 use futures::{StreamExt, stream};
 use kv_proto::etcdserverpb::{WatchRequest, watch_client::WatchClient};
+use quorate_harness::{DEADLINE, eventually};
 use tokio::time::timeout;
 
 use super::{Site, World};
-use crate::harness::{DEADLINE, eventually};
 
 /// A primary with one key, and a standby that has copied it.
 async fn pair(world: &World) -> (Site<'_>, Site<'_>) {

@@ -3,12 +3,12 @@
 use kv_client::{Client, Config, Rewrite};
 use kv_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
 use kv_proto::mvccpb::KeyValue;
+use quorate_harness::{DEADLINE, eventually, free_ports, put};
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{Demo, PORTS};
-use crate::harness::{DEADLINE, eventually, free_ports, put};
 
 /// A demo with one node, whose checker runs because its events are being read.
 struct Visit {

@@ -5,12 +5,12 @@ use std::process::Stdio;
 
 use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::{MemberAddRequest, RangeRequest};
+use quorate_harness::{DEADLINE, eventually, free_ports, put, quorate_path};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
 use super::{Demo, PORTS, kill};
-use crate::harness::{DEADLINE, QUORATE, eventually, free_ports, put};
 
 struct Host {
     demo: Demo,
@@ -30,7 +30,7 @@ impl Host {
     }
 
     fn chaos(&self, fault: &str, rounds: &str) -> Child {
-        Command::new(QUORATE)
+        Command::new(quorate_path())
             .args([
                 "chaos",
                 fault,

@@ -115,7 +115,7 @@ pub(super) fn value_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         .collect()
 }
 
-/// The path with N in place of each number, as in a [`Point`](crate::harness::Point).
+/// The path with N in place of each number, as in a [`Point`](quorate_harness::Point).
 pub(super) fn kind_of(path: &Path) -> String {
     let mut kind = String::new();
     let mut is_number = false;

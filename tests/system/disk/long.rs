@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use quorate_harness::{Fault, Point};
 use regex::Regex;
 
 use super::damage::{self, Damage, When};
@@ -11,7 +12,6 @@ use super::phase::Phase;
 use super::prepared::Bench;
 use super::summary::Summary;
 use super::{Outcome, Verdict, draw, operations, setting};
-use crate::harness::{Fault, Point};
 
 enum Work {
     Operation(Phase, Point),

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use quorate_harness::{Fault, FaultyDisk, Point};
 use tokio::time::{sleep, timeout};
 
 use super::phase::Phase;
 use super::prepared::Bench;
 use super::rig::Rig;
 use super::{Outcome, Verdict};
-use crate::harness::{Fault, FaultyDisk, Point};
 
 /// A phase includes the next commit of the store, which comes within a second.
 const TAIL: Duration = Duration::from_millis(1200);

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use quorate_harness::put_request;
 use regex::Regex;
 
 use super::Verdict;
 use super::image::Image;
 use super::ledger::{Ledger, noise};
 use super::rig::{Rig, text};
-use crate::harness::put_request;
 
 const FORMAT_3: &str = "--compatible-with=0.1.1";
 

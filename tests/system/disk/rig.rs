@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kv_client::{Client, Config};
+use quorate_harness::{Cluster, FaultyDisk, Launcher, Wait, quorate_path};
 
 use super::ledger::{Ledger, read_all};
 use super::{Verdict, setting};
-use crate::harness::{Cluster, FaultyDisk, Launcher, QUORATE, Wait};
 
 /// The program under test.
 pub(super) fn binary() -> PathBuf {
-    setting("BINARY").unwrap_or_else(|| QUORATE.into())
+    setting("BINARY").unwrap_or_else(|| quorate_path().into())
 }
 
 /// Timeout for each step of a case.

@@ -1,12 +1,13 @@
 //! The short disk sweep: cases whose fault occurs in every run, however busy the machine is.
 
+use quorate_harness::{Fault, Point};
+
 use super::damage::{self, Damage, LOG, VALUES, When};
 use super::harm::Harm;
 use super::phase::Phase;
 use super::prepared::Bench;
 use super::rig::step_timeout;
 use super::{Outcome, operations};
-use crate::harness::{Fault, Point};
 
 const SLED: &str = "store/generation-N/index-N/db";
 const SLED_SNAPSHOT: &str = "store/generation-N/index-N/snap.N.generating";

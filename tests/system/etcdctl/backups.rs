@@ -11,10 +11,10 @@ use kv_proto::{
     etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest, RangeResponse},
     mvccpb::KeyValue,
 };
+use quorate_harness::{DEADLINE, Execute, put};
 use quorate_oracle as oracle;
 
 use super::target::Target;
-use crate::harness::{DEADLINE, Execute, put};
 
 /// What `quorate snapshot save` of release 0.1.1 wrote for 124 leaves: the second branch has only
 /// one child.

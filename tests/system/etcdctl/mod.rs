@@ -11,10 +11,9 @@ mod txn;
 
 use std::{ffi::OsStr, path::Path, process::Command};
 
+use quorate_harness::{Execute, quorate, quorate_path};
 use quorate_oracle as oracle;
 use target::Target;
-
-use crate::harness::{Execute, QUORATE, quorate};
 
 /// The directory of the scripts.
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/etcdctl");
@@ -39,7 +38,7 @@ fn transcript_with(script: &str, target: &Target, variables: &[(&str, &OsStr)]) 
         .current_dir(SCRIPTS)
         .env("PATH", path)
         .env("WORK", work.path())
-        .env("QUORATE", QUORATE)
+        .env("QUORATE", quorate_path())
         .env("ETCDCTL_API", "3")
         .env("ETCDCTL_ENDPOINTS", target.endpoint())
         .envs(variables.iter().copied())
@@ -160,7 +159,7 @@ async fn backups_of_etcd_and_quorate_are_interchangeable() {
             expected.contains(", 9, ") || expected.contains(", 10, "),
             "{expected}"
         );
-        let found = status(Path::new(QUORATE), file);
+        let found = status(Path::new(quorate_path()), file);
         // Later releases count only current keys, and add their version.
         let columns = if oracle::is_at_least(6) {
             2

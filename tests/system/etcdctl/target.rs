@@ -3,9 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use quorate_harness::{Cluster, DEADLINE, Execute, Launcher, Process, free_ports, quorate};
 use quorate_oracle as oracle;
-
-use crate::harness::{Cluster, DEADLINE, Execute, Launcher, Process, free_ports, quorate};
 
 /// Users keep their passwords on the way from etcd to a node and back. The cost is low because
 /// etcdctl logs in for every command, and gives up after two seconds.

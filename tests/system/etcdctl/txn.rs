@@ -14,13 +14,12 @@ use kv_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kv_proto::etcdserverpb::request_op::Request;
 use kv_proto::etcdserverpb::{ResponseHeader, TxnRequest, TxnResponse};
 use prost::Message;
+use quorate_harness::{Execute, Finished, framed, quorate_path};
 use quorate_oracle as oracle;
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use regex::Regex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
-
-use crate::harness::{Execute, Finished, QUORATE, framed};
 
 /// Characters that mean something to a shell, to Go, to JSON or to Unicode.
 const TEXT: &str =
@@ -88,7 +87,7 @@ impl Programs {
     }
 
     async fn ours(&mut self, script: &str) -> Result<TxnRequest, Finished> {
-        self.run(QUORATE.into(), script).await
+        self.run(quorate_path().into(), script).await
     }
 
     /// Early releases of etcdctl 3.5 cut a word in single quotes at the wrong place, or panic.

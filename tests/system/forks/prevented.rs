@@ -1,7 +1,8 @@
 //! Members that start with restored, empty or foreign disks must not cause the loss of a write.
 
+use quorate_harness::{DEADLINE, Launcher, eventually, put};
+
 use super::rig::{MAJORITY_AGREES, Rig, in_manual};
-use crate::harness::{DEADLINE, Launcher, eventually, put};
 
 #[tokio::test]
 async fn one_member_is_restored_as_in_the_manual() {

@@ -4,9 +4,9 @@
 use std::path::Path;
 
 use kv_process::child::Signal;
+use quorate_harness::{DEADLINE, Launcher, eventually};
 
 use super::rig::{MAJORITY_AGREES, Rig, command_in, in_manual};
-use crate::harness::{DEADLINE, Launcher, eventually};
 
 /// Both sides begin with `a=0 b=0 c=0`, in the revisions 2 to 4.
 const COMMON_REVISION: i64 = 4;

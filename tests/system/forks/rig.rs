@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use kv_process::child::Signal;
-use serde_json::Value;
-
-use crate::harness::{
+use quorate_harness::{
     Cluster, DEADLINE, Execute, Finished, Launcher, Process, eventually, free_ports, quorate_dir,
 };
+use serde_json::Value;
 
 /// The beginning of the status of a fork, once all members have responded and the majority has a
 /// leader.

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use kv_process::child::Signal;
+use quorate_harness::{DEADLINE, Launcher};
 
 use super::rig::Rig;
-use crate::harness::{DEADLINE, Launcher};
 
 const FENCED: &str = "this member's cluster was replaced";
 

@@ -1,9 +1,8 @@
 //! A browser registers names while web apps and the balancer fail.
 
 use quorate_browser::Browser;
+use quorate_harness::{DEADLINE, System, eventually};
 use rustix::process::Signal;
-
-use crate::harness::{DEADLINE, System, eventually};
 
 async fn open(has_scripts: bool) -> (System, Browser) {
     let browser = Browser::open(900, has_scripts).await;

@@ -5,10 +5,10 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 
 use flate2::{Compression, write::GzEncoder};
+use quorate_harness::Execute;
 use zip::{ZipWriter, write::SimpleFileOptions};
 
 use super::capped::run;
-use crate::harness::Execute;
 
 const ETCDCTL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/etcdctl");
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");

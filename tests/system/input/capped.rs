@@ -5,14 +5,14 @@ use std::io::Read;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::harness::{Execute, Finished, QUORATE};
+use quorate_harness::{Execute, Finished, quorate_path};
 
 /// `quorate ARGS` in a directory that is also the one for temporary files, with 600 MB of memory
 /// and 64 MB for each file.
 pub(super) fn command(dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new("bash");
     command.args(["-c", r#"ulimit -c 0 -d 614400 -f 65536 && exec "$0" "$@""#]);
-    command.arg(QUORATE).args(args);
+    command.arg(quorate_path()).args(args);
     // The stacks of threads count as memory.
     command.env("TOKIO_WORKER_THREADS", "2");
     command.current_dir(dir).env("TMPDIR", dir);

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Command};
 
-use crate::harness::{DEADLINE, Execute, Process, QUORATE, eventually, free_ports};
+use quorate_harness::{DEADLINE, Execute, Process, eventually, free_ports, quorate_path};
 
 /// A place for single nodes that are started one after the other.
 struct Machine {
@@ -105,7 +105,10 @@ async fn recover_says_to_replace_the_link_in_a_copied_directory() {
     copy(&machine.path("data"), &machine.path("copy"));
     let recover = |dirs: &[&str]| {
         let paths = dirs.iter().map(|dir| machine.path(dir));
-        let finished = Command::new(QUORATE).arg("recover").args(paths).run();
+        let finished = Command::new(quorate_path())
+            .arg("recover")
+            .args(paths)
+            .run();
         finished.text() + &finished.stderr_text()
     };
 

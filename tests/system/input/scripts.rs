@@ -3,11 +3,11 @@
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 
+use quorate_harness::Finished;
 use tempfile::TempDir;
 
 use super::capped;
 use crate::etcdctl::target::Target;
-use crate::harness::Finished;
 
 /// A node, and commands against it.
 struct Store {

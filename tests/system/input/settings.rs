@@ -5,9 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use quorate_harness::{DEADLINE, Execute, Process, eventually, free_ports, quorate, quorate_path};
 use tempfile::TempDir;
-
-use crate::harness::{DEADLINE, Execute, Process, QUORATE, eventually, free_ports, quorate};
 
 /// The working directory and the ports of a node.
 struct Machine {
@@ -38,7 +37,7 @@ impl Machine {
             "cd \"$0\" && exec env \"$@\"",
             self.dir.path().to_str().unwrap(),
         ];
-        let words = [&shell, variables, &[QUORATE], arguments].concat();
+        let words = [&shell, variables, &[quorate_path()], arguments].concat();
         let words = words.into_iter().map(str::to_owned).collect();
         Process::start_program(Path::new("/bin/sh"), "program", self.dir.path(), words)
     }
@@ -329,8 +328,9 @@ async fn endless_and_deep_files_are_refused_with_little_memory() {
         (&deep, "limit of 16 levels"),
     ] {
         let script = format!(
-            "ulimit -d 600000; exec {QUORATE} node --config-file {}",
-            file.display()
+            "ulimit -d 600000; exec {quorate} node --config-file {}",
+            file.display(),
+            quorate = quorate_path()
         );
         let shell = Process::shell("node", dir.path(), &script);
         let log = refusal(shell).await;

@@ -2,20 +2,20 @@
 
 use std::{fs, path::Path};
 
+use quorate_harness::{DEADLINE, Process, eventually, free_ports, quorate_path};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
 };
 
-use crate::harness::{DEADLINE, Process, QUORATE, eventually, free_ports};
-
 /// Starts a node that serves clients over TLS on this port, and members on the next.
 fn node(dir: &Path, port: u16, flags: &str) -> Process {
     let script = format!(
-        "ETCD_ON_K8S=yes exec {QUORATE} node --data-dir data --auto-tls --listen-client-urls https://127.0.0.1:{port} \
+        "ETCD_ON_K8S=yes exec {quorate} node --data-dir data --auto-tls --listen-client-urls https://127.0.0.1:{port} \
          --listen-peer-urls http://127.0.0.1:{} {flags}",
-        port + 1
+        port + 1,
+        quorate = quorate_path()
     );
     Process::shell("node", dir, &script)
 }

@@ -4,9 +4,9 @@
 
 mod proxies;
 
+use quorate_harness::{Process, free_ports};
 use serde_json::Value;
 
-use crate::harness::{Process, free_ports};
 use proxies::{Difference, Proxies, Service, Stage};
 
 /// Where the balancer deliberately does something else in front of HTTP/1.1 servers.

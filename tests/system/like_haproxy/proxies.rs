@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
+use quorate_harness::{DEADLINE, Process, eventually, free_ports, peers, put, single_node};
 use quorate_needs::Need;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
-
-use crate::harness::{DEADLINE, Process, eventually, free_ports, peers, put, single_node};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/like_haproxy");
 

@@ -10,10 +10,10 @@ use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::{
     DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request as Op,
 };
+use quorate_harness::{Attacker, Cluster, Launcher, eventually_within, framed};
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{RANGE, is_served, put_of_size};
-use crate::harness::{Attacker, Cluster, Launcher, eventually_within, framed};
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const WAITING: &str = "quorate_requests_waiting_for_memory";

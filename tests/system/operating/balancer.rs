@@ -1,9 +1,9 @@
 //! A balancer whose seeds include a copy of its cluster, with the same cluster ID and member ID.
 
+use quorate_harness::{Cluster, Launcher, Process, eventually, free_ports};
 use serde_json::Value;
 
 use super::status::{enable_users, http, run};
-use crate::harness::{Cluster, Launcher, Process, eventually, free_ports};
 
 struct Balancer {
     process: Process,

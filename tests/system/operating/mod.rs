@@ -11,9 +11,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use quorate_harness::{Execute, Process, free_ports, quorate_dir, quorate_path};
 use quorate_needs::Need;
-
-use crate::harness::{Execute, Process, QUORATE, free_ports, quorate_dir};
 
 const REPOSITORY: &str = env!("CARGO_MANIFEST_DIR");
 const RUNBOOKS: &str = "docs/operating/runbooks.md";
@@ -128,12 +127,12 @@ fn openssl_finds_the_certificate_and_key_of_each_user_in_the_file_for_browsers()
     let users = ["root", "j.doe", "Zoë 🦀"];
     let run =
         |program: &str, args: &[&str]| Command::new(program).args(args).current_dir(dir).run();
-    run(QUORATE, &["certs", ".", "--user", &users.join(",")]).assert_success();
+    run(quorate_path(), &["certs", ".", "--user", &users.join(",")]).assert_success();
     // As in a directory of an earlier release.
     for extension in ["p12", "password"] {
         fs::remove_file(dir.join(format!("user-j.doe.{extension}"))).unwrap();
     }
-    let renewed = run(QUORATE, &["certs", "."]).assert_success();
+    let renewed = run(quorate_path(), &["certs", "."]).assert_success();
 
     for user in users {
         let file = format!("user-{user}.p12");

@@ -2,12 +2,11 @@
 
 use std::process::Command;
 
-use serde_json::{Value, json};
-
-use crate::harness::{
+use quorate_harness::{
     Cluster, DEADLINE, Execute, Finished, Launcher, Process, System, client_command, eventually,
     free_ports, quorate,
 };
+use serde_json::{Value, json};
 
 pub(super) async fn run(endpoints: &str, line: &str) -> Finished {
     let mut command = client_command(endpoints, line);

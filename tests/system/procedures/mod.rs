@@ -11,11 +11,10 @@
 
 use std::{os::unix::fs::symlink, time::Duration};
 
+use quorate_harness::{Process, free_ports, quorate_path};
 use quorate_needs::Need;
 use quorate_oracle as oracle;
 use tempfile::TempDir;
-
-use crate::harness::{Process, QUORATE, free_ports};
 
 /// The directory of the scripts.
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/procedures");
@@ -44,7 +43,7 @@ impl Run {
         std::fs::create_dir(&links).unwrap();
         if system == System::Quorate {
             for program in ["etcd", "etcdutl"] {
-                symlink(QUORATE, links.join(program)).unwrap();
+                symlink(quorate_path(), links.join(program)).unwrap();
             }
         }
         let name = format!("{system:?}").to_lowercase();
@@ -57,7 +56,7 @@ impl Run {
                 oracle::dir().display()
             ),
             format!("SYSTEM={name}"),
-            format!("QUORATE={QUORATE}"),
+            format!("QUORATE={}", quorate_path()),
             format!("FIRST_PORT={}", free_ports(PORTS)),
             "bash".to_owned(),
             format!("{SCRIPTS}/{procedure}.sh"),

@@ -1,7 +1,8 @@
 //! Replicas with the flags of docker-compose.yml, in numbers other than three and five.
 
+use quorate_harness::{DEADLINE, Execute, Process, eventually, quorate};
+
 use super::Hosts;
-use crate::harness::{DEADLINE, Execute, Process, eventually, quorate};
 
 /// A recreated container has a new address, so each replica that a test starts gets a host of its
 /// own.

@@ -5,10 +5,10 @@ use std::{fs, process::Command};
 
 use kv_client::{Client, Config};
 use kv_core::{Copied, KeyValue, Record, Revision, Source, StandbyChange};
+use quorate_harness::{DEADLINE, Fault, FaultyDisk, Point, Process, eventually, free_ports};
 use serde_json::Value;
 
 use super::Rig;
-use crate::harness::{DEADLINE, Fault, FaultyDisk, Point, Process, eventually, free_ports};
 
 const SCHEDULE: &str = "--backup-interval 1s --backup-keep 1 --backup-dir";
 

@@ -7,10 +7,10 @@ use std::{
     process::Command,
 };
 
+use quorate_harness::{DEADLINE, Execute};
 use quorate_needs::Need;
 
 use super::{Rig, files};
-use crate::harness::{DEADLINE, Execute};
 
 const USER: u32 = 54321;
 

@@ -2,8 +2,9 @@
 
 use std::{fs, process::Command};
 
+use quorate_harness::{DEADLINE, Execute};
+
 use super::Rig;
-use crate::harness::{DEADLINE, Execute};
 
 impl Rig {
     /// Writes a key, compacts all earlier revisions, and saves a backup.

@@ -1,9 +1,9 @@
 //! A backup does not determine the tokens of the clusters that are restored from it.
 
+use quorate_harness::{Process, eventually};
 use serde_json::{Value, json};
 
 use super::{ENABLE_AUTH, LOGIN, Rig};
-use crate::harness::{Process, eventually};
 
 /// Makes a node sign tokens with the secret that follows from the backup.
 const EARLIER_RELEASE: &str = "--compatible-with 0.1.4";

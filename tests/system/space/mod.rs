@@ -5,8 +5,7 @@ mod runbook;
 mod small_disks;
 
 use kv_client::{Client, Error};
-
-use crate::harness::{Cluster, Execute, client_command, put_eventually};
+use quorate_harness::{Cluster, Execute, client_command, put_eventually};
 
 /// Runs a command of the client. The result has its output either way.
 async fn run_client(cluster: &Cluster, line: &str) -> Result<String, String> {

@@ -1,9 +1,9 @@
 //! The quota counts memory, without rejecting the writes of a store that is older than this rule.
 
 use kv_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
+use quorate_harness::{Cluster, Launcher, eventually, put_request};
 
 use super::{delete_and_compact, has_fit, until_writable};
-use crate::harness::{Cluster, Launcher, eventually, put_request};
 
 const QUOTA: usize = 1 << 20;
 /// What the quota counts for a revision.

@@ -1,7 +1,8 @@
 //! Follows the runbook QuorateOutOfSpace on disks that are really full.
 
+use quorate_harness::{Cluster, DEADLINE, Launcher, eventually, put_request};
+
 use super::{delete_and_compact, has_fit, run_client, small_disks::SmallDisks, until_writable};
-use crate::harness::{Cluster, DEADLINE, Launcher, eventually, put_request};
 
 /// The 192 MiB below which writes are rejected, two segments of the log, and a few for the store.
 const DISK_MIB: u64 = 230;

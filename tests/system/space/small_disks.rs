@@ -7,10 +7,9 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
+use quorate_harness::Cluster;
 use quorate_needs::Need;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
-
-use crate::harness::Cluster;
 
 /// The file of another program.
 const FOREIGN: &str = "foreign";

@@ -4,12 +4,12 @@
 //! As in etcdctl, fields that are zero are omitted. So the commands are chosen to give every field
 //! a value.
 
+use quorate_harness::DEADLINE;
 use quorate_surface::{Entries, Kind, check};
 use serde_json::{Value, json};
 
 use super::fields;
 use super::servers::{Node, WITH_ARCHIVE, free_address};
-use crate::harness::DEADLINE;
 
 /// Commands, each with its arguments. They run in this order, and each finds what the previous ones
 /// have left.

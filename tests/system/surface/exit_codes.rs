@@ -6,12 +6,12 @@ use std::path::Path;
 
 use bytes::Bytes;
 use http::Response;
+use quorate_harness::DEADLINE;
 use quorate_surface::{Entries, Kind, check};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::program::{self, Run};
 use super::servers::{Node, WITH_ARCHIVE, free_address};
-use crate::harness::DEADLINE;
 
 /// Cases, each with a command line. `{node}` is the address of a node, `{nobody}` one that refuses
 /// connections, and `{late}` that of a server whose requests time out. `{archive}` and `{standby}`

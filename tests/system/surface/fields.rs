@@ -1,9 +1,8 @@
 //! The fields of JSON, written as in jq: `.kvs[].key`.
 
+use quorate_harness::eventually;
 use quorate_surface::Entries;
 use serde_json::Value;
-
-use crate::harness::eventually;
 
 /// Objects whose keys are data: the addresses of backends, the errors that a benchmark has met, and
 /// the IDs of members.

@@ -1,11 +1,11 @@
 //! The names, types and labels of metrics: those of releases remain, and the reference has them
 //! all.
 
+use quorate_harness::eventually;
 use quorate_surface::{Entries, Kind, check};
 use regex::Regex;
 
 use super::servers::{Node, Server};
-use crate::harness::eventually;
 
 /// Metrics that a node has only after some event, first while it has a learner, and then when that
 /// is dead.

@@ -3,17 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 
+use quorate_harness::{DEADLINE, quorate_path};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use crate::harness::{DEADLINE, QUORATE};
-
 /// The program of this build or, to write the listing of a release, another one.
 pub(super) fn path() -> PathBuf {
     let other = std::env::var_os("QUORATE_SURFACE_PROGRAM");
-    other.map_or(QUORATE.into(), PathBuf::from)
+    other.map_or(quorate_path().into(), PathBuf::from)
 }
 
 /// One run of the program.

@@ -1,12 +1,12 @@
 //! HTTP routes with the status of their responses, and the fields of these responses.
 
+use quorate_harness::eventually;
 use quorate_surface::{Entries, Kind, check};
 use reqwest::{Response, StatusCode, header};
 use serde_json::Value;
 
 use super::servers::{Node, Server};
 use super::{fields, rpc};
-use crate::harness::eventually;
 
 /// Requests, each as method, target and body. They are sent in this order. `{name}` stands for this
 /// field of an earlier response, `{long}` for a long value, and headers can follow in further

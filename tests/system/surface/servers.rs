@@ -3,12 +3,12 @@
 
 use std::path::Path;
 
+use quorate_harness::{DEADLINE, Process, eventually, free_ports};
 use reqwest::{Client, Response, redirect::Policy};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::program::{self, Run};
-use crate::harness::{DEADLINE, Process, eventually, free_ports};
 
 /// An address at which nothing listens yet.
 pub(super) fn free_address() -> String {

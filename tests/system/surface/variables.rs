@@ -2,12 +2,12 @@
 
 use std::fs;
 
+use quorate_harness::{DEADLINE, eventually};
 use quorate_surface::{Entries, Kind, check};
 use tokio::net::{TcpStream, UnixDatagram};
 use tokio::time::timeout;
 
 use super::servers::{Node, free_address};
-use crate::harness::{DEADLINE, eventually};
 
 /// A script that writes its environment to the file `$1`, all at once.
 const WRITE_ENVIRONMENT: &str = r#"env >"$1.new" && mv "$1.new" "$1""#;

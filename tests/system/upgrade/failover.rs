@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::Path;
 
+use quorate_harness::fixtures::{difference, recorded, unpacked};
+use quorate_harness::{Launcher, eventually};
 use serde_json::{Value, json};
 
-use super::fixtures::{difference, recorded, unpacked};
 use super::nodes::{DATA_AND_HISTORY, Nodes, peers};
-use crate::harness::{Launcher, eventually};
 
 /// The beginning of the peer addresses in the archives.
 const NETWORK: &str = "127.77.3";

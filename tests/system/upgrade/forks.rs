@@ -4,12 +4,12 @@
 use std::fs;
 use std::path::Path;
 
+use quorate_harness::fixtures::{difference, recorded, unpacked};
+use quorate_harness::{DEADLINE, Execute, Launcher, eventually, quorate};
 use serde_json::Value;
 use tokio::{net::TcpListener, time::timeout};
 
-use super::fixtures::{difference, recorded, unpacked};
 use super::nodes::{Nodes, peers};
-use crate::harness::{DEADLINE, Execute, Launcher, eventually, quorate};
 
 /// The beginning of the peer addresses in the archives.
 const NETWORK: &str = "127.77.4";

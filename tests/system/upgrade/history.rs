@@ -1,11 +1,11 @@
 //! Stores with dictionaries, a saved index and authors, and export files.
 
+use quorate_harness::Launcher;
+use quorate_harness::fixtures::{difference, recorded, unpacked};
 use serde_json::Value;
 
-use super::fixtures::{difference, recorded, unpacked};
 use super::nodes::{DATA_AND_HISTORY, Nodes, peers};
 use super::{NODES, three_nodes};
-use crate::harness::Launcher;
 
 /// The beginning of the peer addresses in the archive.
 const NETWORK: &str = "127.77.2";

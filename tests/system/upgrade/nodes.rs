@@ -2,10 +2,9 @@
 
 use std::net::TcpListener;
 
+use quorate_harness::fixtures::{self, difference};
+use quorate_harness::{Cluster, DEADLINE, Execute, Launcher, eventually, quorate};
 use serde_json::Value;
-
-use super::fixtures::{self, difference};
-use crate::harness::{Cluster, DEADLINE, Execute, Launcher, eventually, quorate};
 
 pub(super) const ROOT: &str = "root:root-secret";
 /// The questions about data, as opposed to members.

@@ -5,17 +5,9 @@
 #![allow(clippy::unwrap_used)]
 
 mod api;
-#[path = "../../../../tests/fixtures/demo.rs"]
-mod demo;
 mod failures;
-#[path = "../../../../tests/fixtures/mod.rs"]
-mod fixtures;
 mod goods;
 mod logs;
 mod pages;
-#[path = "../../../../tests/harness/programs.rs"]
-mod programs;
 mod shop;
 mod upgrade;
-#[path = "../../../../tests/harness/wait.rs"]
-mod wait;

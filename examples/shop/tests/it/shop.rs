@@ -6,12 +6,10 @@ use std::time::Duration;
 
 use kv_client::{Config, Credentials};
 use kv_process::child::{Program, Running, Signal};
+use quorate_harness::{DEADLINE, Wait, eventually, eventually_within, programs};
 use reqwest::{Client, Method, StatusCode};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::programs;
-use crate::wait::{DEADLINE, Wait, eventually, eventually_within};
 
 /// Timeout for any event except the start and the end of the shop.
 pub(crate) const WITHIN: Duration = Duration::from_secs(60);

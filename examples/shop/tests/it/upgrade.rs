@@ -3,10 +3,9 @@
 
 use std::fs;
 
+use quorate_harness::fixtures::{demo, difference, recorded, unpacked};
 use serde_json::{Value, json};
 
-use crate::demo;
-use crate::fixtures::{difference, recorded, unpacked};
 use crate::shop::{Customer, Shop, wait_until};
 
 async fn log_in(shop: &Shop, name: &str) -> Customer {

@@ -10,9 +10,8 @@ use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::response::{IntoResponse, Redirect, Response};
 use http::{StatusCode, header, request::Parts};
+use quorate_harness::{eventually, free_ports, quorate_path};
 use tokio::net::TcpListener;
-
-use crate::harness::{QUORATE, eventually, free_ports};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mistake {
@@ -49,7 +48,7 @@ for i in "${{!arguments[@]}}"; do
 done
 exec {} "${{arguments[@]}}"
 "#,
-        shlex::try_quote(QUORATE).unwrap()
+        shlex::try_quote(quorate_path()).unwrap()
     );
     let program = dir.join("quorate");
     fs::write(&program, script).unwrap();

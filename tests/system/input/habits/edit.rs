@@ -2,8 +2,9 @@
 
 use std::fs;
 
+use quorate_harness::Finished;
+
 use super::{Shell, Target};
-use crate::harness::Finished;
 
 const STORE: &str = "to store it: ";
 /// Begins with a dash, and has a space, a quote and a byte that is not UTF-8.

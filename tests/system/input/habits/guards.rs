@@ -1,7 +1,8 @@
 //! Empty input and unset variables destroy nothing silently, and the printed way back works.
 
+use quorate_harness::Execute;
+
 use super::{Shell, Target};
-use crate::harness::Execute;
 
 const UNDO: &str = "to undo this: ";
 

@@ -1,6 +1,6 @@
 //! A member's name in place of its ID.
 
-use crate::harness::{Execute, Launcher, client_command};
+use quorate_harness::{Execute, Launcher, client_command};
 
 #[tokio::test]
 async fn a_name_selects_its_member_even_if_it_is_hexadecimal() {

@@ -8,10 +8,10 @@ mod values;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
+use quorate_harness::{Execute, Finished, quorate_path};
 use tempfile::TempDir;
 
 use crate::etcdctl::target::Target;
-use crate::harness::{Execute, Finished, QUORATE};
 
 /// A directory with `./kv` and `./etcdctl`, which connect to a store.
 struct Shell {
@@ -23,7 +23,7 @@ impl Shell {
     fn new(target: Target) -> Shell {
         let dir = tempfile::tempdir().unwrap();
         for name in ["kv", "etcdctl"] {
-            symlink(QUORATE, dir.path().join(name)).unwrap();
+            symlink(quorate_path(), dir.path().join(name)).unwrap();
         }
         Shell { target, dir }
     }

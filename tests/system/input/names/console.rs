@@ -10,11 +10,11 @@ use kv_proto::etcdserverpb::{
     AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListRequest, RangeRequest,
 };
 use quorate_browser::Browser;
+use quorate_harness::free_ports;
 use quorate_needs::Need;
 use serde_json::json;
 
 use super::{SHELLS, Store, generated};
-use crate::harness::free_ports;
 
 fn has_curl() -> bool {
     let need = Need {

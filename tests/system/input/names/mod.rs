@@ -8,11 +8,11 @@ use std::process::Command;
 
 use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::PutRequest;
-use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
-
-use crate::harness::{
-    DEADLINE, Execute, Finished, Process, QUORATE, eventually, free_ports, put_request, quorate_dir,
+use quorate_harness::{
+    DEADLINE, Execute, Finished, Process, eventually, free_ports, put_request, quorate_dir,
+    quorate_path,
 };
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 /// Debian's `sh` knows little more than POSIX requires.
 const SHELLS: [&str; 2] = ["sh", "bash"];
@@ -75,7 +75,7 @@ impl Store {
 
     /// Runs `quorate ARGS`.
     fn run(&self, args: &[&str]) -> Finished {
-        let mut command = self.command(QUORATE);
+        let mut command = self.command(quorate_path());
         command.env("ETCDCTL_ENDPOINTS", &self.url).args(args).run()
     }
 

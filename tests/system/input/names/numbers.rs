@@ -1,7 +1,8 @@
 //! Revisions and IDs that one part prints and another one reads.
 
+use quorate_harness::put;
+
 use super::Store;
-use crate::harness::put;
 
 #[tokio::test]
 async fn revisions_can_be_copied_from_the_console() {
@@ -21,7 +22,7 @@ async fn revisions_can_be_copied_from_the_console() {
         store.output(&["get", "k", "--rev", "1,002", "--limit", "1,000"]),
         "k\nold\n"
     );
-    let rest = crate::harness::Browser::new(store.url.clone());
+    let rest = quorate_harness::Browser::new(store.url.clone());
     assert_eq!(
         rest.page("/v1/kv/k?rev=1,002").await.unwrap(),
         (200, "old".to_owned())

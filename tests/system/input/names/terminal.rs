@@ -1,7 +1,8 @@
 //! How the command line escapes names that it prints.
 
+use quorate_harness::{DEADLINE, Execute, free_ports, quorate_path};
+
 use super::{SHELLS, Store, generated};
-use crate::harness::{DEADLINE, Execute, QUORATE, free_ports};
 
 /// Sets the title and a colour, forges a line, and reverses the text after it.
 const NAME: &str = "a\x1b]0;t\x07\u{9b}31m\nforged\u{202e}z";
@@ -75,7 +76,10 @@ async fn names_reach_the_terminal_as_text() {
     store.node.terminate(DEADLINE).await;
     assert_is_text("the log", store.node.log().as_bytes());
     assert!(store.node.log().contains(ESCAPED));
-    let recover = store.command(QUORATE).args(["recover", "data"]).run();
+    let recover = store
+        .command(quorate_path())
+        .args(["recover", "data"])
+        .run();
     for printed in [recover.stdout, recover.stderr] {
         assert_is_text("recover", &printed);
         assert!(String::from_utf8(printed).unwrap().contains(ESCAPED));

@@ -1,9 +1,9 @@
 //! Gives secrets to everything that reads one, in ways that fail, and searches all output for them.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
+use quorate_harness::{eventually, free_ports};
 
 use super::{Shell, balancer_flags, member_flags};
-use crate::harness::{eventually, free_ports};
 
 const PASSWORD: &str = "cAnary7Qx2Lm9Zt4Vb";
 /// The number of bytes of a secret that count as a leak.

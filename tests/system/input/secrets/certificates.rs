@@ -7,6 +7,7 @@ use std::{
     sync::Arc,
 };
 
+use quorate_harness::{DEADLINE, eventually, free_ports};
 use quorate_oracle as oracle;
 use rcgen::{
     BasicConstraints, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, NameConstraints, date_time_ymd,
@@ -23,7 +24,6 @@ use super::{
     Shell, balancer_flags,
     issuing::{Form, Owner, armored, with_signature_of},
 };
-use crate::harness::{DEADLINE, eventually, free_ports};
 
 /// Versions of TLS.
 type Versions = &'static [&'static SupportedProtocolVersion];

@@ -2,13 +2,13 @@
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use kv_tls::pem;
+use quorate_harness::free_ports;
 
 use super::{
     Shell, balancer_flags,
     issuing::{Form, Owner, armored},
     member_flags, utf16,
 };
-use crate::harness::free_ports;
 
 /// Variants of `text` as editors, shells and templates save it.
 fn layouts(text: &str) -> Vec<(&'static str, Vec<u8>)> {

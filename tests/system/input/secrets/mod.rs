@@ -8,9 +8,8 @@ mod passwords;
 
 use std::{path::Path, process::Command};
 
+use quorate_harness::{Execute, Process, eventually, free_ports, quorate_dir};
 use tempfile::TempDir;
-
-use crate::harness::{Execute, Process, eventually, free_ports, quorate_dir};
 
 /// A directory in which scripts run. In them, `quorate` is the program under test.
 struct Shell(TempDir);

@@ -5,9 +5,9 @@ use std::path::Path;
 use kv_client::internals::{PasswordFile, set_password_file};
 use kv_client::{Client, Config, Credentials, LoginArgs};
 use kv_proto::etcdserverpb::RangeRequest;
+use quorate_harness::{DEADLINE, Process, eventually, free_ports};
 
 use super::{Shell, member_flags, utf16};
-use crate::harness::{DEADLINE, Process, eventually, free_ports};
 
 /// A node with authentication.
 struct Store {

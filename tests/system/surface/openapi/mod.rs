@@ -9,11 +9,11 @@
 use std::{collections::BTreeSet, env, fs, process::Command};
 
 use kv_proto::Method;
+use quorate_harness::{Execute, peers};
 use regex::Regex;
 
 use super::routes;
 use super::servers::{Node, Server};
-use crate::harness::{Execute, peers};
 
 const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/surface/openapi");
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/http-api.md");

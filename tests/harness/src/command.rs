@@ -7,20 +7,26 @@
 
 use std::fmt;
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Output, Stdio};
+use std::sync::LazyLock;
+
+use super::programs;
 
 /// The path of the binary under test.
-pub(crate) const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
+pub fn quorate_path() -> &'static str {
+    static PATH: LazyLock<PathBuf> = LazyLock::new(programs::locate_quorate);
+    PATH.to_str().expect("the path of the binary is UTF-8")
+}
 
 /// A command for the binary under test, without arguments.
-pub(crate) fn quorate() -> Command {
-    Command::new(QUORATE)
+pub fn quorate() -> Command {
+    Command::new(quorate_path())
 }
 
 /// `quorate LINE --endpoints ENDPOINTS`, with a timeout that allows for a busy machine. `line` is
 /// split at spaces.
-pub(crate) fn client_command(endpoints: &str, line: &str) -> Command {
+pub fn client_command(endpoints: &str, line: &str) -> Command {
     let mut command = quorate();
     command.args(line.split(' '));
     command.args(["--endpoints", endpoints, "--command-timeout=90s"]);
@@ -28,12 +34,13 @@ pub(crate) fn client_command(endpoints: &str, line: &str) -> Command {
 }
 
 /// The directory of the binary under test, for the `PATH` of a script.
-pub(crate) fn quorate_dir() -> &'static Path {
-    Path::new(QUORATE).parent().unwrap()
+pub fn quorate_dir() -> &'static Path {
+    Path::new(quorate_path()).parent().unwrap()
 }
 
 /// Extends [`Command`] with the ways in which tests run it.
-pub(crate) trait Execute {
+#[allow(async_fn_in_trait, reason = "no caller is generic over the trait")]
+pub trait Execute {
     /// Blocks until the command has exited. Panics if it cannot be started.
     fn run(&mut self) -> Finished;
 
@@ -84,11 +91,14 @@ impl Execute for Command {
 
 /// The exit status and output of a command. `Debug` prints them together with the command line.
 #[derive(PartialEq, Eq)]
-pub(crate) struct Finished {
+pub struct Finished {
     command: String,
-    pub(crate) status: ExitStatus,
-    pub(crate) stdout: Vec<u8>,
-    pub(crate) stderr: Vec<u8>,
+    /// The exit status.
+    pub status: ExitStatus,
+    /// The standard output.
+    pub stdout: Vec<u8>,
+    /// The standard error.
+    pub stderr: Vec<u8>,
 }
 
 impl Finished {
@@ -104,14 +114,14 @@ impl Finished {
 
     /// Returns the standard output. Panics if the command failed.
     #[track_caller]
-    pub(crate) fn assert_success(self) -> String {
+    pub fn assert_success(self) -> String {
         assert!(self.status.success(), "{self:?}");
         String::from_utf8(self.stdout).unwrap()
     }
 
     /// Panics unless the command exited with `code`, and its standard error contains `cause`.
     #[track_caller]
-    pub(crate) fn assert_failure(&self, code: i32, cause: &str) {
+    pub fn assert_failure(&self, code: i32, cause: &str) {
         let is_expected = self.status.code() == Some(code) && self.stderr_text().contains(cause);
         assert!(
             is_expected,
@@ -120,7 +130,7 @@ impl Finished {
     }
 
     /// The standard output if the command succeeded, and otherwise the standard error.
-    pub(crate) fn into_result(self) -> Result<String, String> {
+    pub fn into_result(self) -> Result<String, String> {
         if self.status.success() {
             Ok(self.assert_success())
         } else {
@@ -129,11 +139,12 @@ impl Finished {
     }
 
     /// The standard output followed by the standard error. Panics unless both are UTF-8.
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         String::from_utf8([self.stdout.as_slice(), self.stderr.as_slice()].concat()).unwrap()
     }
 
-    pub(crate) fn stderr_text(&self) -> String {
+    /// The standard error, with invalid UTF-8 replaced.
+    pub fn stderr_text(&self) -> String {
         String::from_utf8_lossy(&self.stderr).into_owned()
     }
 }

@@ -16,7 +16,7 @@ const PREFIX: &str = "load/";
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// Clients that write new keys through one address until they are stopped.
-pub(crate) struct Load {
+pub struct Load {
     client: Client,
     stopping: Arc<AtomicBool>,
     writers: JoinSet<Written>,
@@ -24,18 +24,18 @@ pub(crate) struct Load {
 
 /// The outcomes of the writes.
 #[derive(Debug, Default)]
-pub(crate) struct Written {
+pub struct Written {
     /// Keys whose writes were acknowledged.
-    pub(crate) acknowledged: Vec<String>,
+    pub acknowledged: Vec<String>,
     /// The errors of all other writes.
-    pub(crate) failures: Vec<Error>,
+    pub failures: Vec<Error>,
     /// The longest duration of a write.
-    pub(crate) slowest: Duration,
+    pub slowest: Duration,
 }
 
 impl Load {
     /// Starts this many clients, which write through the endpoint.
-    pub(crate) fn start(endpoint: &str, clients: usize) -> Load {
+    pub fn start(endpoint: &str, clients: usize) -> Load {
         let client = Client::new(Config::new([endpoint.to_owned()])).unwrap();
         let stopping = Arc::new(AtomicBool::new(false));
         let mut writers = JoinSet::new();
@@ -50,7 +50,7 @@ impl Load {
     }
 
     /// Stops the clients. Panics if an acknowledged key is missing.
-    pub(crate) async fn stop(self) -> Written {
+    pub async fn stop(self) -> Written {
         self.stopping.store(true, Ordering::Relaxed);
         let mut all = Written::default();
         for written in self.writers.join_all().await {

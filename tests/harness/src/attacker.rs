@@ -18,19 +18,19 @@ const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One connection.
-pub(crate) struct Attacker {
+pub struct Attacker {
     send: SendRequest<Bytes>,
     address: String,
 }
 
 /// A call in flight. Dropping it cancels the call.
-pub(crate) struct Call {
+pub struct Call {
     response: ResponseFuture,
     upload: SendStream<Bytes>,
 }
 
 /// A message as gRPC frames it.
-pub(crate) fn framed(message: &impl Message) -> Bytes {
+pub fn framed(message: &impl Message) -> Bytes {
     let mut frame = BytesMut::new();
     frame.put_u8(0);
     frame.put_u32(u32::try_from(message.encoded_len()).unwrap());
@@ -40,12 +40,12 @@ pub(crate) fn framed(message: &impl Message) -> Bytes {
 
 impl Attacker {
     /// Connects to `address:port`.
-    pub(crate) async fn connect(address: &str) -> Attacker {
+    pub async fn connect(address: &str) -> Attacker {
         Attacker::connect_from(Ipv4Addr::LOCALHOST, address).await
     }
 
     /// Connects from another address of this machine, so that the server sees a different client.
-    pub(crate) async fn connect_from(from: Ipv4Addr, address: &str) -> Attacker {
+    pub async fn connect_from(from: Ipv4Addr, address: &str) -> Attacker {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind((from, 0).into()).unwrap();
         let stream = socket.connect(address.parse().unwrap()).await.unwrap();
@@ -62,12 +62,7 @@ impl Attacker {
     }
 
     /// Starts a call with these bytes and additional metadata. The request stream stays open.
-    pub(crate) async fn call(
-        &mut self,
-        path: &str,
-        bytes: Bytes,
-        metadata: &[(&str, &str)],
-    ) -> Call {
+    pub async fn call(&mut self, path: &str, bytes: Bytes, metadata: &[(&str, &str)]) -> Call {
         let ready = tokio::time::timeout(CALL_TIMEOUT, self.send.clone().ready());
         self.send = ready
             .await
@@ -90,17 +85,17 @@ impl Attacker {
 
 impl Call {
     /// Ends the request stream.
-    pub(crate) fn end(&mut self) {
+    pub fn end(&mut self) {
         self.upload.send_data(Bytes::new(), true).unwrap();
     }
 
     /// Cancels the call.
-    pub(crate) fn cancel(mut self) {
+    pub fn cancel(mut self) {
         self.upload.send_reset(Reason::CANCEL);
     }
 
     /// The gRPC status and the first bytes of the response.
-    pub(crate) async fn answer(self) -> (String, Bytes) {
+    pub async fn answer(self) -> (String, Bytes) {
         let read = async {
             let response = self.response.await.map_err(|error| error.to_string())?;
             let status = |headers: &http::HeaderMap| {

@@ -1,4 +1,4 @@
-//! The shared kit of the system tests.
+//! The harness for tests that run real processes: the system tests and those of the examples.
 //!
 //! - [`Launcher`] starts every cluster, unless the command line of a node is itself the subject of
 //!   the test.
@@ -21,36 +21,39 @@
 //! .await;
 //! ```
 
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
 mod attacker;
 mod browser;
 mod cluster;
 mod command;
 mod disk_faults;
 mod files;
+pub mod fixtures;
 mod keys;
 mod launcher;
 mod load;
 mod peers;
 mod process;
-pub(crate) mod programs;
+pub mod programs;
 mod system;
-pub(crate) mod wait;
+mod wait;
 
-pub(crate) use attacker::{Attacker, framed};
-pub(crate) use browser::{Browser, Listener, Outcome};
-pub(crate) use cluster::{Cluster, StateHash};
-pub(crate) use command::{Execute, Finished, QUORATE, client_command, quorate, quorate_dir};
-pub(crate) use disk_faults::{Fault, FaultyDisk, Point};
-pub(crate) use files::{make_files_open, open as open_to_all, open_to_others};
-pub(crate) use keys::{put, put_eventually, put_request};
-pub(crate) use launcher::{Launcher, single_node};
-pub(crate) use load::Load;
-pub(crate) use peers::peers;
-pub(crate) use process::{Process, runtime_threads};
-pub(crate) use system::System;
-pub(crate) use wait::{DEADLINE, Wait, eventually, eventually_within};
+pub use attacker::{Attacker, Call, framed};
+pub use browser::{Browser, Listener, Outcome};
+pub use cluster::{Cluster, Member, StateHash};
+pub use command::{Execute, Finished, client_command, quorate, quorate_dir, quorate_path};
+pub use disk_faults::{Fault, FaultyDisk, Point};
+pub use files::{make_files_open, open as open_to_all, open_to_others};
+pub use keys::{put, put_eventually, put_request};
+pub use launcher::{Launcher, single_node};
+pub use load::{Load, Written};
+pub use peers::peers;
+pub use process::{Process, runtime_threads};
+pub use system::System;
+pub use wait::{DEADLINE, Wait, eventually, eventually_within};
 
 /// Reserves consecutive ports for the servers of this test, and returns the first one.
-pub(crate) fn free_ports(count: u16) -> u16 {
+pub fn free_ports(count: u16) -> u16 {
     kv_process::ports::reserve(count).expect("free ports")
 }

@@ -9,12 +9,12 @@ use rustix::process::umask;
 
 /// Sets the umask to 0, so that new files are accessible to everyone unless the process restricts
 /// them.
-pub(crate) fn make_files_open() {
+pub fn make_files_open() {
     umask(Mode::empty());
 }
 
 /// Makes a path and everything below it accessible to everyone.
-pub(crate) fn open(path: &Path) {
+pub fn open(path: &Path) {
     let mode = if path.is_dir() { 0o777 } else { 0o666 };
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
     if path.is_dir() {
@@ -28,7 +28,7 @@ pub(crate) fn open(path: &Path) {
 ///
 /// Stop the nodes that use `path` first, because a running node can delete a file after it has been
 /// listed.
-pub(crate) fn open_to_others(path: &Path) -> Vec<PathBuf> {
+pub fn open_to_others(path: &Path) -> Vec<PathBuf> {
     let metadata = fs::symlink_metadata(path).unwrap();
     let mut open = Vec::new();
     if metadata.permissions().mode() & 0o077 != 0 {

@@ -14,7 +14,7 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// How an attempt to register a name ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     /// The page confirmed it.
     Registered,
     /// The name is already registered.
@@ -24,7 +24,7 @@ pub(crate) enum Outcome {
 }
 
 /// A browser for one site.
-pub(crate) struct Browser {
+pub struct Browser {
     site: String,
     http: reqwest::Client,
 }
@@ -36,7 +36,7 @@ struct Form {
 
 impl Browser {
     /// A browser for `http://host:port`.
-    pub(crate) fn new(site: String) -> Browser {
+    pub fn new(site: String) -> Browser {
         let http = reqwest::Client::builder()
             .redirect(reqwest::redirect::Policy::none())
             .no_proxy()
@@ -47,7 +47,7 @@ impl Browser {
     }
 
     /// The page at a path: status and HTML.
-    pub(crate) async fn page(&self, path: &str) -> Result<(u16, String), String> {
+    pub async fn page(&self, path: &str) -> Result<(u16, String), String> {
         let answer = self
             .http
             .get(format!("{}{path}", self.site))
@@ -73,7 +73,7 @@ impl Browser {
     }
 
     /// Registers a name through the page's form.
-    pub(crate) async fn register(&self, name: &str) -> Outcome {
+    pub async fn register(&self, name: &str) -> Outcome {
         match self.try_register(name).await {
             Ok(outcome) => outcome,
             Err(problem) => Outcome::TryAgain(problem),
@@ -117,7 +117,7 @@ impl Browser {
     }
 
     /// All names that the pages list, newest first.
-    pub(crate) async fn names(&self) -> Result<Vec<String>, String> {
+    pub async fn names(&self) -> Result<Vec<String>, String> {
         let mut names = Vec::new();
         let mut path = "/api/names?limit=100".to_owned();
         loop {
@@ -143,7 +143,7 @@ impl Browser {
 
 /// Does the same as the page's script: receives names that are registered after the page was
 /// loaded, and resumes after a lost connection with the last event.
-pub(crate) struct Listener {
+pub struct Listener {
     browser: Browser,
     http: reqwest::Client,
     /// The revision of the page, or of the last event.
@@ -153,7 +153,7 @@ pub(crate) struct Listener {
 
 impl Browser {
     /// Opens the newest page and listens for new names.
-    pub(crate) async fn listen(&self) -> Listener {
+    pub async fn listen(&self) -> Listener {
         let mut listener = Listener {
             browser: Browser::new(self.site.clone()),
             // Without a timeout, because the response never ends.
@@ -197,7 +197,7 @@ impl Listener {
     }
 
     /// The names in the next event. Reconnects as often as necessary.
-    pub(crate) async fn next(&mut self) -> Vec<String> {
+    pub async fn next(&mut self) -> Vec<String> {
         loop {
             match self.heard() {
                 Some(names) if !names.is_empty() => return names,

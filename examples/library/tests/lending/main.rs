@@ -12,17 +12,10 @@ use std::process::Command;
 
 use kv_client::{Client, Config, Documents};
 use kv_process::child::{Program, Running};
+use quorate_harness::{DEADLINE, eventually, programs};
 use serde_json::{Value, json};
 
-#[path = "../../../tests/harness/programs.rs"]
-mod programs;
-#[path = "../../../tests/harness/wait.rs"]
-mod wait;
-
-#[path = "lending/page.rs"]
 mod page;
-
-use wait::{DEADLINE, eventually};
 
 struct Library {
     url: String,
@@ -412,7 +405,9 @@ async fn the_steps_of_the_readme_work() {
     if !need.is_met(probed.is_ok_and(|output| output.status.success())) {
         return;
     }
-    let (_, steps) = include_str!("../README.md").split_once("\n## 1.").unwrap();
+    let (_, steps) = include_str!("../../README.md")
+        .split_once("\n## 1.")
+        .unwrap();
     let (steps, _) = steps.split_once("\n## 4.").unwrap();
     let blocks = steps.split("```").skip(1).step_by(2);
     let commands: String = blocks

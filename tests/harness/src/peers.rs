@@ -6,12 +6,14 @@ use std::process::Command;
 
 use quorate_needs::Need;
 
+use super::programs::target_tmp_dir;
+
 const PACKAGES: &str = include_str!("peers.txt");
 
 /// The folder `bin` of a virtual environment with these packages, which is made once for each build
 /// directory. If that is impossible, the test counts as skipped.
-pub(crate) fn peers() -> Option<PathBuf> {
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("peers");
+pub fn peers() -> Option<PathBuf> {
+    let dir = target_tmp_dir().join("peers");
     // Tests run in several processes, and an environment cannot be moved into place because it
     // contains its own path.
     let lock = File::create(dir.with_extension("lock")).unwrap();

@@ -7,14 +7,16 @@ use kv_client::Client;
 use super::{Browser, Cluster, DEADLINE, Launcher, Process, eventually, free_ports};
 
 /// A running system. Dropping it ends all processes.
-pub(crate) struct System {
-    pub(crate) balancer: Process,
+pub struct System {
+    /// The balancer in front of the nodes and the web apps.
+    pub balancer: Process,
     /// The web apps web1 and web2.
-    pub(crate) web: Vec<Process>,
+    pub web: Vec<Process>,
     ports: Ports,
     client: Client,
+    /// The nodes.
     // The last field, because its directory has the output of all processes.
-    pub(crate) cluster: Cluster,
+    pub cluster: Cluster,
 }
 
 #[derive(Clone, Copy)]
@@ -81,14 +83,14 @@ fn web(ports: Ports, index: u16, dir: &Path) -> Process {
 
 impl System {
     /// Starts all processes and waits until they are ready.
-    pub(crate) async fn start(nodes: usize) -> System {
+    pub async fn start(nodes: usize) -> System {
         // With the default of 500 ms, the balancer would take a server on a busy machine for
         // frozen, and close its connections.
         System::start_with_balancer_flags(nodes, &["--check-timeout", "10s"]).await
     }
 
     /// Like [`System::start`], with other flags for the balancer.
-    pub(crate) async fn start_with_balancer_flags(nodes: usize, flags: &[&str]) -> System {
+    pub async fn start_with_balancer_flags(nodes: usize, flags: &[&str]) -> System {
         let mut cluster = Launcher::new(nodes).prepare();
         cluster.start_all();
         let ports = Ports {
@@ -114,7 +116,7 @@ impl System {
     }
 
     /// Waits until all running processes are ready. Panics if one has ended unexpectedly.
-    pub(crate) async fn ready(&mut self) {
+    pub async fn ready(&mut self) {
         self.cluster.ready().await;
         let probes = [self.ports.stats(), self.ports.web(0), self.ports.web(1)];
         let processes = std::iter::once(&mut self.balancer).chain(&mut self.web);
@@ -126,32 +128,32 @@ impl System {
     }
 
     /// A client of all nodes.
-    pub(crate) fn client(&self) -> &Client {
+    pub fn client(&self) -> &Client {
         &self.client
     }
 
     /// The balancer's address for key-value clients.
-    pub(crate) fn kv_address(&self) -> String {
+    pub fn kv_address(&self) -> String {
         format!("127.0.0.1:{}", self.ports.kv())
     }
 
     /// The address of the balancer's statistics and metrics.
-    pub(crate) fn stats_address(&self) -> String {
+    pub fn stats_address(&self) -> String {
         format!("127.0.0.1:{}", self.ports.stats())
     }
 
     /// The address of the web apps behind the balancer.
-    pub(crate) fn site(&self) -> String {
+    pub fn site(&self) -> String {
         url(self.ports.http())
     }
 
     /// A browser that connects to the balancer.
-    pub(crate) fn browser(&self) -> Browser {
+    pub fn browser(&self) -> Browser {
         Browser::new(self.site())
     }
 
     /// The number of web apps that the balancer knows, and how many of them are usable.
-    pub(crate) async fn web_apps(&self) -> Result<(usize, u64), String> {
+    pub async fn web_apps(&self) -> Result<(usize, u64), String> {
         self.backends("web").await
     }
 
@@ -177,7 +179,7 @@ impl System {
     }
 
     /// Shuts down all processes, the nodes last, and starts them again with their data.
-    pub(crate) async fn restart_all(&mut self) {
+    pub async fn restart_all(&mut self) {
         for process in self
             .web
             .iter_mut()

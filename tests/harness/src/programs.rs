@@ -1,19 +1,47 @@
 //! The programs of other packages, for tests: cargo builds only the programs of the package that is
 //! tested.
 
-use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{env, fs};
 
 /// Returns the program `name` in the directory of `program`, which cargo has built for the test.
 ///
 /// A file that is already there may be stale, so cargo is asked to build it. That is not necessary
 /// under `scripts/test`, which has just built the whole workspace.
-pub(crate) fn beside(program: &Path, name: &str) -> PathBuf {
+pub fn beside(program: &Path, name: &str) -> PathBuf {
     if env::var_os("TEST_PROGRAMS_BUILT").is_none() {
         build(name, program.parent().expect("a program is in a directory"));
     }
     program.with_file_name(name)
+}
+
+/// Finds the `quorate` binary at run time, because cargo compiles its path only into the
+/// integration tests of its own package. For the tests of other packages, it is built first.
+pub(crate) fn locate_quorate() -> PathBuf {
+    // Older versions of cargo do not set this variable at run time.
+    if let Some(path) = env::var_os("CARGO_BIN_EXE_quorate") {
+        return PathBuf::from(path);
+    }
+
+    let path = profile_dir().join("quorate");
+    if env::var("CARGO_PKG_NAME").is_ok_and(|package| package != "quorate") {
+        return beside(&path, "quorate");
+    }
+    path
+}
+
+/// The equivalent of `CARGO_TARGET_TMPDIR`, which cargo does not set for libraries.
+pub(crate) fn target_tmp_dir() -> PathBuf {
+    let dir = profile_dir().with_file_name("tmp");
+    fs::create_dir_all(&dir).unwrap();
+    dir
+}
+
+fn profile_dir() -> PathBuf {
+    let test = env::current_exe().unwrap();
+    let dir = test.ancestors().nth(2);
+    dir.expect("a test is in PROFILE/deps").to_owned()
 }
 
 fn build(name: &str, profile_dir: &Path) {

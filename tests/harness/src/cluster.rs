@@ -10,49 +10,54 @@ use super::{Process, eventually};
 
 /// The hash of a node's data at a revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct StateHash {
+pub struct StateHash {
     /// The revision.
-    pub(crate) revision: i64,
+    pub revision: i64,
     /// etcd's hash of all keys at that revision.
-    pub(crate) hash: u32,
+    pub hash: u32,
 }
 
 /// What stays the same for a node over all its starts.
-pub(crate) struct Member {
-    pub(crate) name: String,
-    pub(crate) client_url: String,
-    pub(crate) peer_url: String,
-    pub(crate) data_dir: PathBuf,
+pub struct Member {
+    /// The value of `--name`.
+    pub name: String,
+    /// The URL for clients.
+    pub client_url: String,
+    /// The URL for other members.
+    pub peer_url: String,
+    /// The data directory.
+    pub data_dir: PathBuf,
 }
 
 impl Member {
     /// The client URL as `HOST:PORT`.
-    pub(crate) fn address(&self) -> &str {
+    pub fn address(&self) -> &str {
         self.client_url.split_once("://").unwrap().1
     }
 }
 
 /// Nodes that may or may not be running. Dropping it ends them.
-pub(crate) struct Cluster {
-    pub(crate) nodes: Vec<Process>,
+pub struct Cluster {
+    /// The process of each node.
+    pub nodes: Vec<Process>,
     /// In the same order as `nodes`.
-    pub(crate) members: Vec<Member>,
+    pub members: Vec<Member>,
     /// The path at which a node reports that it is ready.
-    pub(super) probe: &'static str,
-    pub(super) dir: PathBuf,
+    pub(crate) probe: &'static str,
+    pub(crate) dir: PathBuf,
     // The last field, because fields are dropped in order, and the processes must end before their
     // data are deleted.
-    pub(super) _temporary: Option<tempfile::TempDir>,
+    pub(crate) _temporary: Option<tempfile::TempDir>,
 }
 
 impl Cluster {
     /// The directory with the data and the output of all nodes.
-    pub(crate) fn dir(&self) -> &Path {
+    pub fn dir(&self) -> &Path {
         &self.dir
     }
 
     /// The client URLs of all nodes, in the order of their ports.
-    pub(crate) fn urls(&self) -> Vec<String> {
+    pub fn urls(&self) -> Vec<String> {
         self.members
             .iter()
             .map(|member| member.client_url.clone())
@@ -60,12 +65,12 @@ impl Cluster {
     }
 
     /// The client URLs as a value for `--endpoints` or `--standby-of`.
-    pub(crate) fn endpoints(&self) -> String {
+    pub fn endpoints(&self) -> String {
         self.urls().join(",")
     }
 
     /// The client addresses without schemes, as a value for `--seed`.
-    pub(crate) fn addresses(&self) -> String {
+    pub fn addresses(&self) -> String {
         self.members
             .iter()
             .map(Member::address)
@@ -74,47 +79,48 @@ impl Cluster {
     }
 
     /// A new client of all nodes.
-    pub(crate) fn client(&self) -> Client {
+    pub fn client(&self) -> Client {
         self.client_of(0..self.members.len())
     }
 
     /// A new client of some nodes.
-    pub(crate) fn client_of(&self, nodes: impl IntoIterator<Item = usize>) -> Client {
+    pub fn client_of(&self, nodes: impl IntoIterator<Item = usize>) -> Client {
         let urls = nodes.into_iter().map(|at| &self.members[at].client_url);
         Client::new(Config::new(urls)).unwrap()
     }
 
     /// The nodes that the test has started, and not stopped since.
-    pub(crate) fn running(&self) -> Vec<usize> {
+    pub fn running(&self) -> Vec<usize> {
         (0..self.nodes.len())
             .filter(|at| self.nodes[*at].is_started())
             .collect()
     }
 
     /// Starts all nodes, without waiting for them.
-    pub(crate) fn start_all(&mut self) {
+    pub fn start_all(&mut self) {
         self.nodes.iter_mut().for_each(Process::start_again);
     }
 
-    pub(crate) fn kill_all(&mut self) {
+    /// Sends SIGKILL to all nodes, which must be running.
+    pub fn kill_all(&mut self) {
         self.nodes.iter_mut().for_each(Process::kill);
     }
 
     /// Deletes the data of a node that is not running.
-    pub(crate) fn wipe(&self, at: usize) {
+    pub fn wipe(&self, at: usize) {
         assert!(!self.nodes[at].is_started());
         std::fs::remove_dir_all(&self.members[at].data_dir).unwrap();
     }
 
     /// Panics if a node has ended although the test did not stop it.
-    pub(crate) fn check(&mut self) {
+    pub fn check(&mut self) {
         for node in &mut self.nodes {
             node.check();
         }
     }
 
     /// Waits until all running nodes are ready. Panics if one has ended unexpectedly.
-    pub(crate) async fn ready(&mut self) {
+    pub async fn ready(&mut self) {
         for at in self.running() {
             let probe = format!("{}{}", self.members[at].client_url, self.probe);
             self.nodes[at].until_ok(&probe).await;
@@ -123,7 +129,7 @@ impl Cluster {
 
     /// Waits until a node reports itself as leader, and returns its index. Others may still be
     /// starting.
-    pub(crate) async fn leader(&self) -> usize {
+    pub async fn leader(&self) -> usize {
         let client = self.client();
         eventually("a leader", || async {
             for at in self.running() {
@@ -138,7 +144,7 @@ impl Cluster {
     }
 
     /// Waits until all running nodes name the same one of them as leader, and returns its index.
-    pub(crate) async fn agreed_leader(&self) -> usize {
+    pub async fn agreed_leader(&self) -> usize {
         let client = self.client();
         let running = self.running();
         eventually("a leader that all nodes agree on", || async {
@@ -162,7 +168,7 @@ impl Cluster {
     }
 
     /// The hashes of all running nodes, once they have reached the same revision.
-    pub(crate) async fn hashes(&self) -> Vec<StateHash> {
+    pub async fn hashes(&self) -> Vec<StateHash> {
         let client = self.client();
         eventually("all nodes at one revision", || async {
             let mut hashes = Vec::new();
@@ -187,7 +193,7 @@ impl Cluster {
     }
 
     /// The keys with a prefix in the local store of a node.
-    pub(crate) async fn keys_on(&self, at: usize, prefix: &str) -> Vec<String> {
+    pub async fn keys_on(&self, at: usize, prefix: &str) -> Vec<String> {
         let request = RangeRequest {
             key: prefix.to_owned().into(),
             range_end: prefix_end(prefix.as_bytes()),

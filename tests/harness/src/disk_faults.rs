@@ -8,12 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::{fmt, fs};
 
+use super::programs::target_tmp_dir;
 use super::{Cluster, Process};
 
 /// The compiled library. It is kept apart from the data, whose tmpfs may be mounted with `noexec`.
 static LIBRARY: LazyLock<PathBuf> = LazyLock::new(|| {
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    let dir = tempfile::tempdir_in(target).unwrap();
+    let target = target_tmp_dir();
+    let dir = tempfile::tempdir_in(&target).unwrap();
     let source = dir.path().join("disk_faults.c");
     let built = source.with_extension("so");
     fs::write(&source, include_str!("disk_faults.c")).unwrap();
@@ -35,7 +36,7 @@ static LIBRARY: LazyLock<PathBuf> = LazyLock::new(|| {
 
 /// What happens at an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub enum Fault {
     /// SIGKILL before it, or in the middle of a write.
     Kill,
     /// ENOSPC for it, and for all later ones that may need space.
@@ -45,10 +46,11 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    pub(crate) const ALL: [Fault; 3] = [Fault::Kill, Fault::Full, Fault::Io];
+    /// Every kind of fault.
+    pub const ALL: [Fault; 3] = [Fault::Kill, Fault::Full, Fault::Io];
 
     /// A kill before a read leaves the same files as one before the next change.
-    pub(crate) fn applies_to(self, operation: &str) -> bool {
+    pub fn applies_to(self, operation: &str) -> bool {
         match operation {
             "open" | "read" | "list" | "stat" | "lock" => self == Fault::Io,
             "remove" => self != Fault::Full,
@@ -60,18 +62,20 @@ impl Fault {
 /// A fault at the `nth` operation of one kind on one kind of file. Unlike a number among all
 /// operations, that hardly depends on how threads take turns.
 #[derive(Debug, Clone)]
-pub(crate) struct Point {
-    pub(crate) fault: Fault,
+pub struct Point {
+    /// The fault to inject.
+    pub fault: Fault,
     /// Such as `write`, or `*` for any.
-    pub(crate) operation: String,
+    pub operation: String,
     /// Such as `wal/N.wal`, or `*` for any.
-    pub(crate) file: String,
+    pub file: String,
     /// From 1. With 0, operations are only listed.
-    pub(crate) nth: usize,
+    pub nth: usize,
 }
 
 impl Point {
-    pub(crate) fn new(fault: Fault, operation: &str, file: &str, nth: usize) -> Point {
+    /// Describes `fault` at the `nth` occurrence of `operation` on `file`.
+    pub fn new(fault: Fault, operation: &str, file: &str, nth: usize) -> Point {
         Point {
             fault,
             operation: operation.to_owned(),
@@ -94,13 +98,13 @@ impl fmt::Display for Point {
 
 /// The disk of one node.
 #[derive(Clone)]
-pub(crate) struct FaultyDisk {
+pub struct FaultyDisk {
     data_dir: Box<Path>,
 }
 
 impl FaultyDisk {
     /// Gives one to each node, from its next start.
-    pub(crate) fn attach(cluster: &mut Cluster) -> Vec<FaultyDisk> {
+    pub fn attach(cluster: &mut Cluster) -> Vec<FaultyDisk> {
         let nodes = cluster.nodes.iter_mut().zip(&cluster.members);
         nodes
             .map(|(node, member)| FaultyDisk::of(node, &member.data_dir))
@@ -108,7 +112,7 @@ impl FaultyDisk {
     }
 
     /// Gives one to any process that writes to a data directory, from its next start.
-    pub(crate) fn of(process: &mut Process, data_dir: &Path) -> FaultyDisk {
+    pub fn of(process: &mut Process, data_dir: &Path) -> FaultyDisk {
         process.program().environment.extend([
             ("LD_PRELOAD".to_owned(), LIBRARY.display().to_string()),
             ("DISK_FAULTS_DIR".to_owned(), data_dir.display().to_string()),
@@ -119,24 +123,24 @@ impl FaultyDisk {
     }
 
     /// Counts operations from now on. That works once for each start of the node.
-    pub(crate) fn fail_at(&self, point: &Point) {
+    pub fn fail_at(&self, point: &Point) {
         self.write("trace", "");
         self.write("hit", "");
         self.write("plan", &point.to_string());
     }
 
     /// Lets all operations succeed again.
-    pub(crate) fn clear_fault(&self) {
+    pub fn clear_fault(&self) {
         self.write("plan", "");
     }
 
     /// The operation that has failed, and its file.
-    pub(crate) fn hit(&self) -> Option<String> {
+    pub fn hit(&self) -> Option<String> {
         self.read("hit").lines().next().map(str::to_owned)
     }
 
     /// How often each operation was done on each kind of file.
-    pub(crate) fn operations(&self) -> BTreeMap<(String, String), usize> {
+    pub fn operations(&self) -> BTreeMap<(String, String), usize> {
         let mut counts = BTreeMap::new();
         for (operation, file) in self
             .read("trace")

@@ -7,32 +7,32 @@ use std::time::Duration;
 
 use kv_process::child::{Program, Restartable, Running, Signal};
 
-use super::{QUORATE, eventually};
+use super::{eventually, quorate_path};
 
 /// Number of bytes at the end of a log that are printed if a test fails.
 const TAIL_BYTES: usize = 4096;
 
 /// A process, usually of the `quorate` binary. It is killed at the end of the test, even if the
 /// test fails.
-pub(crate) struct Process {
+pub struct Process {
     /// The name of the process in messages.
-    pub(crate) name: String,
+    pub name: String,
     process: Restartable,
 }
 
 impl Process {
     /// Starts `quorate ARGS`; its output goes to `DIR/NAME.log`.
-    pub(crate) fn start(
+    pub fn start(
         name: &str,
         dir: &Path,
         args: impl IntoIterator<Item = impl Into<String>>,
     ) -> Process {
         let args = args.into_iter().map(Into::into).collect();
-        Process::start_program(Path::new(QUORATE), name, dir, args)
+        Process::start_program(Path::new(quorate_path()), name, dir, args)
     }
 
     /// Starts a shell script with `dir` as its working directory.
-    pub(crate) fn shell(name: &str, dir: &Path, script: &str) -> Process {
+    pub fn shell(name: &str, dir: &Path, script: &str) -> Process {
         let script = format!("cd {} && {script}", dir.display());
         Process::start_program(
             Path::new("/bin/sh"),
@@ -43,29 +43,24 @@ impl Process {
     }
 
     /// Starts another program in the same way.
-    pub(crate) fn start_program(
-        program: &Path,
-        name: &str,
-        dir: &Path,
-        args: Vec<String>,
-    ) -> Process {
+    pub fn start_program(program: &Path, name: &str, dir: &Path, args: Vec<String>) -> Process {
         let mut process = Process::prepared_program(program, name, dir, args);
         process.start_again();
         process
     }
 
     /// `quorate ARGS`, not started yet.
-    pub(crate) fn prepared(name: &str, dir: &Path, args: Vec<String>) -> Process {
-        Process::prepared_program(Path::new(QUORATE), name, dir, args)
+    pub fn prepared(name: &str, dir: &Path, args: Vec<String>) -> Process {
+        Process::prepared_program(Path::new(quorate_path()), name, dir, args)
     }
 
     /// The binary, arguments and environment of the next start.
-    pub(crate) fn program(&mut self) -> &mut Program {
+    pub fn program(&mut self) -> &mut Program {
         &mut self.process.program
     }
 
     /// Adds arguments for all later starts.
-    pub(crate) fn add_flags(&mut self, flags: impl IntoIterator<Item = impl Into<String>>) {
+    pub fn add_flags(&mut self, flags: impl IntoIterator<Item = impl Into<String>>) {
         self.program()
             .arguments
             .extend(flags.into_iter().map(Into::into));
@@ -87,7 +82,7 @@ impl Process {
     }
 
     /// Starts a process that has ended again, with the same arguments.
-    pub(crate) fn start_again(&mut self) {
+    pub fn start_again(&mut self) {
         let started = self.process.start();
         started.unwrap_or_else(|error| self.fail(&error));
     }
@@ -102,12 +97,12 @@ impl Process {
     }
 
     /// The process id while it runs.
-    pub(crate) fn pid(&self) -> u32 {
+    pub fn pid(&self) -> u32 {
         self.running().id()
     }
 
     /// Resident memory in megabytes.
-    pub(crate) fn memory_mb(&self) -> usize {
+    pub fn memory_mb(&self) -> usize {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
         let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
         let kilobytes = resident
@@ -117,7 +112,7 @@ impl Process {
     }
 
     /// Whether the process is running. Panics if it ended although the test did not stop it.
-    pub(crate) fn check(&mut self) -> bool {
+    pub fn check(&mut self) -> bool {
         if let Some(status) = self.process.exit_status().unwrap() {
             panic!(
                 "{} ended unexpectedly: {status}\n{}",
@@ -129,19 +124,19 @@ impl Process {
     }
 
     /// Whether the process is running, for one that may end by itself.
-    pub(crate) fn is_alive(&mut self) -> bool {
+    pub fn is_alive(&mut self) -> bool {
         self.process.exit_status().unwrap();
         self.is_started()
     }
 
     /// Whether the test has started it, and not stopped it since.
-    pub(crate) fn is_started(&self) -> bool {
+    pub fn is_started(&self) -> bool {
         self.process.running.is_some()
     }
 
     /// Waits until a URL of this process responds with success. Panics if the process ends
     /// meanwhile.
-    pub(crate) async fn until_ok(&mut self, url: &str) {
+    pub async fn until_ok(&mut self, url: &str) {
         let http = reqwest::Client::builder()
             .no_proxy()
             .timeout(Duration::from_secs(2));
@@ -164,7 +159,7 @@ impl Process {
     }
 
     /// Waits until the output of the process contains `text`.
-    pub(crate) async fn until_logged(&self, text: &str) {
+    pub async fn until_logged(&self, text: &str) {
         eventually(&format!("{text:?} in the log of {}", self.name), || async {
             let log = self.log();
             if log.contains(text) { Ok(()) } else { Err(log) }
@@ -173,7 +168,7 @@ impl Process {
     }
 
     /// Sends SIGKILL and waits until the process has ended.
-    pub(crate) fn kill(&mut self) {
+    pub fn kill(&mut self) {
         let running = self.process.running.take();
         running
             .unwrap_or_else(|| panic!("{} is not running", self.name))
@@ -182,30 +177,30 @@ impl Process {
     }
 
     /// Sends a signal.
-    pub(crate) fn signal(&self, signal: Signal) {
+    pub fn signal(&self, signal: Signal) {
         self.running().signal(signal).unwrap();
     }
 
     /// Sends SIGTERM and waits until the process has ended. Panics if that takes longer than
     /// `within`.
-    pub(crate) async fn terminate(&mut self, within: Duration) -> ExitStatus {
+    pub async fn terminate(&mut self, within: Duration) -> ExitStatus {
         let ended = self.process.terminate(within).await;
         ended.unwrap_or_else(|error| self.fail(&error))
     }
 
     /// Waits until the process has ended. Panics if that takes longer than `within`.
-    pub(crate) async fn wait_for_exit(&mut self, within: Duration) -> ExitStatus {
+    pub async fn wait_for_exit(&mut self, within: Duration) -> ExitStatus {
         let ended = self.process.wait(within).await;
         ended.unwrap_or_else(|error| self.fail(&error))
     }
 
     /// The standard output and standard error of the process.
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.process.log).unwrap_or_default()).into_owned()
     }
 
-    /// The last [`TAIL_BYTES`] of the log, below the name of the process.
-    pub(crate) fn log_tail(&self) -> String {
+    /// The end of the log, below the name of the process.
+    pub fn log_tail(&self) -> String {
         let log = self.log();
         let mut from = log.len().saturating_sub(TAIL_BYTES);
         while !log.is_char_boundary(from) {
@@ -217,7 +212,7 @@ impl Process {
 
 /// The number of worker threads and threads for blocking work in a process. tokio gives both the
 /// same name.
-pub(crate) fn runtime_threads(pid: u32) -> usize {
+pub fn runtime_threads(pid: u32) -> usize {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap();
     // A thread can end meanwhile.
     let names =

@@ -16,7 +16,7 @@ use super::{Process, free_ports};
 /// cluster.nodes[leader].kill();
 /// ```
 #[must_use]
-pub(crate) struct Launcher {
+pub struct Launcher {
     size: usize,
     prefix: String,
     dir: Option<PathBuf>,
@@ -29,7 +29,8 @@ pub(crate) struct Launcher {
 }
 
 impl Launcher {
-    pub(crate) fn new(size: usize) -> Launcher {
+    /// Describes a cluster of `size` nodes.
+    pub fn new(size: usize) -> Launcher {
         Launcher {
             size,
             prefix: "n".to_owned(),
@@ -44,54 +45,51 @@ impl Launcher {
     }
 
     /// Names the nodes `PREFIX1`, `PREFIX2`, …, so that several clusters can share a directory.
-    pub(crate) fn named(mut self, prefix: &str) -> Launcher {
+    pub fn named(mut self, prefix: &str) -> Launcher {
         self.prefix = prefix.to_owned();
         self
     }
 
     /// Keeps the data of each node in `DIR/NAME`, which may exist, and its output in
     /// `DIR/NAME.log`.
-    pub(crate) fn in_dir(mut self, dir: &Path) -> Launcher {
+    pub fn in_dir(mut self, dir: &Path) -> Launcher {
         self.dir = Some(dir.to_owned());
         self
     }
 
     /// Uses these peer URLs, one for each node, because existing data contain them.
-    pub(crate) fn peer_urls(
-        mut self,
-        urls: impl IntoIterator<Item = impl Into<String>>,
-    ) -> Launcher {
+    pub fn peer_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Launcher {
         self.peer_urls = Some(urls.into_iter().map(Into::into).collect());
         self
     }
 
     /// Uses `https://` in all URLs. The test supplies the certificates, and its own clients.
-    pub(crate) fn https(mut self) -> Launcher {
+    pub fn https(mut self) -> Launcher {
         self.scheme = "https";
         self
     }
 
     /// Lets the nodes find each other with `--join`. The first `founders` that start found the
     /// cluster.
-    pub(crate) fn joining(mut self, founders: usize) -> Launcher {
+    pub fn joining(mut self, founders: usize) -> Launcher {
         self.bootstrap_expect = Some(founders);
         self
     }
 
     /// Runs etcd instead of `quorate node`.
-    pub(crate) fn etcd(mut self) -> Launcher {
+    pub fn etcd(mut self) -> Launcher {
         self.is_etcd = true;
         self
     }
 
     /// Adds flags for all nodes. [`Process::add_flags`] does so for one.
-    pub(crate) fn flags(mut self, flags: impl IntoIterator<Item = impl Into<String>>) -> Launcher {
+    pub fn flags(mut self, flags: impl IntoIterator<Item = impl Into<String>>) -> Launcher {
         self.flags.extend(flags.into_iter().map(Into::into));
         self
     }
 
     /// Adds environment variables for all nodes.
-    pub(crate) fn environment(
+    pub fn environment(
         mut self,
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Launcher {
@@ -100,7 +98,7 @@ impl Launcher {
     }
 
     /// Starts all nodes, and waits until they are ready.
-    pub(crate) async fn start(self) -> Cluster {
+    pub async fn start(self) -> Cluster {
         let mut cluster = self.prepare();
         cluster.start_all();
         cluster.ready().await;
@@ -108,7 +106,7 @@ impl Launcher {
     }
 
     /// The cluster, with no node running yet.
-    pub(crate) fn prepare(self) -> Cluster {
+    pub fn prepare(self) -> Cluster {
         let mut temporary = None;
         let dir = match &self.dir {
             Some(dir) => dir.clone(),
@@ -192,7 +190,7 @@ fn flags_to_join(member: &Member, all: &[Member], founders: usize) -> Vec<String
 
 /// Starts a node with its files in `dir`, for tests that need no cluster, and waits until it is
 /// ready.
-pub(crate) async fn single_node(dir: &Path) -> (Process, kv_client::Client) {
+pub async fn single_node(dir: &Path) -> (Process, kv_client::Client) {
     let mut cluster = Launcher::new(1).in_dir(dir).start().await;
     (cluster.nodes.remove(0), cluster.client())
 }

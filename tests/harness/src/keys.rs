@@ -6,7 +6,7 @@ use kv_proto::etcdserverpb::PutRequest;
 use super::eventually;
 
 /// A put without a lease or options, for transactions and raw calls.
-pub(crate) fn put_request(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> PutRequest {
+pub fn put_request(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> PutRequest {
     PutRequest {
         key: key.into().into(),
         value: value.into().into(),
@@ -15,7 +15,7 @@ pub(crate) fn put_request(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) ->
 }
 
 /// Writes a key, and returns the revision of the write.
-pub(crate) async fn put(
+pub async fn put(
     client: &Client,
     key: impl Into<Vec<u8>>,
     value: impl Into<Vec<u8>>,
@@ -26,7 +26,7 @@ pub(crate) async fn put(
 
 /// Retries [`put`] until it is acknowledged, for a cluster that may be starting or electing a
 /// leader.
-pub(crate) async fn put_eventually(client: &Client, key: &str, value: &str) -> i64 {
+pub async fn put_eventually(client: &Client, key: &str, value: &str) -> i64 {
     eventually(&format!("a write of {key}"), || async {
         put(client, key, value)
             .await
