@@ -3,8 +3,8 @@
     PYTHONPATH=scripts/lib python3 -m refdocs write    rewrites the pages
     PYTHONPATH=scripts/lib python3 -m refdocs check    fails if one is out of date
 
-A template is Markdown with placeholders such as {{bytes kv-node MAX_ENTRY_BYTES}}. The first word names a function of the page's
-module, and the others are its arguments.
+A template is Markdown with placeholders such as {{bytes kv-node MAX_ENTRY_BYTES}}. The first word
+is a key in the function table of the page's module, and the others are the arguments.
 """
 
 import difflib
@@ -21,11 +21,11 @@ TEMPLATES = Path(__file__).parent / "templates"
 PAGES = ROOT / "docs/reference"
 
 
-def fill(name: str, functions: Mapping[str, Callable[..., str]]) -> str:
+def render(name: str, functions: Mapping[str, Callable[..., str]]) -> str:
     template = TEMPLATES / f"{name}.in"
     source = template.relative_to(ROOT)
 
-    def value(placeholder: re.Match[str]) -> str:
+    def expand(placeholder: re.Match[str]) -> str:
         function, *arguments = shlex.split(placeholder[1])
         try:
             return functions[function](*arguments)
@@ -33,30 +33,31 @@ def fill(name: str, functions: Mapping[str, Callable[..., str]]) -> str:
             raise Mismatch(f"{source}: {placeholder[0]}: {mismatch}") from None
 
     notice = f"<!-- Generated from the code and {source} by scripts/reference. Do not edit. -->\n\n"
-    return notice + re.sub(r"\{\{(.+?)\}\}", value, template.read_text(encoding="utf-8"))
+    return notice + re.sub(r"\{\{(.+?)\}\}", expand, template.read_text(encoding="utf-8"))
 
 
-def check_flags(filled: Mapping[str, str]) -> None:
+def check_flags(pages: Mapping[str, str]) -> None:
     """Remedies and limits are written by hand, and must not name a flag that does not exist."""
     flag = re.compile(r"\B--[a-z][a-z0-9-]*")
     known = set(flag.findall((PAGES / "commands.md").read_text(encoding="utf-8")))
     for name in ("errors.md", "limits.md", "metrics.md"):
-        if unknown := set(flag.findall(filled[name])) - known:
+        if unknown := set(flag.findall(pages[name])) - known:
             raise Mismatch(f"{name} names flags that do not exist: {', '.join(sorted(unknown))}")
 
 
-def pages() -> dict[str, str]:
-    known = errors.Errors()
-    filled = {
-        "errors.md": fill("errors.md", known.functions()),
-        "etcd-flags.md": fill("etcd-flags.md", etcd_flags.FUNCTIONS),
-        "input.md": fill("input.md", limits.FUNCTIONS),
-        "limits.md": fill("limits.md", limits.FUNCTIONS),
-        "metrics.md": fill("metrics.md", metrics.FUNCTIONS),
+def render_pages() -> dict[str, str]:
+    catalog = errors.ErrorCatalog()
+    pages = {
+        "errors.md": render("errors.md", catalog.functions()),
+        "etcd-flags.md": render("etcd-flags.md", etcd_flags.FUNCTIONS),
+        "input.md": render("input.md", limits.FUNCTIONS),
+        "limits.md": render("limits.md", limits.FUNCTIONS),
+        "metrics.md": render("metrics.md", metrics.FUNCTIONS),
     }
-    known.check_all_listed()
-    check_flags(filled)
-    return filled
+
+    catalog.check_all_listed()
+    check_flags(pages)
+    return pages
 
 
 def is_current(name: str, expected: str) -> bool:
@@ -72,13 +73,16 @@ def is_current(name: str, expected: str) -> bool:
 def main() -> int | str:
     if sys.argv[1:] not in (["write"], ["check"]):
         return __doc__
+
     try:
-        expected = pages()
+        expected = render_pages()
     except Mismatch as mismatch:
         return f"reference: {mismatch}"
+
     if sys.argv[1] == "check":
         stale = [name for name, text in expected.items() if not is_current(name, text)]
         return 1 if stale else 0
+
     for name, text in expected.items():
         (PAGES / name).write_text(text, encoding="utf-8")
     return 0

@@ -1,4 +1,7 @@
-"""The errors of nodes, the balancer and the command line. The template adds the remedies, and must list every error."""
+"""The errors of nodes, the balancer and the command line.
+
+The template adds the remedies, and must list every error.
+"""
 
 import re
 from collections.abc import Callable, Iterator
@@ -6,14 +9,15 @@ from functools import partial
 from http import HTTPStatus
 
 from refdocs import markdown, rust
-from refdocs.rust import Mismatch, Source
+from refdocs.rust import BODY_START, Mismatch, Source
 
 NAME = r'"[a-z]+(?:_[a-z]+)*"'
+OUTCOMES = {"Executed::No": "not executed", "Executed::Unknown": "unknown"}
 # The arguments of an error's placeholder, and the cells that it stands for.
 Entry = tuple[str, list[str]]
 
 
-def status(expression: str) -> str:
+def http_status(expression: str) -> str:
     name = expression.split("::")[-1].replace("PAYLOAD_TOO_LARGE", "REQUEST_ENTITY_TOO_LARGE")
     if name not in HTTPStatus.__members__:
         raise Mismatch(f"expected an HTTP status, but found {expression}")
@@ -26,137 +30,148 @@ def grpc_code(expression: str) -> str:
     return expression.removeprefix("Code::")
 
 
-def variable(function: str, name: str) -> str:
+def variable_value(function: str, name: str) -> str:
     """The expression that a function assigns to a local variable."""
-    return str(rust.only(re.findall(rf"let {name} = (.*);", function), f"the variable {name}"))
+    return rust.exactly_one(rust.assigned_values(function, name), f"the variable {name}")
 
 
-def rows(source: Source) -> Iterator[list[str]]:
-    """The code, status, name, message and outcome of each `Row` in a file of the node's table of errors."""
+def unknown_outcome_statuses(crate: str) -> list[str]:
+    """The gRPC code and the HTTP status of all errors with an unknown outcome."""
+    signature = "const fn unknown("
+    text = rust.file_containing(crate, signature).text
+    function = text.partition(signature)[2].partition("\n}")[0]
+    return [variable_value(function, "code"), variable_value(function, "http")]
+
+
+def expand_closure(source: Source, call: rust.Call) -> list[str] | None:
+    """The arguments that reach `row`, if this is a call of a closure that wraps it."""
+    pattern = rf"let {call.name} =\s*\|([^|]*)\|{BODY_START}row\("
+    closures = list(re.finditer(pattern, source.text[: call.position]))
+    if not closures:
+        return None
+
+    closure = closures[-1]
+    bindings = dict(zip(rust.list_items_at(closure[1], 0), call.arguments))
+    arguments = rust.list_items_at(source.text, closure.end())
+    return [bindings.get(argument, argument) for argument in arguments]
+
+
+def node_error_rows(source: Source) -> Iterator[list[str]]:
+    """The code, status, name, message and outcome of each error that a file defines."""
     for call in source.calls(r"[a-z_]+"):
         if len(call.arguments) < 2 or not re.fullmatch(NAME, call.arguments[-2]):
             continue
         if call.name == "row":
             yield [*call.arguments, "not executed"]
         elif call.name == "unknown":
-            shared = rust.containing(source.crate, "const fn unknown(").text.partition(
-                "const fn unknown("
-            )[2]
-            yield [
-                *(variable(shared.partition("\n}")[0], name) for name in ("code", "http")),
-                *call.arguments,
-                "unknown",
-            ]
-        elif closures := re.findall(
-            rf"let {call.name} = \|(.*)\| (row\(.*)", source.text[: call.position]
-        ):
-            parameters, body = closures[-1]
-            given = dict(zip(parameters.split(", "), call.arguments))
-            yield [
-                *(given.get(argument, argument) for argument in rust.inner(body)),
-                "not executed",
-            ]
-    for literal in re.finditer(r"= Row \{", source.text):
-        fields = dict(field.split(": ", 1) for field in rust.items(source.text, literal.end()))
-        outcome = {"Executed::No": "not executed", "Executed::Unknown": "unknown"}[
-            fields["executed"]
-        ]
+            yield [*unknown_outcome_statuses(source.crate), *call.arguments, "unknown"]
+        elif arguments := expand_closure(source, call):
+            yield [*arguments, "not executed"]
+
+    for literal in re.finditer(r"=\s+Row \{", source.text):
+        items = rust.list_items_at(source.text, literal.end())
+        fields = dict(re.split(r":\s+", item, maxsplit=1) for item in items)
+        outcome = OUTCOMES[fields["executed"]]
         yield [fields["code"], fields["http"], fields["name"], fields["message"], outcome]
 
 
-def of_node() -> Iterator[Entry]:
+def check_all_parsed(source: Source, rows: list[list[str]]) -> None:
+    """Fails if an error is defined in an unexpected way, which would otherwise go unnoticed."""
+    names = set(re.findall(rf"(?<![\\\w])({NAME}),(?!\s*[)\]])", source.text))
+    # "unknown" is an outcome.
+    unparsed = names - {row[2] for row in rows} - {'"unknown"'}
+    if unparsed:
+        raise Mismatch(f"{source.path}: cannot read the errors {', '.join(sorted(unparsed))}")
+
+
+def node_errors() -> Iterator[Entry]:
     for source in rust.sources("kv-node"):
         if "/api/errors" not in source.path:
             continue
-        found = list(rows(source))
-        # Any other way to make a row would go unnoticed. "unknown" is an outcome.
-        if (
-            unread := set(re.findall(rf"(?<![\\\w])({NAME}),", source.text))
-            - {row[2] for row in found}
-            - {'"unknown"'}
-        ):
-            raise Mismatch(f"{source.path}: cannot read the errors {', '.join(sorted(unread))}")
-        for code, http, name, message, outcome in found:
+        rows = list(node_error_rows(source))
+        check_all_parsed(source, rows)
+
+        for code, http, name, message, outcome in rows:
             name = source.string(name)
-            texts = f"`{name}`<br>{markdown.text(source.string(message))}".removesuffix("<br>")
+            label = f"`{name}`<br>{markdown.escape(source.string(message))}".removesuffix("<br>")
             # The REST API does not return the errors of gRPC's transport.
-            statuses = [] if source.path.endswith("/transport.rs") else [status(http)]
-            yield (
-                name + (" unknown" if outcome == "unknown" else ""),
-                [texts, grpc_code(code), *statuses, outcome],
-            )
+            statuses = [] if source.path.endswith("/transport.rs") else [http_status(http)]
+            key = f"{name} unknown" if outcome == "unknown" else name
+            yield key, [label, grpc_code(code), *statuses, outcome]
 
 
-def of_rest_api() -> Iterator[Entry]:
+def rest_errors() -> Iterator[Entry]:
     for source in rust.sources("kv-node"):
         for call in source.calls("Problem::new|Problem::bad_request"):
-            arguments = ["BAD_REQUEST"] * (call.name != "Problem::new") + call.arguments
-            http, name = arguments[:2]
+            if call.name == "Problem::new":
+                http, name = call.arguments[:2]
+            else:
+                http, name = "BAD_REQUEST", call.arguments[0]
+
             if name == "name":
                 function = source.text[source.text.rindex("fn ", 0, call.position) : call.position]
-                if "let name = " in function:
-                    name = variable(function, "name")
-                    http = variable(function, "status")
+                if "let name =" in function:
+                    name = variable_value(function, "name")
+                    http = variable_value(function, "status")
                 elif "struct Problem " in source.text:
                     continue
+
             name = source.string(name)
-            yield name, [f"`{name}`", status(http)]
+            yield name, [f"`{name}`", http_status(http)]
 
 
-def balancer_name(source: Source, variant: str, kind: str | None) -> str:
+def balancer_error_name(source: Source, variant: str, kind: str | None) -> str:
     """The identifier in the first match arm that covers an error of the balancer."""
-    for variants, guard, name in re.findall(
-        rf"(ProxyError::[\w:| ]+?)(?: if kind == Kind::(\w+))? => ({NAME})", source.text
-    ):
-        if f"ProxyError::{variant}" in variants.split(" | ") and guard in ("", kind):
+    arm = rf"(ProxyError::[\w:|\s]+?)(?:\s+if kind\s+== Kind::(\w+))?\s+=>{BODY_START}({NAME})"
+    for variants, guard, name in re.findall(arm, source.text):
+        if f"ProxyError::{variant}" in variants.split() and guard in ("", kind):
             return source.string(name)
     raise Mismatch(f"{source.path}: cannot read the identifier of ProxyError::{variant}")
 
 
-def of_balancer() -> Iterator[Entry]:
-    source = rust.containing("loadbalancer", "enum ProxyError ")
-    arms = list(
-        re.finditer(r"\(ProxyError::(\w+), (?:Kind::(\w+)|_)\) =>\s*\{?\s*row\(", source.text)
-    )
-    if len(arms) != len(re.findall(r"\(ProxyError::\w+.*=>", source.text)):
+def balancer_errors() -> Iterator[Entry]:
+    source = rust.file_containing("loadbalancer", "enum ProxyError ")
+    pattern = rf"\(\s*ProxyError::(\w+),\s+(?:Kind::(\w+)|_),?\s*\)\s+=>{BODY_START}row\("
+    arms = list(re.finditer(pattern, source.text))
+    if len(arms) != len(re.findall(r"\(\s*ProxyError::[^;{}]*?=>", source.text)):
         raise Mismatch(f"{source.path}: cannot read all arms for ProxyError")
+
     for arm in arms:
-        http, code, outcome, message = rust.items(source.text, arm.end())
-        texts = (
-            f"`{balancer_name(source, arm[1], arm[2])}`<br>{markdown.text(source.string(message))}"
-        )
-        cells = [texts, grpc_code(code), status(http), source.string(outcome).replace("_", " ")]
-        yield " ".join(filter(None, arm.groups())), cells
+        http, code, outcome, message = rust.list_items_at(source.text, arm.end())
+        name = balancer_error_name(source, arm[1], arm[2])
+        label = f"`{name}`<br>{markdown.escape(source.string(message))}"
+        outcome = source.string(outcome).replace("_", " ")
+        key = " ".join(filter(None, arm.groups()))
+        yield key, [label, grpc_code(code), http_status(http), outcome]
 
 
-def of_command_line() -> Iterator[Entry]:
-    source = rust.containing("kv-client/cli", "pub enum Exit ")
-    for variant, code in re.findall(r"Exit::(\w+) => (\d+),", source.text):
-        meaning = rust.only(
-            re.findall(rf"/// {code}: (.*)\n *{variant},", source.text),
-            f"the comment of Exit::{variant}",
-        )
-        yield variant, [code, markdown.text(meaning[0].upper() + meaning[1:])]
+def exit_codes() -> Iterator[Entry]:
+    source = rust.file_containing("kv-client/cli", "pub enum Exit ")
+    for variant, code in re.findall(rf"Exit::(\w+) =>{BODY_START}(\d+)\s*[,}}]", source.text):
+        comments = re.findall(rf"/// {code}: (.*\n(?: *///.*\n)*) *{variant},", source.text)
+        meaning = rust.unwrap_comment(rust.exactly_one(comments, f"the comment of Exit::{variant}"))
+        yield variant, [code, markdown.escape(meaning[0].upper() + meaning[1:])]
 
 
 def quote(crate: str, message: str) -> str:
     """A message that is in no table, if the crate still has it."""
     if not any(message in source.text for source in rust.sources(crate)):
         raise Mismatch(f"{crate} no longer has this message")
-    return markdown.text(message)
+    return markdown.escape(message)
 
 
-class Errors:
+class ErrorCatalog:
     """All errors, and which of them the page has listed."""
 
     def __init__(self) -> None:
         self.cells: dict[str, list[str]] = {}
         self.tables = {
-            "node": of_node,
-            "rest": of_rest_api,
-            "balancer": of_balancer,
-            "exit": of_command_line,
+            "node": node_errors,
+            "rest": rest_errors,
+            "balancer": balancer_errors,
+            "exit": exit_codes,
         }
+
         for table, entries in self.tables.items():
             for name, cells in entries():
                 if self.cells.setdefault(f"{table} {name}", cells) != cells:

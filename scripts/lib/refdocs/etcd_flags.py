@@ -10,24 +10,25 @@ def table(treatment: str) -> str:
     flags = rust.constant("kv-node", "FLAGS", "flags of etcd")
     source = flags.source
 
-    def resolved(expression: str) -> str:
-        return source.value(expression)[1] if rust.is_constant(expression) else expression
+    def resolve(expression: str) -> str:
+        return source.resolve(expression)[1] if rust.is_constant(expression) else expression
 
     rows: dict[tuple[str, str], list[str]] = {}
-    for flag in rust.inner(flags.expression):
-        name, fine, otherwise = rust.inner(flag)
-        otherwise = resolved(otherwise)
-        if not otherwise.startswith(("Unsupported::NoEffect(", "Unsupported::Refused(")):
+    for flag in rust.list_items(flags.expression):
+        name, accepted, handling = rust.list_items(flag)
+        handling = resolve(handling)
+        if not handling.startswith(("Unsupported::NoEffect(", "Unsupported::Refused(")):
             raise rust.Mismatch(f"{source.path}: unknown treatment of {name}")
-        if otherwise.startswith(f"Unsupported::{treatment}("):
-            values = [source.string(value) for value in rust.inner(resolved(fine))]
-            reason = source.string(rust.inner(otherwise)[0])
-            rows.setdefault((reason, markdown.codes(filter(None, values))), []).append(
-                f"--{source.string(name)}"
-            )
+
+        if handling.startswith(f"Unsupported::{treatment}("):
+            values = [source.string(value) for value in rust.list_items(resolve(accepted))]
+            reason = source.string(rust.list_items(handling)[0])
+            key = (reason, markdown.code_spans(filter(None, values)))
+            rows.setdefault(key, []).append(f"--{source.string(name)}")
+
     cells = [
-        [markdown.codes(sorted(names), "<br>"), markdown.text(why), fine]
-        for (why, fine), names in rows.items()
+        [markdown.code_spans(sorted(names), "<br>"), markdown.escape(reason), accepted]
+        for (reason, accepted), names in rows.items()
     ]
     return markdown.table(["flags", "reason", "except with"], sorted(cells))
 

@@ -7,18 +7,18 @@ from refdocs import rust
 from refdocs.rust import Mismatch
 
 
-def as_count(number: int) -> str:
+def format_count(number: int) -> str:
     return f"{number:,}"
 
 
-def as_bytes(number: int) -> str:
+def format_bytes(number: int) -> str:
     for shift, unit in ((30, "GiB"), (20, "MiB"), (10, "KiB")):
         if number >= 1 << shift and number % (1 << (shift - 1)) == 0:
             return f"{number / (1 << shift):g} {unit}"
     return f"{number:,} bytes"
 
 
-def as_time(milliseconds: int) -> str:
+def format_time(milliseconds: int) -> str:
     for length, unit in ((3_600_000, "h"), (60_000, "min"), (1000, "s")):
         if milliseconds % length == 0:
             return f"{milliseconds // length} {unit}"
@@ -26,14 +26,14 @@ def as_time(milliseconds: int) -> str:
 
 
 UNITS: dict[str, Callable[[int], str]] = {
-    "count": as_count,
-    "bytes": as_bytes,
-    "kibibytes": lambda number: as_bytes(number << 10),
-    "time": as_time,
+    "count": format_count,
+    "bytes": format_bytes,
+    "kibibytes": lambda number: format_bytes(number << 10),
+    "time": format_time,
 }
 
 
-def constant_as(unit: str) -> Callable[..., str]:
+def constant_formatter(unit: str) -> Callable[..., str]:
     def value(crate: str, name: str, hint: str = "") -> str:
         found = rust.constant(crate, name, hint)
         return UNITS[unit](found.source.number(found.expression))
@@ -41,26 +41,30 @@ def constant_as(unit: str) -> Callable[..., str]:
     return value
 
 
-def default(command: str, flag: str, unit: str) -> str:
-    """The default of a flag, from the page that is generated from clap's tree. A time without a unit is in milliseconds."""
+def flag_default(command: str, flag: str, unit: str) -> str:
+    """The default of a flag, from the page that is generated from clap's tree.
+
+    A time without a unit is in milliseconds.
+    """
     page = (rust.ROOT / "docs/reference/commands.md").read_text(encoding="utf-8")
     section = page.partition(f"# quorate {command}\n")[2].partition("\n#")[0]
     rows = re.findall(rf"^\| `{flag} <.*? \| `(\d+)(s?)` \|", section, re.MULTILINE)
-    number, seconds = rust.only(rows, f"a number as the default of {command} {flag}")
+
+    number, seconds = rust.exactly_one(rows, f"a number as the default of {command} {flag}")
     return UNITS[unit](int(number) * (1000 if seconds else 1))
 
 
-def highest(crate: str, variable: str, unit: str) -> str:
+def flag_maximum(crate: str, variable: str, unit: str) -> str:
     """The highest value that the flag with this variable accepts."""
-    source = rust.containing(crate, f'env = "{variable}"')
-    found = re.search(rf'env = "{variable}"[^\]]*\.range\(\w+\.\.=(\w+)\)', source.text)
+    source = rust.file_containing(crate, f'env = "{variable}"')
+    found = re.search(rf'env = "{variable}"[^\]]*\.range\(\s*\w+\s*\.\.=(\w+),?\s*\)', source.text)
     if not found:
         raise Mismatch(f"{source.path}: {variable} has no range")
     return UNITS[unit](source.number(found[1]))
 
 
 FUNCTIONS: dict[str, Callable[..., str]] = {
-    "default": default,
-    "highest": highest,
-    **{unit: constant_as(unit) for unit in UNITS},
+    "default": flag_default,
+    "highest": flag_maximum,
+    **{unit: constant_formatter(unit) for unit in UNITS},
 }

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable
 
 
-def text(plain: str) -> str:
+def escape(plain: str) -> str:
     """Sets flags and variables as code, and escapes what would be taken for markup."""
 
     def convert(part: re.Match[str]) -> str:
@@ -15,7 +15,7 @@ def text(plain: str) -> str:
     )
 
 
-def codes(words: Iterable[str], separator: str = ", ") -> str:
+def code_spans(words: Iterable[str], separator: str = ", ") -> str:
     return separator.join(f"`{word}`" for word in words)
 
 

@@ -1,7 +1,8 @@
 """Reads constants and calls from Rust sources that rustfmt has formatted.
 
-Most of them are private, so no program could ask for them. Everything is found by crate and name, so files can move. What is missing,
-ambiguous or of an unexpected form raises Mismatch: nothing is guessed or left out.
+Most of them are private, so no program could ask for them. Everything is found by crate and name,
+so files can move, and it does not matter where lines wrap. Anything that is missing, ambiguous or
+of an unexpected form raises Mismatch.
 """
 
 import ast
@@ -17,6 +18,8 @@ ROOT = Path(__file__).resolve().parents[3]
 STRING = r'"(?:[^"\\]|\\[\s\S])*"'
 # Strings, characters and comments are single tokens, because they can contain brackets.
 TOKEN = re.compile(rf"{STRING}|'(?:[^'\\]|\\.)'|//.*|[\s\S]")
+# rustfmt puts the body of a match arm or a closure into a block if it does not fit on the line.
+BODY_START = r"\s*(?:\{\s*)?"
 TEST_ITEM = re.compile(r"^#\[cfg\(test\)\]\n(?:#.*\n)*(?:.*;\n|[\s\S]*?^\}\n)", re.MULTILINE)
 OPERATORS: dict[type[ast.operator], Callable[[int, int], int]] = {
     ast.Add: operator.add,
@@ -32,7 +35,7 @@ class Mismatch(Exception):
     """The sources are not as the reference expects."""
 
 
-def only(found: Sequence[T], what: str) -> T:
+def exactly_one(found: Sequence[T], what: str) -> T:
     if len(found) != 1:
         raise Mismatch(f"expected {what} once, but found it {len(found)} times")
     return found[0]
@@ -57,21 +60,27 @@ class Source:
         """The calls of the functions and macros that match a regular expression."""
         for found in re.finditer(rf"(?<![\w.])(?<!fn )({name})\(", self.text):
             if "//" not in self.text[self.text.rfind("\n", 0, found.start()) + 1 : found.start()]:
-                yield Call(found[1], items(self.text, found.end()), found.start())
+                yield Call(found[1], list_items_at(self.text, found.end()), found.start())
 
-    def value(self, name: str) -> tuple["Source", str]:
-        """The expression of a constant that this file names, and the file in which it is defined."""
+    def resolve(self, name: str) -> tuple["Source", str]:
+        """Returns the defining file and the expression of a constant that this file uses."""
         *modules, name = name.split("::")
-        if not modules and (own := list(definitions([self], name))):
-            return self, only(own, f"{name} in {self.path}").expression
+        if not modules and (local := list(definitions([self], name))):
+            return self, exactly_one(local, f"{name} in {self.path}").expression
+
         if modules == ["messages"]:
             modules = ["kv_proto", "messages"]
         is_foreign = modules and modules[0].startswith("kv_")
         crate = modules[0].replace("kv_", "crates/") if is_foreign else self.crate
+
         found = list(definitions(sources(crate), name))
         if len(found) > 1 and modules:
-            found = [one for one in found if modules[-1] in re.split(r"[/.]", one.source.path)]
-        definition = only(found, f"the constant {name} that {self.path} uses")
+            found = [
+                candidate
+                for candidate in found
+                if modules[-1] in re.split(r"[/.]", candidate.source.path)
+            ]
+        definition = exactly_one(found, f"the constant {name} that {self.path} uses")
         return definition.source, definition.expression
 
     def string(self, expression: str) -> str:
@@ -80,21 +89,22 @@ class Source:
             return re.sub(r"\\(\n\s*|[\"\\])", lambda escape: escape[1].strip(), expression[1:-1])
         if not is_constant(expression):
             raise Mismatch(f"{self.path}: expected a string, but found {expression}")
-        source, value = self.value(expression)
+        source, value = self.resolve(expression)
         return source.string(value)
 
     def number(self, expression: str) -> int:
         """The value of arithmetic on integers and constants. A duration is in milliseconds."""
 
-        def of_constant(name: re.Match[str]) -> str:
-            source, value = self.value(name[0])
+        def constant_value(name: re.Match[str]) -> str:
+            source, value = self.resolve(name[0])
             return str(source.number(value))
 
-        python = re.sub(r" as [iu]\w+", "", expression)
-        python = python.replace("Duration::from_secs", "1000 * ").replace(
-            "Duration::from_millis", ""
-        )
-        python = re.sub(r"\b(\w+::)*[A-Z][A-Z0-9_]*\b", of_constant, python)
+        python = " ".join(expression.split())
+        python = re.sub(r" as [iu]\w+|,(?= ?\))", "", python)
+        python = python.replace("Duration::from_secs", "1000 * ")
+        python = python.replace("Duration::from_millis", "")
+        python = re.sub(r"\b(\w+::)*[A-Z][A-Z0-9_]*\b", constant_value, python)
+
         try:
             return evaluate(ast.parse(python, mode="eval").body)
         except (SyntaxError, KeyError):
@@ -120,7 +130,7 @@ def is_constant(expression: str) -> bool:
     return re.fullmatch(r"(\w+::)*[A-Z][A-Z0-9_]*", expression) is not None
 
 
-def items(text: str, start: int) -> list[str]:
+def list_items_at(text: str, start: int) -> list[str]:
     """The items of the list that begins at `start`, after its opening bracket."""
     found, depth = [""], 0
     for token in (token[0] for token in TOKEN.finditer(text, start)):
@@ -131,12 +141,18 @@ def items(text: str, start: int) -> list[str]:
             found.append("")
         elif not token.startswith("//"):
             found[-1] += token
+
     return [item.strip() for item in found if item.strip()]
 
 
-def inner(expression: str) -> list[str]:
+def list_items(expression: str) -> list[str]:
     """The items of a tuple or an array, or the arguments of a call."""
-    return items(expression, len(re.split(r"[(\[]", expression)[0]) + 1)
+    return list_items_at(expression, len(re.split(r"[(\[]", expression)[0]) + 1)
+
+
+def assigned_values(text: str, variable: str) -> list[str]:
+    """The expressions of all `let` statements for a variable, in order."""
+    return re.findall(rf'let {variable} =\s*((?:{STRING}|[^;"])+);', text)
 
 
 def unwrap_comment(comment: str) -> str:
@@ -146,9 +162,10 @@ def unwrap_comment(comment: str) -> str:
 
 def definitions(files: Sequence[Source], name: str) -> Iterator[Definition]:
     pattern = re.compile(
-        rf"^((?: *///.*\n)*) *(?:pub\S* )?const {name}: [^=]+=\s*((?:{STRING}|[^;\"])+);",
+        rf"^((?: *///.*\n)*) *(?:pub\S* )?const {name}:[^=]+=\s*((?:{STRING}|[^;\"])+);",
         re.MULTILINE,
     )
+
     for source in files:
         if f"const {name}:" in source.text:
             yield from (
@@ -158,15 +175,17 @@ def definitions(files: Sequence[Source], name: str) -> Iterator[Definition]:
 
 
 def constant(crate: str, name: str, hint: str = "") -> Definition:
-    """A constant of a crate. If several have this name, `hint` is a part of the comment or the path of the right one."""
+    """A constant of a crate. If the name is ambiguous, its comment or path must contain `hint`."""
     found = [
-        one for one in definitions(sources(crate), name) if hint in one.comment + one.source.path
+        candidate
+        for candidate in definitions(sources(crate), name)
+        if hint in candidate.comment + candidate.source.path
     ]
-    return only(found, f"the constant {name} in {crate}")
+    return exactly_one(found, f"the constant {name} in {crate}")
 
 
-def containing(crate: str, text: str) -> Source:
-    return only(
+def file_containing(crate: str, text: str) -> Source:
+    return exactly_one(
         [source for source in sources(crate) if text in source.text],
         f"a file with `{text}` in {crate}",
     )

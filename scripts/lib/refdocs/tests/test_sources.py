@@ -1,52 +1,55 @@
-"""What is added to the sources reaches the reference, or fails its check."""
+"""An addition to the sources reaches the reference, or fails its check."""
 
+import re
 import unittest
 from dataclasses import replace
+from functools import cache
 from unittest.mock import patch
 
 from refdocs import __main__ as generator
 from refdocs import limits, rust
 from refdocs.rust import Mismatch, Source
 
-REAL = rust.sources
+REAL_SOURCES = rust.sources
 
 
 def edited(crate, old, new):
     """The real sources, with a replacement in one file."""
-    target = rust.containing(crate, old)
+    target = rust.file_containing(crate, old)
     changed = replace(target, text=target.text.replace(old, new, 1))
     return patch.object(
         rust,
         "sources",
-        lambda name: [changed if source is target else source for source in REAL(name)],
+        lambda name: [changed if source is target else source for source in REAL_SOURCES(name)],
     )
 
 
 class Additions(unittest.TestCase):
     def assert_fails(self, crate, before, added, message):
         with edited(crate, before, added + before), self.assertRaisesRegex(Mismatch, message):
-            generator.pages()
+            generator.render_pages()
 
     def test_an_error_needs_a_remedy(self):
         self.assert_fails(
             "kv-node",
-            "Error::EmptyKey => invalid(",
+            "Error::EmptyKey =>",
             'Error::New => invalid("new", "quorate: new"),\n',
             "node new",
         )
         self.assert_fails(
             "kv-node",
-            "BodyError::BrokeOff => Problem",
+            "impl Problem {",
             'New => Problem::bad_request("new", "why"),\n',
             "rest new",
         )
-        arm = 'ProxyError::New => "new",\n(ProxyError::New, _) => row(Http::GONE, Code::Internal, "unknown", "new"),\n'
-        self.assert_fails("loadbalancer", "(ProxyError::Full, _) => row(", arm, "balancer New")
+        arm = 'ProxyError::New => "new",\n'
+        arm += '(ProxyError::New, _) => row(Http::GONE, Code::Internal, "unknown", "new"),\n'
+        self.assert_fails("loadbalancer", "(ProxyError::Full, _) =>", arm, "balancer New")
 
     def test_an_error_of_an_unknown_form_is_not_skipped(self):
         self.assert_fails(
             "kv-node",
-            "Error::EmptyKey => invalid(",
+            "Error::EmptyKey =>",
             'Error::New => other("new", "text"),\n',
             "cannot read",
         )
@@ -60,7 +63,7 @@ class Additions(unittest.TestCase):
         with edited(
             "kv-node", "const SNAPSHOTS_MAX: usize = ", "const SNAPSHOTS_MAX: usize = 1234 + 0 * "
         ):
-            self.assertIn("| 1,234 |", generator.pages()["limits.md"])
+            self.assertIn("| 1,234 |", generator.render_pages()["limits.md"])
 
     def test_a_constant_must_be_unique(self):
         self.assert_fails(
@@ -73,7 +76,39 @@ class Additions(unittest.TestCase):
             rust.constant("kv-node", "MISSING")
 
 
-class Reading(unittest.TestCase):
+class LineWrapping(unittest.TestCase):
+    REWRITES = (
+        # Match arms and closures in blocks.
+        (r'(::\w+ =>) ("\w+"|\d+),\n', r"\1 {\n\2\n}\n"),
+        (r"\| (row\(.*\));", r"| {\n\1\n};"),
+        # Trailing commas.
+        (r"(from_secs|\.range)\(([\w.=]+)\)", r"\1(\n\2,\n)"),
+        (r"\((ProxyError::\w+), _\)", r"(\n\1,\n_,\n)"),
+        (r"(for \w+ in \[)(.*)\] \{", r"\1\n\2,\n] {"),
+        # Continuation lines and blank lines.
+        (r"(?m)^( *(?:let \w+|(?:pub\S* )?const \w+: \S+) =) ", r"\1\n"),
+        (r" (\| ProxyError|<< \d)", r"\n\1"),
+        (r"(/// \d+: \w+) ", r"\1\n/// "),
+        (r";\n", ";\n\n"),
+    )
+
+    def rewrap(self, source):
+        text = source.text
+        for pattern, replacement in self.REWRITES:
+            text = re.sub(pattern, replacement, text)
+        return replace(source, text=text)
+
+    def test_pages_do_not_depend_on_line_wrapping(self):
+        @cache
+        def rewrapped_sources(crate):
+            return [self.rewrap(source) for source in REAL_SOURCES(crate)]
+
+        expected = generator.render_pages()
+        with patch.object(rust, "sources", rewrapped_sources):
+            self.assertEqual(generator.render_pages(), expected)
+
+
+class Parsing(unittest.TestCase):
     SOURCE = Source(
         "", "lib.rs", 'const A: u32 = 1 << 15;\nconst TEXT: &str = "a; \\"b\\" \\\n    c";\n'
     )
@@ -87,9 +122,9 @@ class Reading(unittest.TestCase):
 
     def test_brackets_in_strings_and_comments_end_no_argument(self):
         self.assertEqual(
-            rust.inner("f(\"),\", // a (\n g(1, 2), ')',) + h()"), ['"),"', "g(1, 2)", "')'"]
+            rust.list_items("f(\"),\", // a (\n g(1, 2), ')',) + h()"), ['"),"', "g(1, 2)", "')'"]
         )
 
     def test_sizes_are_never_rounded(self):
-        sizes = [limits.as_bytes(size) for size in (1572864, 1572865, 2 << 30, 512)]
+        sizes = [limits.format_bytes(size) for size in (1572864, 1572865, 2 << 30, 512)]
         self.assertEqual(sizes, ["1.5 MiB", "1,572,865 bytes", "2 GiB", "512 bytes"])
