@@ -27,6 +27,7 @@ def parse_with_seed(parser: argparse.ArgumentParser) -> argparse.Namespace:
         metavar="DIR",
         help="for logs, verdict and evidence (default: below ./quorate-chaos)",
     )
+
     args = parser.parse_args()
     if args.rounds < 1:
         parser.error("--rounds must be at least 1")

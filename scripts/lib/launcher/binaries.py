@@ -9,35 +9,39 @@ from .processes import ROOT, Failure, UsageError, output_of, printed_by
 
 
 def quorate() -> Path:
-    return (_named_by("QUORATE_BINARY") or _built_by("binary_of_this_tree")).resolve()
+    return (
+        _program_from_variable("QUORATE_BINARY") or _build_with("binary_of_this_tree")
+    ).resolve()
 
 
 def quorate_for_chaos() -> Path:
     """The program that the scripts in scripts/chaos run, which may be unoptimized."""
-    return _found_by("scripts/chaos/run", "--which")
+    return _program_from_script("scripts/chaos/run", "--which")
 
 
 def minio() -> Path:
-    return _named_by("MINIO") or _found_by("scripts/s3-server")
+    return _program_from_variable("MINIO") or _program_from_script("scripts/s3-server")
 
 
 def against(revision: str | None) -> tuple[str, Path]:
-    """The title and the program of the build to compare with: AGAINST_BINARY, or else that of a revision or release."""
-    program = _named_by("AGAINST_BINARY") or _built_by("binary_of", revision or "")
+    """The title and the program of the build to compare with: AGAINST_BINARY, or else that of a
+    revision or release.
+    """
+    program = _program_from_variable("AGAINST_BINARY") or _build_with("binary_of", revision or "")
     return revision or program.name, program.resolve()
 
 
 def etcd(version: str | None = "3.5") -> Path:
     """`version` is the argument of scripts/oracle."""
     oracle = [str(ROOT / "scripts/oracle"), *([version] if version else [])]
-    return _named_by("ETCD") or Path(output_of(oracle).splitlines()[-1]) / "etcd"
+    return _program_from_variable("ETCD") or Path(output_of(oracle).splitlines()[-1]) / "etcd"
 
 
 def version_of_etcd(program: Path) -> str:
     return output_of([program, "--version"]).splitlines()[0].split()[-1]
 
 
-def _built_by(*call: str) -> Path:
+def _build_with(*call: str) -> Path:
     """Calls a function of scripts/lib-cluster.sh, which prints its own progress and errors."""
     command = ["bash", "-c", '. scripts/lib-cluster.sh && "$@"', "bash", *call]
     done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
@@ -48,7 +52,7 @@ def _built_by(*call: str) -> Path:
     return Path(done.stdout.splitlines()[-1])
 
 
-def _found_by(script: str, *arguments: str) -> Path:
+def _program_from_script(script: str, *arguments: str) -> Path:
     """Runs a script that prints the path of a program, and its own progress and errors."""
     name = printed_by([ROOT / script, *arguments])
     found = shutil.which(name)
@@ -57,7 +61,7 @@ def _found_by(script: str, *arguments: str) -> Path:
     return Path(found).absolute()
 
 
-def _named_by(variable: str) -> Path | None:
+def _program_from_variable(variable: str) -> Path | None:
     name = os.environ.get(variable)
     if not name:
         return None

@@ -75,13 +75,11 @@ class Client:
     def call(
         self, method: str, path: str, body: object = None, token: str | None = None
     ) -> Response:
-        headers = {
-            "Content-Type": "application/merge-patch+json"
-            if method == "PATCH"
-            else "application/json"
-        }
+        content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        headers = {"Content-Type": content_type}
         if token:
             headers["Authorization"] = f"Bearer {token}"
+
         try:
             self._connection.request(
                 method, path, None if body is None else json.dumps(body).encode(), headers
@@ -101,7 +99,10 @@ class Client:
         return response
 
     def metric(self, name: str, label: str = "") -> float:
-        """The sum of the series that have `label` in their labels. Without any, it is NaN, with which no comparison is true."""
+        """The sum of the series that have `label` in their labels.
+
+        Without any, it is NaN, with which no comparison is true.
+        """
         lines = self.call_once("GET", "/metrics").text.splitlines()
         values = [
             float(line.split()[-1])

@@ -1,6 +1,7 @@
 """Starts and stops the nodes of a cluster, and finds its leader.
 
-The demo and the tests have their launcher in Rust. This one also runs etcd and earlier releases, without a build of this tree.
+The demo and the tests have their launcher in Rust. This one also runs etcd and earlier releases,
+without a build of this tree.
 """
 
 import signal
@@ -23,7 +24,9 @@ class Cluster:
         *,
         joins: bool = False,
     ) -> None:
-        """With `joins`, nodes get Quorate's --join instead of a static list, so that one without data can join again."""
+        """With `joins`, nodes get Quorate's --join instead of a static list, so that one without
+        data can join again.
+        """
         self.processes = processes
         self.nodes = nodes
         self._node_command = node_command
@@ -50,6 +53,7 @@ class Cluster:
         # All are checked first, because a node calls its peers at once.
         for node in self.nodes:
             require_free(node.host, node.client_port, node.peer_port)
+
         started = time.monotonic()
         for node in self.nodes:
             self.start_node(node, changes)
@@ -81,7 +85,10 @@ class Cluster:
         self.poll(what, is_true, bool)
 
     def poll(self, what: str, ask: Callable[[], T], is_final: Callable[[T], object]) -> T:
-        """Waits for as long as a start may take. A failure quotes the logs, because they may be deleted with the data."""
+        """Waits for as long as a start may take.
+
+        A failure quotes the logs, because they may be deleted with the data.
+        """
 
         def logs(_answer: T) -> str:
             return "".join(f"\n{node.name}:\n{node.process.last_lines()}" for node in self.nodes)

@@ -1,7 +1,7 @@
 """ext4 on a loop device, which can be filled, frozen or lose its power.
 
-A cut shuts the file system down without writing its journal or its dirty pages. What the device has received stays, as on a disk
-without a volatile cache.
+A cut shuts the file system down without writing its journal or its dirty pages. What the device has
+received stays, as on a disk without a volatile cache.
 """
 
 import ctypes
@@ -34,6 +34,7 @@ class Disk:
         self._processes = processes
         # Cleanups run in reverse, so all processes have ended before this one runs.
         processes.cleanups.insert(0, self.unmount)
+
         self.folder.mkdir()
         with self._image.open("xb") as image:
             image.truncate(IMAGE_BYTES)
@@ -99,7 +100,9 @@ class Disk:
                         )
 
     def commit_journal(self) -> None:
-        """Makes all renames and deletions durable, but not the contents of files, as a sync by any other program does."""
+        """Makes all renames and deletions durable, but not the contents of files, as a sync by any
+        other program does.
+        """
         _write_durably(self.folder / "other", SYNCED)
 
     def cut(self) -> None:
@@ -115,6 +118,7 @@ class Disk:
         """Returns whether the cut has dropped the unsynced write to the control file."""
         self.unmount()
         self._mount()
+
         found = self._control.read_bytes()
         if found == UNSYNCED:
             _write_durably(self._control, SYNCED)

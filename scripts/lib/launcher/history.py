@@ -51,6 +51,7 @@ class History:
         response = self.ask(
             client, endpoint, {"put": {"key": key, "value": value}}, "kv/put", body, lambda _: "put"
         )
+
         if answer := answer_of(response):
             self.acknowledged[key] = revision_of(answer)
             if is_read_back:
@@ -65,7 +66,7 @@ class History:
             {"read": {"keys": {"key": key}}},
             "kv/range",
             {"key": encoded(key)},
-            _read,
+            _read_reply,
         )
 
     def read_all(self, client: int, endpoint: Endpoint) -> Response:
@@ -75,7 +76,7 @@ class History:
             {"read": {"keys": {"prefix": self.prefix}}},
             "kv/range",
             self.all_keys,
-            _read,
+            _read_reply,
         )
 
     def hash(self, client: int, endpoint: Endpoint, revision: int) -> Response:
@@ -102,10 +103,13 @@ class History:
         return {"key": encoded(self.prefix), "range_end": encoded(f"{self.prefix[:-1]}0")}
 
     def require_writes(self, who: str, found: Json, up_to: int | None = None) -> None:
-        """Fails unless a read of all keys has each acknowledged write, with its revision. Only for values without padding."""
+        """Fails unless a read of all keys has each acknowledged write, with its revision.
+
+        Only for values without padding.
+        """
         revisions = {
             pair["key"]: pair["mod_revision"]
-            for pair in _read(found)["read"]
+            for pair in _read_reply(found)["read"]
             if pair["key"] == pair["value"]
         }
         lost = [
@@ -115,7 +119,8 @@ class History:
         ]
         if lost:
             raise Failure(
-                f"{who} lacks {len(lost)} acknowledged writes, such as {lost[0]} of revision {self.acknowledged[lost[0]]}"
+                f"{who} lacks {len(lost)} acknowledged writes, "
+                f"such as {lost[0]} of revision {self.acknowledged[lost[0]]}"
             )
 
     def longest_pause(self, fault: Json) -> float:
@@ -140,7 +145,9 @@ class History:
     def check(
         self, quorate: Path, folder: Path, has_other_writers: bool, has_older_release: bool = False
     ) -> int:
-        """Runs the checkers of `quorate chaos`, saves their output as checks.txt in `folder`, and returns their exit code."""
+        """Runs the checkers of `quorate chaos`, saves their output as checks.txt in `folder`, and
+        returns their exit code.
+        """
         folder.mkdir(exist_ok=True)
         settings = {
             "operations_min": OPERATIONS_MIN,
@@ -152,6 +159,7 @@ class History:
         (folder / "history.jsonl").write_text(
             "".join(f"{json.dumps(record)}\n" for record in self.records)
         )
+
         checked = subprocess.run(
             [quorate, "chaos", "--again", folder], capture_output=True, text=True, check=False
         )
@@ -167,9 +175,13 @@ class History:
         body: Json,
         reply: Callable[[Json], object],
     ) -> Response:
-        """Calls `method` with `body`, and records the call as `request`. `reply` translates the answer for the checkers."""
+        """Calls `method` with `body`, and records the call as `request`.
+
+        `reply` translates the answer for the checkers.
+        """
         start_ns = self.now()
         response = endpoint.call(method, body)
+
         outcome: Json
         if answer := answer_of(response):
             if "cluster_id" in answer["header"]:
@@ -177,6 +189,7 @@ class History:
             outcome = {"ok": {"revision": revision_of(answer), "reply": reply(answer)}}
         else:
             outcome = {"failed" if response.is_refusal else "unknown": str(response)}
+
         self.record(client, endpoint, start_ns, request, outcome)
         return response
 
@@ -193,7 +206,10 @@ class History:
 
 
 def answer_of(response: Response) -> Json | None:
-    """The first message, unless it is an error. A stream has one message in each line, and reports errors with status 200."""
+    """The first message, unless it is an error.
+
+    A stream has one message in each line, and reports errors with status 200.
+    """
     message = (
         json.loads(response.text.partition("\n")[0]) if response.is_ok and response.text else {}
     )
@@ -202,7 +218,9 @@ def answer_of(response: Response) -> Json | None:
 
 
 def longest_gap(times: Iterable[float], began: float, ended: float) -> tuple[float, float]:
-    """The length and the end of the longest interval between `began` and `ended` that contains none of `times`."""
+    """The length and the end of the longest interval between `began` and `ended` that contains none
+    of `times`.
+    """
     during = sorted([began, ended, *(at for at in times if began < at < ended)])
     return max((later - earlier, later) for earlier, later in pairwise(during))
 
@@ -218,5 +236,5 @@ def key_value(found: Json) -> Json:
     }
 
 
-def _read(answer: Json) -> Json:
+def _read_reply(answer: Json) -> Json:
     return {"read": [key_value(found) for found in answer.get("kvs", [])]}

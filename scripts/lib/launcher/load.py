@@ -9,7 +9,10 @@ LONG_TTL_SECONDS = 1_000_000
 
 
 class Workers:
-    """Threads that stop together. An exception ends its thread, and `check` raises it on the main thread."""
+    """Threads that stop together.
+
+    An exception ends its thread, and `check` raises it on the main thread.
+    """
 
     def __init__(self) -> None:
         self.stopping = threading.Event()

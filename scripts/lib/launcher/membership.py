@@ -68,7 +68,10 @@ def members(asked: Node) -> list[Any] | None:
 def _change(
     cluster: Cluster, node: Node, method: str, request_for: Callable[[Any], object]
 ) -> None:
-    """Repeats a call until the member's entry needs no request. etcd refuses changes for seconds after a restart."""
+    """Repeats a call until the member's entry needs no request.
+
+    etcd refuses changes for seconds after a restart.
+    """
     asked = cluster.other_than(node)
     last = ""
 
@@ -77,11 +80,12 @@ def _change(
         listed = members(asked)
         if listed is None:
             return False
-        request = request_for(
-            next((member for member in listed if node.peer_url in member["peerURLs"]), None)
-        )
+
+        entries = (member for member in listed if node.peer_url in member["peerURLs"])
+        request = request_for(next(entries, None))
         if request is None:
             return True
+
         response = asked.call(f"cluster/member/{method}", request)
         last = f"; the last response was {response}"
         return response.is_ok

@@ -25,6 +25,7 @@ class Minio:
         self._objects = processes.folder / "minio/objects"
         self._paused_until: float | None = None
         self._process = processes.add("minio")
+
         certs = processes.folder / "minio/certs"
         self._process.command = [
             str(program),
@@ -41,6 +42,7 @@ class Minio:
             "MINIO_UPDATE": "off",
             "MINIO_BROWSER": "off",
         }
+
         processes.checks.append(self._resume_if_due)
 
     def start(self) -> None:
@@ -62,7 +64,9 @@ class Minio:
         return own | self.access() | {"NO_PROXY": self._host}
 
     def access(self) -> dict[str, str]:
-        """With these variables, a program reaches this server, and asks no metadata service for credentials."""
+        """With these variables, a program reaches this server, and asks no metadata service for
+        credentials.
+        """
         return {
             "AWS_ENDPOINT_URL": f"http://{self._host}:{self._port}",
             "AWS_REGION": "us-east-1",
@@ -78,7 +82,10 @@ class Minio:
         return self._objects / BUCKET / path
 
     def pause(self, seconds: float) -> None:
-        """Returns at once. The server continues during a later wait, and then executes the requests that have piled up."""
+        """Returns at once.
+
+        The server continues during a later wait, and then executes the requests that have piled up.
+        """
         self._process.send(signal.SIGSTOP)
         self._paused_until = time.monotonic() + seconds
 

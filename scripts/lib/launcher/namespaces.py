@@ -27,10 +27,10 @@ def python(flags: list[str]) -> list[str]:
 def enter(flags: list[str], find_programs: Callable[[], Mapping[str, Path]] = dict) -> None:
     """Restarts this script in new namespaces, and returns when the restarted script gets here.
 
-    `find_programs` runs before the restart, while builds and downloads still have a network. It returns environment variables.
+    `find_programs` runs before the restart, while builds and downloads still have a network. It
+    returns environment variables.
     """
     if os.environ.get(ENTERED) != str(os.getpid()):
-        variables = {name: str(path) for name, path in find_programs().items()} | {
-            ENTERED: str(os.getpid())
-        }
+        variables = {name: str(path) for name, path in find_programs().items()}
+        variables[ENTERED] = str(os.getpid())
         os.execvpe("unshare", [*python(flags), *sys.argv], os.environ | variables)

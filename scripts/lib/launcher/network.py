@@ -1,6 +1,7 @@
 """A network namespace for each member, with this process's namespace as their router.
 
-A link with a flaw is routed through this process, which drops, delays or paces its packets. That needs no module of the kernel but `tun`.
+A link with a flaw is routed through this process, which drops, delays or paces its packets. That
+needs no module of the kernel but `tun`.
 """
 
 import fcntl
@@ -20,7 +21,7 @@ ROUTER = "10.64.0.1"
 MEMBERS = 3
 CLIENT_PORT = 2379
 PEER_PORT = 2380
-WIRE = "wire"
+TUN_DEVICE = "wire"
 TUNSETIFF = 0x400454CA
 IFF_TUN_WITHOUT_HEADER = 0x1001
 # The queue in front of a link with limited bandwidth. Later packets are dropped.
@@ -72,30 +73,38 @@ class Network:
         ]:
             with open(f"/proc/sys/net/ipv4/{setting}", "w") as file:
                 file.write(value)
-        self._wire = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
+
+        self._tun = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
         fcntl.ioctl(
-            self._wire, TUNSETIFF, struct.pack("16sH22x", WIRE.encode(), IFF_TUN_WITHOUT_HEADER)
+            self._tun,
+            TUNSETIFF,
+            struct.pack("16sH22x", TUN_DEVICE.encode(), IFF_TUN_WITHOUT_HEADER),
         )
-        _ip(f"link set {WIRE} up txqueuelen 10000", f"route add default dev {WIRE} table 100")
+        _ip(
+            f"link set {TUN_DEVICE} up txqueuelen 10000",
+            f"route add default dev {TUN_DEVICE} table 100",
+        )
+
         self._namespaces = [self._add_namespace(member, processes) for member in range(members)]
         # By the addresses of source and destination, as in a packet.
         self._links: dict[bytes, Link] = {}
         self._rules: list[str] = []
-        threading.Thread(target=self._carry, daemon=True).start()
+        threading.Thread(target=self._forward_packets, daemon=True).start()
 
     def enter(self, member: int) -> list[str]:
         """The start of a command that runs in the namespace of a member."""
         return ["nsenter", f"--net={self._namespaces[member]}"]
 
     def impair(self, source: int, destination: int, flaw: Flaw) -> None:
-        self._links[socket.inet_aton(address(source)) + socket.inet_aton(address(destination))] = (
-            Link(flaw)
-        )
+        addresses = socket.inet_aton(address(source)) + socket.inet_aton(address(destination))
+        self._links[addresses] = Link(flaw)
         self._rules.append(f"iif to{source} to {address(destination)} lookup 100")
         _ip(f"rule add {self._rules[-1]}")
 
     def close_client_port(self, member: int) -> None:
-        """Makes connections from the router's namespace to the member's client port fail at once."""
+        """Makes connections from the router's namespace to the member's client port
+        fail at once.
+        """
         self._rules.append(f"iif lo to {address(member)} dport {CLIENT_PORT} unreachable")
         _ip(f"rule add {self._rules[-1]}")
 
@@ -111,11 +120,13 @@ class Network:
             "the namespace exists",
             lambda: os.readlink(namespace) != os.readlink("/proc/self/ns/net"),
         )
+
         _ip(
             f"link add name to{member} type veth peer name eth0 netns {holder.pid}",
             f"link set to{member} up",
             f"route add {address(member)} dev to{member} src {ROUTER}",
         )
+
         inside = [
             f"address add {address(member)}/32 dev eth0",
             "link set lo up",
@@ -125,17 +136,18 @@ class Network:
             output_of(["nsenter", f"--net={namespace}", "ip", *command.split()])
         return namespace
 
-    def _carry(self) -> None:
-        under_way: list[tuple[float, int, bytes]] = []
+    def _forward_packets(self) -> None:
+        in_flight: list[tuple[float, int, bytes]] = []
         for number in count():
-            wait = max(0, under_way[0][0] - time.monotonic()) if under_way else None
-            if select.select([self._wire], [], [], wait)[0]:
-                packet = os.read(self._wire, 1 << 16)
+            wait = max(0, in_flight[0][0] - time.monotonic()) if in_flight else None
+            if select.select([self._tun], [], [], wait)[0]:
+                packet = os.read(self._tun, 1 << 16)
                 link = self._links.get(packet[12:20])
                 if link and (arrival := link.arrival(packet, time.monotonic())):
-                    heapq.heappush(under_way, (arrival, number, packet))
-            while under_way and under_way[0][0] <= time.monotonic():
-                os.write(self._wire, heapq.heappop(under_way)[2])
+                    heapq.heappush(in_flight, (arrival, number, packet))
+
+            while in_flight and in_flight[0][0] <= time.monotonic():
+                os.write(self._tun, heapq.heappop(in_flight)[2])
 
 
 def _ip(*commands: str) -> None:

@@ -1,4 +1,6 @@
-"""One node: its addresses, its flags and its JSON gateway, which are the same for Quorate and etcd."""
+"""One node: its addresses, its flags and its JSON gateway, which are the same for
+Quorate and etcd.
+"""
 
 import os
 import ssl
@@ -70,7 +72,10 @@ class Node:
     def on_fixed_ports(
         number: int, processes: Processes, credentials: Credentials | None = None, host: str = HOST
     ) -> "Node":
-        """Can start the data of an earlier run. Up to number 9, the ports are below the range for outgoing connections."""
+        """Can start the data of an earlier run.
+
+        Up to number 9, the ports are below the range for outgoing connections.
+        """
         name = f"n{number}"
         port = 20079 + 1000 * number
         return Node(processes.add(name), processes.folder / name, port, port + 1, credentials, host)
@@ -85,11 +90,9 @@ class Node:
 
     @property
     def peer_url(self) -> str:
-        return (
-            f"http://{self.host}:{self.peer_port}"
-            if self.has_plain_peer_port
-            else self._url(self.peer_port)
-        )
+        if self.has_plain_peer_port:
+            return f"http://{self.host}:{self.peer_port}"
+        return self._url(self.peer_port)
 
     @property
     def flags(self) -> Flags:
@@ -127,21 +130,18 @@ class Node:
             raise Failure(f"{self.name} has not acknowledged a write of {key}: {response}")
 
     def member_id(self) -> str:
-        return f"{int(self.call('maintenance/status', {}).json()['header']['member_id']):x}"
+        header = self.call("maintenance/status", {}).json()["header"]
+        return f"{int(header['member_id']):x}"
 
     def metric(self, name: str, label: str = "") -> float:
-        return Client(
-            self.probe_port or self.client_port, None, self.call_seconds_max, self.host
-        ).metric(name, label)
+        client = Client(self.probe_port or self.client_port, None, self.call_seconds_max, self.host)
+        return client.metric(name, label)
 
     def is_ready(self) -> bool:
         """Whether it passes its probe or, if it has none, answers a linearizable read."""
         if self.probe_port:
-            return (
-                Client(self.probe_port, None, self.call_seconds_max, self.host)
-                .call_once("GET", "/readyz")
-                .is_ok
-            )
+            client = Client(self.probe_port, None, self.call_seconds_max, self.host)
+            return client.call_once("GET", "/readyz").is_ok
         return self.call("kv/range", {"key": "AA=="}).is_ok
 
     def is_leader(self) -> bool:

@@ -57,7 +57,9 @@ def output_of(command: Sequence[str | Path], env: dict[str, str] | None = None) 
 
 
 def printed_by(command: Sequence[str | Path], cwd: Path | None = None) -> str:
-    """Returns the standard output of a script that must succeed, and that reports its own progress and errors."""
+    """Returns the standard output of a script that must succeed, and that reports its own progress
+    and errors.
+    """
     done = subprocess.run(command, cwd=cwd, stdout=subprocess.PIPE, text=True, check=False)
     if done.returncode != 0:
         raise Failure(f"{' '.join(map(str, command))} failed")
@@ -97,11 +99,10 @@ class Process:
         return self._child.poll() if self._child else None
 
     def last_lines(self) -> str:
-        return (
-            "\n".join(self.log.read_text(errors="replace").splitlines()[-10:])
-            if self._child
-            else ""
-        )
+        if not self._child:
+            return ""
+        lines = self.log.read_text(errors="replace").splitlines()
+        return "\n".join(lines[-10:])
 
     def start(self) -> None:
         with self.log.open("ab") as log:
@@ -139,6 +140,7 @@ class Process:
             raise Failure(
                 f"{self.name} exited with code {self._child.returncode}:\n{self.last_lines()}"
             )
+
         say(f"  {self.name} exited, and is started again")
         self.restarts += 1
         self.start()
@@ -202,7 +204,10 @@ class Processes:
         seconds_max: float = WAIT_SECONDS_MAX,
         explain: Callable[[T], str] = lambda _: "",
     ) -> T:
-        """Returns the first final answer. After a timeout, `explain` gets the last answer and completes the error message."""
+        """Returns the first final answer.
+
+        After a timeout, `explain` gets the last answer and completes the error message.
+        """
         deadline = time.monotonic() + seconds_max
         while not is_final(answer := ask()):
             if time.monotonic() > deadline:
@@ -236,16 +241,18 @@ class Processes:
 
 
 def exit_on_signals() -> None:
-    """Turns the first signal into an exception, and ignores later ones, which would interrupt the cleanup."""
+    """Turns the first signal into an exception, and ignores later ones, which would interrupt the
+    cleanup.
+    """
     numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
-    def leave(received: int, _frame: object) -> None:
+    def handle_signal(received: int, _frame: object) -> None:
         for number in numbers:
             signal.signal(number, signal.SIG_IGN)
         sys.exit(128 + received)
 
     for number in numbers:
-        signal.signal(number, leave)
+        signal.signal(number, handle_signal)
 
 
 @contextmanager

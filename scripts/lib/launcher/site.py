@@ -16,7 +16,9 @@ Self = TypeVar("Self", bound="Site")
 
 
 class Site(Cluster):
-    """Nodes listen on free ports of the loopback address or, with a network, each in its namespace."""
+    """Nodes listen on free ports of the loopback address or, with a network, each in
+    its namespace.
+    """
 
     call_seconds_max: float = CALL_SECONDS_MAX
 
@@ -52,6 +54,7 @@ class Site(Cluster):
             self.wrappers[node] = self._network.enter(member)
         else:
             node = Node.on_free_ports(name, self.processes)
+
         node.call_seconds_max = self.call_seconds_max
         self.nodes.append(node)
         return node
@@ -67,13 +70,17 @@ class Site(Cluster):
     def answer(
         self, node: Node, method: str, request: object, is_final: Callable[[Response], bool]
     ) -> Any:
-        """Makes a call that must succeed. Repeats it during a start or an election, except after an error that `is_final`."""
+        """Makes a call that must succeed.
+
+        Repeats it during a start or an election, except after an error that `is_final`.
+        """
         what = f"{node.name} answers {method}"
         response = self.poll(
             what,
             lambda: node.call(method, request),
             lambda response: not response.is_outage or is_final(response),
         )
+
         if not response.is_ok:
             raise Failure(f"{what} with {response}")
         return response.json()

@@ -38,7 +38,9 @@ class Report:
     interruption: str = "interrupted; no check had failed."
 
     def create_folder(self, out: Path | None, drill: str, seed: int | None = None) -> Path:
-        """Returns an empty folder for logs and evidence: `out`, or else a new one below ./quorate-chaos."""
+        """Returns an empty folder for logs and evidence: `out`, or else a new one below
+        ./quorate-chaos.
+        """
         suffix = "" if seed is None else f"-{seed}"
         folder = out or Path(f"quorate-chaos/{drill}-{time.strftime('%Y%m%d-%H%M%S')}{suffix}")
         folder.mkdir(parents=True, exist_ok=True)
@@ -53,9 +55,11 @@ def conclude(drill: Callable[[Report], None]) -> Verdict:
     exit_on_signals()
     report = Report()
     verdict, reason = _judge(drill, report)
+
     if report.folder and report.figures:
         saved = {"conclusion": verdict.name.lower(), "reason": reason, **report.figures}
         (report.folder / "verdict.json").write_text(json.dumps(saved, indent=1))
+
     # Long evidence comes first, so that the verdict stays on the screen.
     headline, _, evidence = reason.strip().partition("\n")
     if evidence:
@@ -94,6 +98,5 @@ def exit_code(
 
 def table(rows: list[list[str]]) -> str:
     """A Markdown table, with the first row as its heading."""
-    return "\n".join(
-        f"| {' | '.join(row)} |" for row in [rows[0], ["---"] * len(rows[0]), *rows[1:]]
-    )
+    separator = ["---"] * len(rows[0])
+    return "\n".join(f"| {' | '.join(row)} |" for row in [rows[0], separator, *rows[1:]])

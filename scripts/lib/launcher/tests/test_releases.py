@@ -1,4 +1,7 @@
-"""How scripts/lib-cluster.sh finds a release. It runs in a new repository, because a checkout may lack the history."""
+"""How scripts/lib-cluster.sh finds a release.
+
+It runs in a new repository, because a checkout may lack the history.
+"""
 
 import os
 import unittest
@@ -13,7 +16,8 @@ class Releases(unittest.TestCase):
             "git init && git config user.name test && git config user.email test@example.com"
         )
         self.shell(
-            "git commit --allow-empty -m release && git tag -a v0.1.5 -m release && git commit --allow-empty -m later"
+            "git commit --allow-empty -m release && git tag -a v0.1.5 -m release && "
+            "git commit --allow-empty -m later"
         )
 
     def shell(self, script: str) -> str:
