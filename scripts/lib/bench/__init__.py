@@ -1,1 +1,4 @@
-"""The drivers of scripts/bench-*, and what they share with kube_bench. `quorate bench` generates the load."""
+"""The drivers of scripts/bench-*, and what they share with kube_bench.
+
+`quorate bench` generates the load.
+"""

@@ -46,22 +46,24 @@ class MeasuredCluster(Cluster):
         ]
 
     def succeeds(self, *words: object) -> bool:
-        return (
-            subprocess.run(self.command(*words), capture_output=True, check=False).returncode == 0
-        )
+        done = subprocess.run(self.command(*words), capture_output=True, check=False)
+        return done.returncode == 0
 
-    def lead_from_last_node(self) -> None:
-        """A single client talks to the first node. Whether that one leads would change its results by a third."""
+    def move_leader_to_last_node(self) -> None:
+        """A single client talks to the first node.
+
+        Whether that one leads would change its results by a third.
+        """
         if len(self.nodes) > 1:
-            members = [
-                line.split(", ")
-                for line in output_of(self.command("member", "list", "-w", "simple")).splitlines()
-            ]
+            listing = output_of(self.command("member", "list", "-w", "simple"))
+            members = [line.split(", ") for line in listing.splitlines()]
             (member_id,) = (cells[0] for cells in members if self.nodes[-1].peer_url in cells)
             output_of(self.command("move-leader", member_id))
 
     def enable_authentication(self) -> None:
-        """Later commands log in as a user without the root role, so that their permissions are checked."""
+        """Later commands log in as a user without the root role, so that their permissions are
+        checked.
+        """
         for words in (
             "user add root:root",
             "role add root",
@@ -81,25 +83,27 @@ class MeasuredCluster(Cluster):
         with ExitStack() as stack:
             clients = []
             for _ in range(count):
-                lease = output_of(
-                    self.command("lease", "grant", LEASE_TTL_SECONDS, "-w", "simple")
-                ).split()[1]
-                client = stack.enter_context(
-                    subprocess.Popen(
-                        self.command("lease", "keep-alive", lease), stdout=subprocess.PIPE
-                    )
-                )
+                grant = self.command("lease", "grant", LEASE_TTL_SECONDS, "-w", "simple")
+                lease = output_of(grant).split()[1]
+
+                keep_alive = self.command("lease", "keep-alive", lease)
+                client = stack.enter_context(subprocess.Popen(keep_alive, stdout=subprocess.PIPE))
                 stack.callback(client.kill)
                 assert client.stdout
                 # Connecting and logging in are not part of the load.
                 client.stdout.readline()
                 clients.append(client)
+
             yield
             if any(client.poll() is not None for client in clients):
                 raise Failure("a lease was lost during the load")
 
     def measure(self, load: str, seconds: str, *, at_leader: bool = False) -> Row:
-        """Runs a load. The result also has `cpu_us` and `switches`, the CPU time and context switches of all nodes per operation."""
+        """Runs a load.
+
+        The result also has `cpu_us` and `switches`, the CPU time and context switches of all nodes
+        per operation.
+        """
         words = load.split()
         # It has no duration, and is interrupted instead.
         is_endless = words[0] == "lease"
@@ -108,24 +112,26 @@ class MeasuredCluster(Cluster):
             words += ["--keepalives", str(ENDLESS)]
         elif not has_total:
             words += ["--duration", f"{seconds}s"]
+
         flags = self._flags_of(self.leader()) if at_leader else self.client_flags()
         with in_background([str(self._client), "bench", *words, *flags, *self._login]) as running:
             if words[0] == "kube":
                 running.skip_phase()
             cpu_before, switches_before = self.cpu_seconds(), self._context_switches()
+
             if is_endless:
                 time.sleep(float(seconds))
             else:
                 running.child.wait()
                 if has_total:
                     time.sleep(WRITE_BACK_SECONDS)
+
             # Before an endless load cleans up.
-            cpu_seconds_used, switches_after = (
-                self.cpu_seconds() - cpu_before,
-                self._context_switches(),
-            )
+            cpu_seconds_used = self.cpu_seconds() - cpu_before
+            switches_after = self._context_switches()
             running.interrupt()
             row = running.result()
+
         operations = max(row["ops"], 1)
         switches = sum(
             count - switches_before.get(thread, 0) for thread, count in switches_after.items()
@@ -136,7 +142,10 @@ class MeasuredCluster(Cluster):
         }
 
     def leads(self, node: Node) -> bool:
-        """Asks through the command line, which can log in. etcd reports its status only to the root role."""
+        """Asks through the command line, which can log in.
+
+        etcd reports its status only to the root role.
+        """
         login = ["--user=root:root"] if self._login else []
         (report,) = json.loads(
             output_of(

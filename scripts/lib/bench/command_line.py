@@ -40,7 +40,10 @@ def progress(text: str) -> None:
 
 
 def run(driver: Callable[[argparse.Namespace], None], args: argparse.Namespace) -> int:
-    """Returns the exit code. Relative paths in flags and variables begin at the root of the repository."""
+    """Returns the exit code.
+
+    Relative paths in flags and variables begin at the root of the repository.
+    """
     os.chdir(ROOT)
     exit_on_signals()
     try:

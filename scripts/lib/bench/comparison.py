@@ -30,7 +30,7 @@ class Ratio:
     highest: float
 
     @staticmethod
-    def of(other: list[float], this: list[float]) -> "Ratio | None":
+    def between(other: list[float], this: list[float]) -> "Ratio | None":
         if not median(other):
             return None
         rounds = [ours / theirs for theirs, ours in zip(other, this, strict=True) if theirs]
@@ -41,12 +41,16 @@ def table(other_title: str, other: Results, this: Results) -> str:
     rounds = len(next(iter(this.loads.values())))
     filled = f"{median(other.filled_mib):.0f} · {median(this.filled_mib):.0f}"
     loaded = f"{median(other.loaded_mib):.0f} · {median(this.loaded_mib):.0f}"
-    memory = f"Memory of the largest node in MB: after 100,000 keys of 256 B {filled}, after all loads {loaded}."
+    memory = (
+        f"Memory of the largest node in MB: after 100,000 keys of 256 B {filled}, "
+        f"after all loads {loaded}."
+    )
+
     lines = [
         f"Medians of {rounds} rounds, {other_title} · Quorate:\n",
         "| load | ops/s | ratio | p50 ms | p99 ms | CPU µs/op | ratio | switches/op |",
         "| --- | --- | --- | --- | --- | --- | --- | --- |",
-        *(_line(load, other.loads[load], rows) for load, rows in this.loads.items()),
+        *(_table_row(load, other.loads[load], rows) for load, rows in this.loads.items()),
         f"\n{memory} Errors: {other.errors} · {this.errors}.",
     ]
     return "\n".join(lines)
@@ -54,17 +58,21 @@ def table(other_title: str, other: Results, this: Results) -> str:
 
 def ratio(other: list[float], this: list[float]) -> str:
     """That of the medians, with the lowest and the highest of a round."""
-    found = Ratio.of(other, this)
+    found = Ratio.between(other, this)
     return f"**{found.of_medians:.2f}** ({found.lowest:.2f}–{found.highest:.2f})" if found else "–"
 
 
-def against_floor(floor: list[Row], this: Results) -> str:
-    rates, ours = ([row["ops_per_s"] for row in rows] for rows in (floor, this.loads[LONE_PUT]))
+def floor_summary(floor: list[Row], this: Results) -> str:
+    rates = [row["ops_per_s"] for row in floor]
+    ours = [row["ops_per_s"] for row in this.loads[LONE_PUT]]
     cpu_us = median(row["cpu_us"] for row in floor)
-    return f"The floor: {median(rates):,.0f} ops/s, CPU {cpu_us:.0f} µs/op. A lone put at the leader reaches {ratio(rates, ours)} of that."
+    return (
+        f"The floor: {median(rates):,.0f} ops/s, CPU {cpu_us:.0f} µs/op. "
+        f"A lone put at the leader reaches {ratio(rates, ours)} of that."
+    )
 
 
-def _line(load: str, other: list[Row], this: list[Row]) -> str:
+def _table_row(load: str, other: list[Row], this: list[Row]) -> str:
     def values(key: str) -> list[list[float]]:
         return [[row[key] for row in rows] for rows in (other, this)]
 

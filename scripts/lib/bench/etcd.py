@@ -16,7 +16,7 @@ from launcher.processes import HOST, ROOT, Failure, output_of, temporary_folder
 from .chart import chart
 from .cluster import MeasuredCluster, empty_cluster
 from .command_line import Parser, at_least, decimal, progress, run
-from .comparison import LONE_PUT, Results, against_floor, table
+from .comparison import LONE_PUT, Results, floor_summary, table
 from .floor import Floor
 from .load import Row, result_of
 
@@ -89,6 +89,7 @@ def parse(description: str, words: list[str]) -> Namespace:
     for switch in ("--interleave", "--together", "--tls", "--users", "--train"):
         add(switch, action="store_true")
     args = parser.parse_args(_attach_node_flags(words))
+
     filters = args.loads or [""]
     args.loads = [name for name in LOADS if any(text in name for text in filters)]
     if not args.loads:
@@ -122,18 +123,20 @@ def _compare(args: Namespace) -> None:
         )
     for side in (other, this):
         side.has_users = args.users
+
     with temporary_folder("bench") as folder:
         if LONE_PUT in args.loads and not args.together:
             this.floor = Floor(folder)
         if args.tls:
             _use_tls([other, this], quorate, folder / "certs")
         if args.interleave or args.together:
-            _interleaved(other, this, args)
+            _measure_interleaved(other, this, args)
         else:
-            _in_turn(other, this, args)
+            _measure_in_turn(other, this, args)
+
     print(table(other.title, other.results, this.results))
     if this.floor:
-        print(against_floor(this.floor_rows, this.results))
+        print(floor_summary(this.floor_rows, this.results))
     if args.chart:
         args.chart.write_text(chart(other.title, other.results, this.results), encoding="utf-8")
 
@@ -143,6 +146,7 @@ def _train(args: Namespace) -> None:
     quorate = binaries.quorate()
     plain = Side("plain text", [str(quorate), "node"], quorate, HOST)
     secure = Side("TLS and users", [str(quorate), "node"], quorate, OTHER_HOST, has_users=True)
+
     with temporary_folder("bench") as folder:
         _use_tls([secure], quorate, folder / "certs")
         for side in (plain, secure):
@@ -157,15 +161,9 @@ def _train(args: Namespace) -> None:
 
 def _use_tls(sides: list[Side], quorate: Path, certs: Path) -> None:
     """The nodes require certificates, from clients and from each other."""
-    output_of(
-        [
-            quorate,
-            "certs",
-            certs,
-            "--host",
-            ",".join(["localhost", *SPARE_HOSTS, *SPARE_HOSTS.values()]),
-        ]
-    )
+    hosts = ",".join(["localhost", *SPARE_HOSTS, *SPARE_HOSTS.values()])
+    output_of([quorate, "certs", certs, "--host", hosts])
+
     files = {
         "cert-file": certs / "server.pem",
         "key-file": certs / "server-key.pem",
@@ -182,12 +180,14 @@ def _use_tls(sides: list[Side], quorate: Path, certs: Path) -> None:
 
 
 def _rounds(other: Side, this: Side, count: int) -> Iterator[tuple[str, list[Side]]]:
-    """The order alternates, because the second cluster runs on a warmer machine whose disk may still be busy."""
+    """The order alternates, because the second cluster runs on a warmer machine whose disk may
+    still be busy.
+    """
     for number in range(1, count + 1):
         yield f"round {number} of {count}", [other, this] if number % 2 else [this, other]
 
 
-def _in_turn(other: Side, this: Side, args: Namespace) -> None:
+def _measure_in_turn(other: Side, this: Side, args: Namespace) -> None:
     for title, order in _rounds(other, this, args.rounds):
         for side in order:
             progress(f"{title}: {side.title}")
@@ -196,7 +196,7 @@ def _in_turn(other: Side, this: Side, args: Namespace) -> None:
                     _measure(side, cluster, load, args.seconds)
 
 
-def _interleaved(other: Side, this: Side, args: Namespace) -> None:
+def _measure_interleaved(other: Side, this: Side, args: Namespace) -> None:
     with (
         ThreadPoolExecutor() as pool,
         _filled_cluster(other) as theirs,
@@ -223,8 +223,10 @@ def _filled_cluster(side: Side) -> Iterator[MeasuredCluster]:
     ) as cluster:
         for number in range(side.consoles):
             cluster.processes.start(
-                f"console-{number + 1}", *_console(cluster.nodes[number % len(cluster.nodes)])
+                f"console-{number + 1}",
+                *_console_command(cluster.nodes[number % len(cluster.nodes)]),
             )
+
         fill = cluster.command("bench", "put", "--clients", 128, "--total", 1, "--fill")
         try:
             result_of(fill)
@@ -233,16 +235,19 @@ def _filled_cluster(side: Side) -> Iterator[MeasuredCluster]:
             progress("  filling again")
             result_of(fill)
         side.results.filled_mib.append(cluster.memory_mib())
-        cluster.lead_from_last_node()
+
+        cluster.move_leader_to_last_node()
         if side.has_users:
             cluster.enable_authentication()
+
         yield cluster
+
         # A console that has closed would seem to cost nothing.
         cluster.processes.check()
         side.results.loaded_mib.append(cluster.memory_mib())
 
 
-def _console(node: Node) -> list[object]:
+def _console_command(node: Node) -> list[object]:
     """A command that requests what an open console requests."""
     command: list[object] = [
         "curl",
@@ -271,9 +276,11 @@ def _run_load(side: Side, cluster: MeasuredCluster, load: str, seconds: str) -> 
             if side.has_users:
                 empty.enable_authentication()
             return empty.measure(LOADS[load], seconds)
+
     if load == LIGHT_LOAD:
         with cluster.renewing_leases(LEASES):
             return cluster.measure(LOADS[load], seconds)
+
     if load == POD_UPDATES:
         # Those that exist stay as they are.
         result_of(cluster.command("bench", "kube", "create", "--pods", PODS, "--watchers", 0))
@@ -284,8 +291,10 @@ def _measure(side: Side, cluster: MeasuredCluster, load: str, seconds: str) -> N
     row = _run_load(side, cluster, load, seconds)
     side.results.loads.setdefault(load, []).append(row)
     progress(
-        f"  {load}: {row['ops_per_s']:,.0f} ops/s, p99 {row['p99_ms']:.1f} ms, CPU {row['cpu_us']:.0f} µs"
+        f"  {load}: {row['ops_per_s']:,.0f} ops/s, p99 {row['p99_ms']:.1f} ms, "
+        f"CPU {row['cpu_us']:.0f} µs"
     )
+
     if side.floor and load == LONE_PUT:
         side.floor_rows.append(side.floor.measure(seconds))
         progress(f"  the floor: {side.floor_rows[-1]['ops_per_s']:,.0f} ops/s")

@@ -28,7 +28,8 @@ def _measure(args: Namespace) -> None:
             row = _kill_leader(cluster)
             gaps_ms.append(row["max_ms"])
             progress(
-                f"kill {kill}: no write for {row['max_ms']:.0f} ms; unknown outcomes: {row['errors']}"
+                f"kill {kill}: no write for {row['max_ms']:.0f} ms; unknown outcomes: "
+                f"{row['errors']}"
             )
     print(summary(gaps_ms))
 
@@ -36,11 +37,12 @@ def _measure(args: Namespace) -> None:
 def _kill_leader(cluster: MeasuredCluster) -> Row:
     cluster.wait_until_ready()
     leader = cluster.leader()
-    with in_background(
-        cluster.command("bench", "put", "--clients", 8, "--duration", "4s", without=leader)
-    ) as load:
+
+    writes = cluster.command("bench", "put", "--clients", 8, "--duration", "4s", without=leader)
+    with in_background(writes) as load:
         cluster.processes.sleep(1)
         leader.process.kill()
         row = load.result()
+
     leader.process.start()
     return row

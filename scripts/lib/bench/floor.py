@@ -13,16 +13,8 @@ class Floor:
     def __init__(self, folder: Path) -> None:
         """`folder` has to be on the disk that the nodes use."""
         self._program = folder / "floor"
-        output_of(
-            [
-                "rustc",
-                "--edition=2024",
-                "-O",
-                "-o",
-                self._program,
-                ROOT / "crates/wal/examples/floor.rs",
-            ]
-        )
+        source = ROOT / "crates/wal/examples/floor.rs"
+        output_of(["rustc", "--edition=2024", "-O", "-o", self._program, source])
 
     def measure(self, seconds: str) -> Row:
         done = subprocess.run(

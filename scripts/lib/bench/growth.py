@@ -1,4 +1,6 @@
-"""scripts/bench-growth: etcd and Quorate with larger values, and with more nodes, watchers and keys."""
+"""scripts/bench-growth: etcd and Quorate with larger values, and with more nodes, watchers and
+keys.
+"""
 
 import math
 import time
@@ -16,7 +18,7 @@ from .usage import disk_mib
 
 QUOTA = f"--quota-backend-bytes={8 << 30}"
 READ_POLL_SECONDS = 0.05
-RULE = "| --- | --- | --- | --- | --- | --- | --- |"
+TABLE_SEPARATOR = "| --- | --- | --- | --- | --- | --- | --- |"
 
 
 @dataclass(frozen=True)
@@ -47,6 +49,7 @@ def main(description: str) -> int:
     parser.add_argument("kinds", nargs="*")
     parser.add_argument("--seconds", type=decimal, default="5")
     parser.add_argument("--keys", type=at_least(100), default=1_000_000)
+
     args = parser.parse_intermixed_args()
     for kind in args.kinds:
         if kind not in KINDS:
@@ -54,7 +57,7 @@ def main(description: str) -> int:
     return run(_measure, args)
 
 
-def cells(row: Row) -> str:
+def format_cells(row: Row) -> str:
     p99 = f"{row['p99_ms']:.1f}".removesuffix(".0")
     return f"{row['ops_per_s']:.0f} | {p99} | {row['cpu_us']:.0f}"
 
@@ -69,6 +72,7 @@ def _measure(args: Namespace) -> None:
         "etcd": [str(binaries.etcd(version=None)), QUOTA],
         "quorate": [str(quorate), "node", QUOTA],
     }
+
     for kind in args.kinds or KINDS:
         if kind == "keys":
             lines = _table_of_keys(args.keys, commands, quorate)
@@ -81,19 +85,25 @@ def _measure(args: Namespace) -> None:
 def _table(
     series: Series, seconds: str, commands: dict[str, list[str]], client: Path
 ) -> Iterator[str]:
-    yield f"\n| {series.title} | etcd ops/s | p99 ms | CPU µs/op | Quorate ops/s | p99 ms | CPU µs/op |\n{RULE}"
+    yield (
+        f"\n| {series.title} | etcd ops/s | p99 ms | CPU µs/op | Quorate ops/s | p99 ms | "
+        f"CPU µs/op |\n{TABLE_SEPARATOR}"
+    )
     for point in series.points:
         line = f"| {point} |"
         for command in commands.values():
-            with empty_cluster(
-                command, client, size=point if series.varies_nodes else 3
-            ) as cluster:
-                line += f" {cells(cluster.measure(series.load.format(point), seconds))} |"
+            size = point if series.varies_nodes else 3
+            with empty_cluster(command, client, size=size) as cluster:
+                row = cluster.measure(series.load.format(point), seconds)
+                line += f" {format_cells(row)} |"
         yield line
 
 
 def _table_of_keys(highest: int, commands: dict[str, list[str]], client: Path) -> Iterator[str]:
-    yield f"\n| keys | | written in s | memory MB | disk MB | ready after kill -9 in s | memory MB then |\n{RULE}"
+    yield (
+        "\n| keys | | written in s | memory MB | disk MB | ready after kill -9 in s | "
+        f"memory MB then |\n{TABLE_SEPARATOR}"
+    )
     for count in key_counts(highest):
         for side, command in commands.items():
             with empty_cluster(command, client, size=1) as cluster:
@@ -105,7 +115,10 @@ def _table_of_keys(highest: int, commands: dict[str, list[str]], client: Path) -
 def _fill(cluster: MeasuredCluster, keys: int) -> str:
     started = time.monotonic()
     result_of(cluster.command("bench", "put", "--fill", "--total", 1, "--key-count", keys))
-    return f"{time.monotonic() - started:.1f} | {cluster.memory_mib()} | {disk_mib(cluster.nodes[0].data)}"
+    return (
+        f"{time.monotonic() - started:.1f} | {cluster.memory_mib()} | "
+        f"{disk_mib(cluster.nodes[0].data)}"
+    )
 
 
 def _restart(cluster: MeasuredCluster) -> str:

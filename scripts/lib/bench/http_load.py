@@ -28,6 +28,7 @@ def wrk(name: str, clients: int, seconds: int, *arguments: str) -> Sample:
 def parse_wrk(name: str, output: str) -> Sample:
     if "Non-2xx" in output or "Socket errors" in output:
         raise Failure(f"some requests failed ({name}):\n{output}")
+
     latency = re.search(r"^ *50% +([\d.]+)(us|ms|s)", output, re.MULTILINE)
     rate = re.search(r"^Requests/sec: *([\d.]+)", output, re.MULTILINE)
     if not latency or not rate:
@@ -35,13 +36,14 @@ def parse_wrk(name: str, output: str) -> Sample:
     return Sample(float(rate[1]), float(latency[1]) * MICROSECONDS[latency[2]])
 
 
-def alternate(addresses: dict[str, str], seconds: float) -> dict[str, float]:
+def measure_alternately(addresses: dict[str, str], seconds: float) -> dict[str, float]:
     """The median latency in microseconds of the home page at each address."""
     times: dict[str, list[float]] = {name: [] for name in addresses}
     with ExitStack() as stack:
         clients = {
             name: stack.enter_context(_connect(address)) for name, address in addresses.items()
         }
+
         end = time.monotonic() + seconds
         while time.monotonic() < end:
             for name, client in clients.items():
@@ -58,7 +60,9 @@ def _connect(address: str) -> socket.socket:
 
 
 def _request(client: socket.socket) -> None:
-    """Without http.client, whose time for parsing the headers would count against the proxy that sets them."""
+    """Without http.client, whose time for parsing the headers would count against the proxy that
+    sets them.
+    """
     client.sendall(b"GET / HTTP/1.1\r\nHost: shop\r\nCookie: seen=1\r\n\r\n")
     head, _, body = client.recv(65536).partition(b"\r\n\r\n")
     length = re.search(rb"content-length: (\d+)", head)

@@ -1,4 +1,6 @@
-"""scripts/bench-replace: how long the replacement of a lost follower takes, and what it does to writes."""
+"""scripts/bench-replace: how long the replacement of a lost follower takes, and what it does to
+writes.
+"""
 
 import time
 from argparse import Namespace
@@ -25,7 +27,7 @@ POLL_SECONDS = 1
 
 
 @dataclass(frozen=True)
-class Data:
+class DataSet:
     title: str
     mib: int
     # The load that writes it.
@@ -43,11 +45,11 @@ def main(description: str) -> int:
     return run(_measure, parser.parse_args())
 
 
-def live_data(mib: int, pods: int | None) -> Data:
+def live_data(mib: int, pods: int | None) -> DataSet:
     if pods:
-        return Data(f"{pods} pods", pods * 3 // 1024, f"kube create --pods {pods} --watchers 0")
+        return DataSet(f"{pods} pods", pods * 3 // 1024, f"kube create --pods {pods} --watchers 0")
     keys = (mib << 20) // VALUE_BYTES
-    return Data(
+    return DataSet(
         f"{mib} MiB",
         mib,
         f"put --clients 32 --key-count {keys} --value-size {VALUE_BYTES} --fill --total 1",
@@ -60,16 +62,17 @@ def is_replaced(before: list[Any], now: list[Any]) -> bool:
     return len(now) == 3 and len(new) == 1 and not any(member.get("isLearner") for member in now)
 
 
-def summary(data: Data, seconds: float, rows: dict[str, Row]) -> str:
+def summary(data: DataSet, seconds: float, rows: dict[str, Row]) -> str:
     lines = [f"{data.title}: three voters again {seconds:.1f} s after the empty node was started"]
     for name, row in rows.items():
         lines.append(
-            f"{row['ops']:6} writes {name + ':':10} p50 {row['p50_ms']:4.1f} ms, p99 {row['p99_ms']:4.1f} ms, "
+            f"{row['ops']:6} writes {name + ':':10} p50 {row['p50_ms']:4.1f} ms, "
+            f"p99 {row['p99_ms']:4.1f} ms, "
             f"p99.9 {row['p999_ms']:5.1f} ms, max {row['max_ms']:3.0f} ms"
         )
-    lines.append(
-        f"p99 meanwhile is {rows['meanwhile']['p99_ms'] / rows['before']['p99_ms']:.2f} times what it was before"
-    )
+
+    slowdown = rows["meanwhile"]["p99_ms"] / rows["before"]["p99_ms"]
+    lines.append(f"p99 meanwhile is {slowdown:.2f} times what it was before")
     return "\n".join(lines)
 
 
@@ -82,10 +85,12 @@ def _measure(args: Namespace) -> None:
         f"--quota-backend-bytes={(8192 + 2 * data.mib) << 20}",
         f"--reap-after={SILENT_SECONDS}s",
     ]
+
     other_disk = temporary_folder("replace", args.newcomer) if args.newcomer else nullcontext()
     with other_disk as new_folder, empty_cluster(command, quorate, joins=True) as cluster:
         leader = cluster.leader()
         victim = cluster.nodes[(cluster.nodes.index(leader) + 1) % len(cluster.nodes)]
+
         progress(f"writing {data.title} …")
         output_of(
             cluster.command(
@@ -98,20 +103,25 @@ def _measure(args: Namespace) -> None:
             )
         )
         progress(f"the leader has {disk_mib(leader.data)} MiB on disk")
-        writes = _writes(cluster, victim, args.rate, args.seconds)
+
+        writes = _write_load_command(cluster, victim, args.rate, args.seconds)
         # Lets the nodes finish background work, such as deleting old log segments, before the
         # measurement.
         result_of(writes)
         before = result_of(writes)
+
         # The old folder stays, because deleting many files would slow down the disk during the
         # measurement.
         victim.data = new_folder or cluster.processes.folder / "newcomer"
         seconds, meanwhile = _replace(cluster, victim, args.rate, seconds_max=300 + data.mib // 4)
+
         after = result_of(writes)
         print(summary(data, seconds, {"before": before, "meanwhile": meanwhile, "after": after}))
 
 
-def _writes(cluster: MeasuredCluster, victim: Node, rate: str, seconds: object) -> list[str]:
+def _write_load_command(
+    cluster: MeasuredCluster, victim: Node, rate: str, seconds: object
+) -> list[str]:
     flags = [
         "--clients",
         16,
@@ -128,17 +138,21 @@ def _writes(cluster: MeasuredCluster, victim: Node, rate: str, seconds: object) 
 def _replace(
     cluster: MeasuredCluster, victim: Node, rate: str, seconds_max: int
 ) -> tuple[float, Row]:
-    """Returns the seconds from the start of the empty node until it votes, and the writes during that time."""
+    """Returns the seconds from the start of the empty node until it votes, and the writes during
+    that time.
+    """
     survivor = cluster.other_than(victim)
     before = members(survivor)
     if before is None:
         raise Failure(f"{survivor.name} does not list the members")
+
     victim.process.kill()
     # The operator chooses when a silent member is replaced, so this time is not measured.
     cluster.processes.sleep(SILENT_SECONDS)
+
     started = time.monotonic()
     cluster.start_node(victim)
-    with in_background(_writes(cluster, victim, rate, seconds_max)) as load:
+    with in_background(_write_load_command(cluster, victim, rate, seconds_max)) as load:
         while not is_replaced(before, now := members(survivor) or []):
             if load.has_ended():
                 raise Failure(f"not replaced within {seconds_max} s: {now}")

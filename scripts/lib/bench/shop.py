@@ -1,4 +1,6 @@
-"""The servers of scripts/bench-web: the example shop, HAProxy in front of its storefronts, and its home page as a file."""
+"""The servers of scripts/bench-web: the example shop, HAProxy in front of its storefronts, and its
+home page as a file.
+"""
 
 import json
 import re
@@ -55,6 +57,7 @@ class Shop:
             "shop", ROOT / "scripts/example", "shop", *flags, EXAMPLE_BINARIES=str(self._binaries)
         )
         processes.cleanups.append(example.terminate)
+
         page = processes.folder / "page.html"
         processes.wait_until(
             "the shop shows its products", lambda: _has_products() and _save_home_page(page)
@@ -68,14 +71,12 @@ class Shop:
         processes.start(
             "static-page", self._binaries / "examples/static_page", f"{HOST}:{STATIC_PORT}", page
         )
+
         config = processes.folder / "haproxy.cfg"
-        config.write_text(
-            HAPROXY_CONFIG
-            + "".join(
-                f"  server storefront-{number} {self.storefront(number)} check\n"
-                for number in (1, 2)
-            )
-        )
+        servers = [
+            f"  server storefront-{number} {self.storefront(number)} check\n" for number in (1, 2)
+        ]
+        config.write_text(HAPROXY_CONFIG + "".join(servers))
         processes.start("haproxy", "haproxy", "-f", config)
         processes.wait_until(
             "HAProxy and the static page answer",
@@ -90,11 +91,15 @@ class Shop:
         return (self._data / "secrets" / user).read_text().strip()
 
     def prepare_orders(self) -> Path:
-        """Adds a customer and a product that does not run out. Returns a script with which wrk orders it."""
+        """Adds a customer and a product that does not run out.
+
+        Returns a script with which wrk orders it.
+        """
         customer = {"username": "bench", "password": "correct horse"}
         _post("/register", customer | {"email": "bench@example.com"})
         account = _post("/login", customer)
         staff = _post("/login", {"username": "staff", "password": self.password("staff")})
+
         product = {
             "name": "Button",
             "category": "Parts",
@@ -103,6 +108,7 @@ class Shop:
             "picture": "/pictures/shirt.svg",
         }
         _post("/admin/products", product, staff["access_token"])
+
         order = {
             "user_id": account["user_id"],
             "products": [{"product_id": "button", "quantity": 1}],

@@ -1,4 +1,6 @@
-"""scripts/bench-undo: how long it takes to undo a large deletion, and what that does to other writes."""
+"""scripts/bench-undo: how long it takes to undo a large deletion, and what that does to other
+writes.
+"""
 
 import hashlib
 import json
@@ -39,8 +41,10 @@ def main(description: str) -> int:
 
 def summary(mib: int, seconds: float, memory_mib: int, before: Row, meanwhile: Row) -> str:
     return (
-        f"{mib} MiB: {seconds:.1f} s, {mib / seconds:.1f} MiB/s, {memory_mib} MiB of memory; other writes: "
-        f"p50 {before['p50_ms']:.1f} -> {meanwhile['p50_ms']:.1f} ms, p99 {before['p99_ms']:.1f} -> {meanwhile['p99_ms']:.1f} ms "
+        f"{mib} MiB: {seconds:.1f} s, {mib / seconds:.1f} MiB/s, {memory_mib} MiB of memory; "
+        "other writes: "
+        f"p50 {before['p50_ms']:.1f} -> {meanwhile['p50_ms']:.1f} ms, "
+        f"p99 {before['p99_ms']:.1f} -> {meanwhile['p99_ms']:.1f} ms "
         f"({meanwhile['p99_ms'] / before['p99_ms']:.2f} times), max {meanwhile['max_ms']:.0f} ms"
     )
 
@@ -55,31 +59,39 @@ def _measure_all(args: Namespace) -> None:
 
 
 def _measure(cluster: MeasuredCluster, mib: int, args: Namespace) -> None:
-    keys, file = (mib << 20) // VALUE_BYTES, cluster.processes.folder / "export.json"
+    keys = (mib << 20) // VALUE_BYTES
+    file = cluster.processes.folder / "export.json"
+
     progress(f"writing {mib} MiB …")
-    fill = f"put --clients 32 --key-count {keys} --value-size {VALUE_BYTES} --fill --total 1 --command-timeout 60s"
+    fill = (
+        f"put --clients 32 --key-count {keys} --value-size {VALUE_BYTES} --fill --total 1 "
+        "--command-timeout 60s"
+    )
     output_of(cluster.command("bench", *fill.split(), "--prefix", PREFIX))
     original = _export(cluster, file)
-    mistake = json.loads(output_of(cluster.command("del", PREFIX, "--prefix", "-w", "json")))[
-        "header"
-    ]["revision"]
+
+    deletion = output_of(cluster.command("del", PREFIX, "--prefix", "-w", "json"))
+    deletion_revision = json.loads(deletion)["header"]["revision"]
     # Lets the nodes finish background work, such as compressing the values, before the measurement.
-    result_of(_writes(cluster, args.rate, args.seconds))
-    before = result_of(_writes(cluster, args.rate, args.seconds))
+    result_of(_write_load_command(cluster, args.rate, args.seconds))
+    before = result_of(_write_load_command(cluster, args.rate, args.seconds))
+
     progress("bringing it back …")
-    command = cluster.command(
-        *(("import", file) if args.imports else ("undo", mistake)), "--yes", "--in-parts"
-    )
-    with in_background(_writes(cluster, args.rate, 600 + mib)) as load:
-        seconds, memory_mib = _run(cluster, command, keys // 3 if args.kill_leader else None)
+    recovery = ("import", file) if args.imports else ("undo", deletion_revision)
+    command = cluster.command(*recovery, "--yes", "--in-parts")
+    with in_background(_write_load_command(cluster, args.rate, 600 + mib)) as load:
+        seconds, memory_mib = _measure_command(
+            cluster, command, keys // 3 if args.kill_leader else None
+        )
         load.interrupt()
         meanwhile = load.result()
+
     if _export(cluster, file) != original:
         raise Failure("the keys differ from the original")
     print(summary(mib, seconds, memory_mib, before, meanwhile), flush=True)
 
 
-def _writes(cluster: MeasuredCluster, rate: str, seconds: object) -> list[str]:
+def _write_load_command(cluster: MeasuredCluster, rate: str, seconds: object) -> list[str]:
     return cluster.command(
         "bench",
         "put",
@@ -106,22 +118,21 @@ def _export(cluster: MeasuredCluster, file: Path) -> bytes:
         return hashlib.file_digest(out, "sha256").digest()
 
 
-def _run(
+def _measure_command(
     cluster: MeasuredCluster, command: list[str], kill_after_keys: int | None
 ) -> tuple[float, int]:
     """Returns the seconds that the command takes, and the most memory that it has had, in MiB."""
     started = time.monotonic()
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
         if kill_after_keys is not None:
-            while (
-                int(output_of(cluster.command("get", PREFIX, "--prefix", "--count-only")))
-                < kill_after_keys
-            ):
+            count_keys = cluster.command("get", PREFIX, "--prefix", "--count-only")
+            while int(output_of(count_keys)) < kill_after_keys:
                 if process.poll() is not None:
                     raise Failure("the command has ended before the leader was killed")
                 cluster.processes.sleep(POLL_SECONDS)
             progress("killing the leader")
             cluster.leader().process.kill()
+
         _, status, usage = os.wait4(process.pid, 0)
     if status != 0:
         raise Failure(f"the command has failed with exit code {os.waitstatus_to_exitcode(status)}")

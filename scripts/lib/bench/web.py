@@ -10,7 +10,7 @@ from statistics import median
 from launcher.processes import HOST, Failure, temporary_processes
 
 from .command_line import Parser, at_least, progress, run
-from .http_load import Sample, alternate, wrk
+from .http_load import Sample, measure_alternately, wrk
 from .load import result_of
 from .shop import (
     BALANCER_PORT,
@@ -21,7 +21,10 @@ from .shop import (
     Shop,
 )
 
-BUILD = "cargo build --profile dist --locked -p quorate -p example-shop -p example-service --bins --example static_page"
+BUILD = (
+    "cargo build --profile dist --locked -p quorate -p example-shop -p example-service --bins "
+    "--example static_page"
+)
 PROXIES = {
     "haproxy-plain": f"{HOST}:{PLAIN_HAPROXY_PORT}",
     "haproxy": f"{HOST}:{HAPROXY_PORT}",
@@ -44,18 +47,19 @@ def summary(pages: dict[int, Samples], writes: Samples, alternating_us: dict[str
     """`pages` has the samples by the number of clients."""
 
     def latency(samples: list[Sample]) -> str:
-        return _spread([sample.median_us for sample in samples])
+        return _median_and_range([sample.median_us for sample in samples])
 
     lines = [
         "| through | pages/s, 32 clients | median latency in µs, 1 client |",
         "| --- | --- | --- |",
     ]
     for name, samples in pages[32].items():
-        lines.append(
-            f"| {name} | {_spread([sample.per_second for sample in samples])} | {latency(pages[1][name])} |"
-        )
+        rate = _median_and_range([sample.per_second for sample in samples])
+        lines.append(f"| {name} | {rate} | {latency(pages[1][name])} |")
+
     lines.append(
-        f"\nMedian time in µs of an order: {latency(writes['order'])}; of a put: {latency(writes['put'])}"
+        f"\nMedian time in µs of an order: {latency(writes['order'])}; of a put: "
+        f"{latency(writes['put'])}"
     )
     added = ", ".join(
         f"{name} {alternating_us[name] - alternating_us['storefront']:.1f}" for name in PROXIES
@@ -64,7 +68,7 @@ def summary(pages: dict[int, Samples], writes: Samples, alternating_us: dict[str
     return "\n".join(lines)
 
 
-def _spread(values: list[float]) -> str:
+def _median_and_range(values: list[float]) -> str:
     return f"{median(values):,.0f} ({min(values):,.0f}–{max(values):,.0f})"
 
 
@@ -72,17 +76,19 @@ def _measure(args: Namespace) -> None:
     for program in ("wrk", "haproxy"):
         if not shutil.which(program):
             raise Failure(f"install {program}")
+
     binaries = (args.binaries or _build()).absolute()
     with temporary_processes("bench-web") as processes:
         shop = Shop(processes, binaries)
         shop.start()
+
         addresses = {"storefront": shop.storefront(1), **PROXIES}
-        pages = _pages(addresses, args)
+        pages = _measure_pages(addresses, args)
         # The proxies differ by less than the rounds do.
-        alternating_us = alternate(addresses, args.seconds * args.rounds * 2)
+        alternating_us = measure_alternately(addresses, args.seconds * args.rounds * 2)
         # Only now, because the page has one more product afterwards, and payments works on the
         # orders for a while.
-        writes = _writes(shop, binaries / "quorate", args)
+        writes = _measure_writes(shop, binaries / "quorate", args)
         print(summary(pages, writes, alternating_us))
 
 
@@ -92,7 +98,7 @@ def _build() -> Path:
     return Path("target/dist")
 
 
-def _pages(addresses: dict[str, str], args: Namespace) -> dict[int, Samples]:
+def _measure_pages(addresses: dict[str, str], args: Namespace) -> dict[int, Samples]:
     requests = {
         "axum": [f"http://{HOST}:{STATIC_PORT}/"],
         # The balancer caches the page only for visitors without cookies.
@@ -102,6 +108,7 @@ def _pages(addresses: dict[str, str], args: Namespace) -> dict[int, Samples]:
         },
         "quorate-cache": [f"http://{HOST}:{BALANCER_PORT}/"],
     }
+
     pages: dict[int, Samples] = {1: defaultdict(list), 32: defaultdict(list)}
     for number in range(1, args.rounds + 1):
         progress(f"pages, round {number} of {args.rounds}")
@@ -111,7 +118,7 @@ def _pages(addresses: dict[str, str], args: Namespace) -> dict[int, Samples]:
     return pages
 
 
-def _writes(shop: Shop, quorate: Path, args: Namespace) -> Samples:
+def _measure_writes(shop: Shop, quorate: Path, args: Namespace) -> Samples:
     script = shop.prepare_orders()
     client = [
         str(quorate),
@@ -120,6 +127,7 @@ def _writes(shop: Shop, quorate: Path, args: Namespace) -> Samples:
         "--endpoints",
         f"{HOST}:{STORE_PORT}",
     ]
+
     samples: Samples = defaultdict(list)
     for number in range(1, args.rounds + 1):
         progress(f"orders, round {number} of {args.rounds}")
@@ -127,9 +135,7 @@ def _writes(shop: Shop, quorate: Path, args: Namespace) -> Samples:
             [*client, "bench", "put", "--clients", "1", "--duration", f"{args.seconds}s"]
         )
         samples["put"].append(Sample(puts["ops_per_s"], puts["p50_ms"] * 1000))
-        samples["order"].append(
-            wrk(
-                "order", 1, args.seconds, "-s", str(script), f"http://{HOST}:{BALANCER_PORT}/orders"
-            )
-        )
+
+        url = f"http://{HOST}:{BALANCER_PORT}/orders"
+        samples["order"].append(wrk("order", 1, args.seconds, "-s", str(script), url))
     return samples

@@ -1,4 +1,6 @@
-"""The long form: one node that grows to millions of pods, and is then restarted, compacted, copied to new members, saved and restored."""
+"""The long form: one node that grows to millions of pods, and is then restarted, compacted, copied
+to new members, saved and restored.
+"""
 
 import base64
 import json
@@ -15,7 +17,7 @@ from bench.usage import disk_mb
 from launcher.processes import Failure, say
 
 from .pods import PREFIX, START_SECONDS_MAX, PodCluster
-from .rows import Figures, ready_after_kill
+from .rows import Figures, measure_restart
 
 RATE = "updates a second with"
 PODS_PER_REPORT = 500_000
@@ -25,15 +27,10 @@ GAP_PODS_MAX = 50_000
 
 
 def count_pods(cluster: PodCluster) -> int:
-    key, end = (
-        base64.b64encode(key).decode() for key in (PREFIX.encode(), PREFIX.encode() + b"\xff")
-    )
-    return int(
-        cluster.nodes[0]
-        .call("kv/range", {"key": key, "range_end": end, "count_only": True})
-        .json()
-        .get("count", 0)
-    )
+    key = base64.b64encode(PREFIX.encode()).decode()
+    end = base64.b64encode(PREFIX.encode() + b"\xff").decode()
+    response = cluster.nodes[0].call("kv/range", {"key": key, "range_end": end, "count_only": True})
+    return int(response.json().get("count", 0))
 
 
 def baseline(cluster: PodCluster, args: Namespace) -> Figures:
@@ -47,15 +44,18 @@ def baseline(cluster: PodCluster, args: Namespace) -> Figures:
 def fill(cluster: PodCluster, args: Namespace) -> Figures:
     if cluster.pods < args.many_pods:
         cluster.pods = max(0, cluster.pods - GAP_PODS_MAX)
+
     started = time.monotonic()
     while cluster.pods < args.many_pods:
-        rate = cluster.fill(
-            min(args.many_pods, (cluster.pods // PODS_PER_REPORT + 1) * PODS_PER_REPORT)
-        )["rows"][0]["ops_per_s"]
+        next_report = (cluster.pods // PODS_PER_REPORT + 1) * PODS_PER_REPORT
+        phase = cluster.fill(min(args.many_pods, next_report))
+        rate = phase["rows"][0]["ops_per_s"]
         say(
-            f"  {cluster.pods:,} pods, {rate:,.0f} a second: disk {cluster.disk_mb():,.0f} MB, memory {cluster.memory_mb():,.0f} MB"
+            f"  {cluster.pods:,} pods, {rate:,.0f} a second: disk {cluster.disk_mb():,.0f} MB, "
+            f"memory {cluster.memory_mb():,.0f} MB"
         )
     yield "time, s", time.monotonic() - started
+
     cluster.settle()
     yield f"disk with {cluster.pods:,} pods, MB", cluster.disk_mb()
     yield "memory, MB", cluster.memory_mb()
@@ -73,18 +73,14 @@ def update(cluster: PodCluster, args: Namespace) -> Figures:
 
 def update_rate(figures: dict[str, dict[str, float]], side: str) -> float | None:
     """The rate among the figures that `update` has yielded."""
-    return next(
-        (
-            sides[side]
-            for title, sides in figures.items()
-            if title.startswith(RATE) and side in sides
-        ),
-        None,
-    )
+    for title, sides in figures.items():
+        if title.startswith(RATE) and side in sides:
+            return sides[side]
+    return None
 
 
 def restart(cluster: PodCluster, _: Namespace) -> Figures:
-    yield "ready after kill -9, s", ready_after_kill(cluster)
+    yield "ready after kill -9, s", measure_restart(cluster)
     yield "peak memory, MB", cluster.peak_memory_mb()
 
 
@@ -100,11 +96,15 @@ def compact(cluster: PodCluster, _: Namespace) -> Figures:
 
 
 def join(cluster: PodCluster, args: Namespace) -> Figures:
-    """A second member joins the idle cluster. A third joins under load, as the replacement for a lost one does."""
+    """A second member joins the idle cluster.
+
+    A third joins under load, as the replacement for a lost one does.
+    """
     try:
         before = cluster.usage()
         yield "a second member has caught up without load, s", cluster.add_node()
         yield "CPU time of both, s", (cluster.usage() - before).cpu_seconds
+
         cluster.settle()
         _, usual = _under_load(cluster, args, lambda: time.sleep(args.seconds))
         seconds, meanwhile = _under_load(cluster, args, cluster.add_node)
@@ -134,6 +134,7 @@ def _under_load(
         "--duration",
         f"{START_SECONDS_MAX}s",
     ]
+
     command = cluster.command("bench", "kube", "update", *load, "--prefix", PREFIX, "-w", "json")
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as child:
         lines = iter(child.stdout or [])
@@ -146,6 +147,7 @@ def _under_load(
         finally:
             child.send_signal(signal.SIGINT)
         phases = [json.loads(line) for line in lines]
+
     if child.returncode != 0 or phases[0]["errors"]:
         raise Failure(f"{' '.join(command)} failed: {phases}")
     return seconds, phases[0]["rows"][0]
@@ -153,7 +155,7 @@ def _under_load(
 
 def backup(cluster: PodCluster, _: Namespace) -> Figures:
     file = cluster.folder / "backup.db"
-    yield from _run(cluster.command("snapshot", "save", file))
+    yield from _measure_command(cluster.command("snapshot", "save", file))
     yield "peak memory of the node, MB", cluster.peak_memory_mb()
     yield "size, MB", file.stat().st_size / 1e6
 
@@ -163,8 +165,9 @@ def restore(cluster: PodCluster, _: Namespace) -> Figures:
     node = cluster.nodes[0]
     cluster.kill()
     node.data = cluster.folder / "restored"
+
     try:
-        yield from _run(
+        yield from _measure_command(
             cluster.command(
                 "snapshot", "restore", cluster.folder / "backup.db", "--data-dir", node.data
             )
@@ -179,7 +182,7 @@ def restore(cluster: PodCluster, _: Namespace) -> Figures:
         shutil.rmtree(node.data, ignore_errors=True)
 
 
-def _run(command: list[str]) -> Figures:
+def _measure_command(command: list[str]) -> Figures:
     """The peak memory of a child is at least that of this script, about 25 MB."""
     started = time.monotonic()
     child = subprocess.Popen(command, stdout=subprocess.DEVNULL)
@@ -188,6 +191,7 @@ def _run(command: list[str]) -> Figures:
     except BaseException:
         child.kill()
         raise
+
     child.returncode = os.waitstatus_to_exitcode(status)
     if child.returncode != 0:
         raise Failure(f"{' '.join(command)} failed")

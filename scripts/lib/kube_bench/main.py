@@ -13,7 +13,7 @@ from launcher.processes import ROOT, Failure, exit_on_signals, say, temporary_fo
 from . import long, steady
 from .pods import PodCluster, running
 from .results import SIDES, THIS, Results
-from .rows import ROWS, SCENES, Figures
+from .rows import ROW_GROUPS, ROWS, Figures
 
 # Exceptions of a measurement that cost only its figures. The clock and the files of a node that has
 # exited raise OSError.
@@ -25,6 +25,7 @@ def main(description: str) -> int:
     exit_on_signals()
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+
     results = Results(args.json, args.add)
     try:
         client = binaries.quorate()
@@ -75,13 +76,17 @@ def _parse(description: str) -> argparse.Namespace:
         metavar="N",
         help="pods of list and restart (1,000,000), or of long (10,000,000)",
     )
+
     for flag, default, text in [
         ("pods", 150_000, "pods of update, p99 and random, and of the baseline of long"),
         ("updates", 60_000, "updates of update, random and long"),
         (
             "seconds",
             20,
-            "duration of leases and of each half of p99; lag takes half of it, and put a quarter twice",
+            (
+                "duration of leases and of each half of p99; lag takes half of it, "
+                "and put a quarter twice"
+            ),
         ),
         ("minutes", 120, "duration of steady"),
         ("rate", 500, "updates a second of p99, and of join in long"),
@@ -107,10 +112,11 @@ def _parse(description: str) -> argparse.Namespace:
         for side in SIDES
         if side != "against" or args.against or os.environ.get("AGAINST_BINARY")
     ]
-    args.spares_etcd = not args.sides and "against" in sides
+    args.skips_large_etcd_rows = not args.sides and "against" in sides
     args.rows = some_of(rows, args.rows, rows)
     args.sides = some_of(sides, args.sides, [THIS] if is_long else sides)
     args.many_pods = args.many_pods or (10_000_000 if is_long else 1_000_000)
+
     if is_long and (len(args.sides) > 1 or "etcd" in args.sides):
         parser.error("long takes one side: this or against")
     if args.form == "steady" and args.rows != rows:
@@ -145,15 +151,16 @@ def _compare(
 ) -> bool:
     """Returns whether all succeeded. A failure costs only the remaining rows of its cluster."""
     has_succeeded = True
-    for scene in SCENES:
-        rows = {name: row for name, row in scene.rows.items() if name in args.rows}
+    for group in ROW_GROUPS:
+        rows = {name: row for name, row in group.rows.items() if name in args.rows}
         for side, command in commands.items():
-            if not rows or (side == "etcd" and scene.has_many_pods and args.spares_etcd):
+            if not rows or (side == "etcd" and group.has_many_pods and args.skips_large_etcd_rows):
                 continue
+
             try:
                 with (
                     temporary_folder("bench") as folder,
-                    running(command, client, folder, scene.nodes) as cluster,
+                    running(command, client, folder, group.nodes) as cluster,
                 ):
                     for name, row in rows.items():
                         _measure(name, row, side, cluster, args, results)
@@ -176,10 +183,9 @@ def _run_long(
                 if name in args.rows:
                     cluster.reset_peak_memory()
                     _measure(f"long {name}", step, side, cluster, args, results)
-    small, large = (
-        long.update_rate(results.rows.get(f"long {name}", {}), side)
-        for name in ("baseline", "update")
-    )
+
+    small = long.update_rate(results.rows.get("long baseline", {}), side)
+    large = long.update_rate(results.rows.get("long update", {}), side)
     if small and large:
         results.add("long update", "updates a second, against the baseline", side, large / small)
     return True
@@ -198,6 +204,7 @@ def _measure(
         if index == 0:
             results.forget(name, side)
         results.add(name, title, side, value)
+
     while cluster.errors:
         kind, count = cluster.errors.popitem()
         results.add(name, f"errors: {kind}", side, count)

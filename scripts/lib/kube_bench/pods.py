@@ -46,6 +46,7 @@ class PodCluster(MeasuredCluster):
         shutil.rmtree(node.data, ignore_errors=True)
         membership.add(self, node, is_learner=False)
         self.nodes.append(node)
+
         started = time.monotonic()
         self.start_node(node, membership.EXISTING)
         self.wait_for(node)
@@ -90,7 +91,9 @@ class PodCluster(MeasuredCluster):
         return phase
 
     def update(self, *flags: object, settles: bool = True) -> tuple[Any, Usage]:
-        """The results of updates, and what they consumed, with the work that the nodes have put off."""
+        """The results of updates, and what they consumed, with the work that the nodes have put
+        off.
+        """
         phases = self.kube("update", "--pods", self.pods, *flags)
         next(phases)
         before = self.usage()
@@ -132,5 +135,5 @@ def running(command: list[str], client: Path, folder: Path, size: int) -> Iterat
     with closing(Processes(folder)) as processes:
         cluster = PodCluster(processes, command, client, size)
         cluster.start()
-        cluster.lead_from_last_node()
+        cluster.move_leader_to_last_node()
         yield cluster

@@ -10,13 +10,15 @@ THIS = "this"
 SIDES = ["etcd", "against", THIS]
 
 
-def number(value: float) -> str:
+def format_number(value: float) -> str:
     """At least three digits, without an exponent."""
-    return (
-        f"{value:,.0f}"
-        if value >= 100 or value == int(value)
-        else f"{value:.{1 if value >= 10 else 2 if value >= 1 else 3}f}"
-    )
+    if value >= 100 or value == int(value):
+        return f"{value:,.0f}"
+    if value >= 10:
+        return f"{value:.1f}"
+    if value >= 1:
+        return f"{value:.2f}"
+    return f"{value:.3f}"
 
 
 class Results:
@@ -37,12 +39,14 @@ class Results:
         """Prints a figure, and saves all, so that an interrupted run loses none."""
         sides = self.rows.setdefault(row, {}).setdefault(title, {})
         sides[side] = value
+
         ratios = [
             f"{_ratio(sides, other)} × {self.titles[other]}"
             for other in sides
             if side == THIS != other and sides[other]
         ]
-        say(f"  {title}: {number(value)}" + (f" ({', '.join(ratios)})" if ratios else ""))
+        say(f"  {title}: {format_number(value)}" + (f" ({', '.join(ratios)})" if ratios else ""))
+
         self._file.parent.mkdir(parents=True, exist_ok=True)
         self._file.write_text(
             json.dumps({"titles": self.titles, "rows": self.rows}, indent=1, ensure_ascii=False)
@@ -58,14 +62,19 @@ class Results:
             *(self.titles[side] for side in sides),
             *(f"ratio to {self.titles[side]}" for side in others),
         ]
+
         lines = [heading]
         for row, figures in self.rows.items():
             for title, values in figures.items():
                 if values:
-                    cells = [number(values[side]) if side in values else "" for side in sides]
+                    cells = [
+                        format_number(values[side]) if side in values else "" for side in sides
+                    ]
                     lines.append([row, title, *cells, *(_ratio(values, side) for side in others)])
         return table(lines)
 
 
 def _ratio(values: dict[str, float], other: str) -> str:
-    return number(values[THIS] / values[other]) if THIS in values and values.get(other) else ""
+    return (
+        format_number(values[THIS] / values[other]) if THIS in values and values.get(other) else ""
+    )

@@ -29,6 +29,7 @@ def update(cluster: PodCluster, args: Namespace, *flags: str) -> Figures:
     yield "values, MB", created["value_bytes"] / 1e6
     yield "creations a second, without watches", created["rows"][0]["ops_per_s"]
     yield "disk of a node before the updates, MB", cluster.disk_mb()
+
     phase, usage = cluster.update("--total", args.updates, *flags)
     updates = phase["rows"][0]
     yield "updates a second, 128 clients", updates["ops_per_s"]
@@ -45,6 +46,7 @@ def random(cluster: PodCluster, args: Namespace) -> Figures:
 def p99(cluster: PodCluster, args: Namespace) -> Figures:
     cluster.fill(args.pods)
     cluster.settle()
+
     every = _duration(args.seconds / 4)
     p99s = []
     for title, flags in [
@@ -64,6 +66,7 @@ def p99(cluster: PodCluster, args: Namespace) -> Figures:
         if others:
             yield "pages listed meanwhile", others[0]["ops"]
             yield "compactions meanwhile", others[1]["ops"]
+
     yield "p99 with lists and compactions, against alone", p99s[1] / p99s[0]
     yield "peak memory of a node, with lists, MB", cluster.peak_memory_mb()
 
@@ -77,9 +80,11 @@ def put(cluster: PodCluster, args: Namespace) -> Figures:
     yield "puts a second, one client", puts["ops_per_s"]
     yield "CPU time of all nodes per put, µs", usage.cpu_seconds * 1e6 / puts["ops"]
     yield "written per put, all nodes, kB", usage.written_bytes / 1e3 / puts["ops"]
+
     if not shutil.which("perf"):
         say("  system calls and context switches are not counted: perf is missing")
         return
+
     # In a run of its own, because counting slows down every call.
     events = {"raw_syscalls:sys_enter": "system calls", "context-switches": "context switches"}
     counts = cluster.folder / "perf.csv"
@@ -103,6 +108,7 @@ def put(cluster: PodCluster, args: Namespace) -> Figures:
     if done.returncode != 0:
         say(f"  system calls and context switches are not counted: {done.stderr}")
         return
+
     counted = {
         cells[2]: cells[0]
         for line in counts.read_text().splitlines()
@@ -121,6 +127,7 @@ def lag(cluster: PodCluster, args: Namespace) -> Figures:
     (phase,) = cluster.bench(
         "watch", "--watchers", args.watchers, "--rate", args.watch_rate, "--total", total
     )
+
     puts, events = phase["rows"]
     yield "puts a second", puts["ops_per_s"]
     yield f"lag p99 of {args.watchers:,} watchers, ms", events["p99_ms"]
@@ -136,18 +143,15 @@ def leases(cluster: PodCluster, args: Namespace) -> Figures:
         cluster.nodes[number % len(cluster.nodes)].client_port
         for number in range(min(LEASE_CONNECTIONS, args.leases))
     ]
-    with streams.opened(ports, "Lease/LeaseKeepAlive", reads=True) as renewers:
+    with streams.open_streams(ports, "Lease/LeaseKeepAlive", reads=True) as renewers:
         started, sent = time.monotonic(), 0
 
         def renew_for(seconds: float) -> None:
             nonlocal sent
             for _ in range(round(seconds / RENEWAL_INTERVAL_SECONDS * args.leases)):
-                time.sleep(
-                    max(
-                        0,
-                        started + sent * RENEWAL_INTERVAL_SECONDS / args.leases - time.monotonic(),
-                    )
-                )
+                due = started + sent * RENEWAL_INTERVAL_SECONDS / args.leases
+                time.sleep(max(0, due - time.monotonic()))
+
                 lease = sent % args.leases + 1
                 if sent < args.leases:
                     cluster.nodes[-1].call(
@@ -158,13 +162,16 @@ def leases(cluster: PodCluster, args: Namespace) -> Figures:
 
         # The first round grants. During the second, the nodes finish writing that.
         renew_for(2 * RENEWAL_INTERVAL_SECONDS)
+
         before, began = cluster.usage(), time.monotonic()
         renew_for(args.seconds)
         usage, minutes = cluster.usage() - before, (time.monotonic() - began) / 60
+
         streams.wait_for_responses(renewers)
         alive = len(cluster.nodes[-1].call("lease/leases", {}).json().get("leases", []))
         if alive != args.leases or any(stream.has_ended for stream in renewers):
             raise Failure(f"not all renewals succeeded: {alive} of {args.leases} leases are alive")
+
     yield (
         f"{args.leases:,} leases: written by a node per minute, MB",
         usage.written_bytes / 1e6 / len(cluster.nodes) / minutes,
@@ -173,7 +180,7 @@ def leases(cluster: PodCluster, args: Namespace) -> Figures:
 
 
 def stalled(cluster: PodCluster, args: Namespace) -> Figures:
-    with streams.opened(
+    with streams.open_streams(
         [cluster.nodes[0].client_port] * args.stalled, "Watch/Watch", reads=False
     ) as watches:
         streams.watch_prefix(watches, PREFIX)
@@ -201,12 +208,12 @@ def lists(cluster: PodCluster, args: Namespace) -> Figures:
 
 def restart(cluster: PodCluster, args: Namespace) -> Figures:
     cluster.fill(args.many_pods)
-    yield f"ready after kill -9, {args.many_pods:,} pods, s", ready_after_kill(cluster)
+    yield f"ready after kill -9, {args.many_pods:,} pods, s", measure_restart(cluster)
     yield "memory then, MB", cluster.memory_mb()
     yield "disk then, MB", cluster.disk_mb()
 
 
-def ready_after_kill(cluster: PodCluster) -> float:
+def measure_restart(cluster: PodCluster) -> float:
     updates = min(UPDATES_BEFORE_KILL, cluster.pods)
     cluster.update("--total", updates, "--working-set", updates, "--watchers", 0, settles=False)
     cluster.kill()
@@ -218,7 +225,7 @@ def _duration(seconds: float) -> str:
 
 
 @dataclass(frozen=True)
-class Scene:
+class RowGroup:
     """Rows that share a cluster, in their order."""
 
     nodes: int
@@ -226,11 +233,11 @@ class Scene:
     has_many_pods: bool = False
 
 
-SCENES = [
-    Scene(3, {"update": update, "p99": p99}),
-    Scene(3, {"put": put, "lag": lag, "leases": leases}),
-    Scene(1, {"stalled": stalled}),
-    Scene(1, {"list": lists, "restart": restart}, has_many_pods=True),
-    Scene(3, {"random": random}),
+ROW_GROUPS = [
+    RowGroup(3, {"update": update, "p99": p99}),
+    RowGroup(3, {"put": put, "lag": lag, "leases": leases}),
+    RowGroup(1, {"stalled": stalled}),
+    RowGroup(1, {"list": lists, "restart": restart}, has_many_pods=True),
+    RowGroup(3, {"random": random}),
 ]
-ROWS = [name for scene in SCENES for name in scene.rows]
+ROWS = [name for group in ROW_GROUPS for name in group.rows]

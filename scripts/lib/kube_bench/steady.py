@@ -1,4 +1,6 @@
-"""The steady form: healthy clusters run side by side for hours under a light load, to show whether anything keeps growing."""
+"""The steady form: healthy clusters run side by side for hours under a light load, to show whether
+anything keeps growing.
+"""
 
 import os
 import re
@@ -17,7 +19,7 @@ from launcher.processes import Failure, output_of, say, temporary_processes
 
 from . import streams
 from .pods import PREFIX
-from .results import Results, number
+from .results import Results, format_number
 from .rows import Figures
 
 NODES = 3
@@ -34,7 +36,7 @@ FINDING = re.compile(r'^quorate_findings\{code="([^"]+)".*\} 1$', re.MULTILINE)
 
 
 @dataclass
-class Observed:
+class ObservedCluster:
     """A cluster under load, and what has been seen of it."""
 
     cluster: MeasuredCluster
@@ -47,20 +49,18 @@ class Observed:
     def sample(self) -> None:
         """Records the largest value among the nodes."""
         pids = self.cluster.pids
+        anonymous_kib = max(proc_field(pid, "status", "RssAnon") for pid in pids)
         self.samples.append(
             {
-                "anonymous memory, MB": max(proc_field(pid, "status", "RssAnon") for pid in pids)
-                * 1024
-                / 1e6,
+                "anonymous memory, MB": anonymous_kib * 1024 / 1e6,
                 "open files": max(len(os.listdir(f"/proc/{pid}/fd")) for pid in pids),
                 "disk, MB": max(disk_mb(node.data) for node in self.cluster.nodes),
             }
         )
+
         for node in self.cluster.nodes:
-            for code in (
-                set(FINDING.findall(node.client().call_once("GET", "/metrics").text))
-                - self.findings
-            ):
+            metrics = node.client().call_once("GET", "/metrics").text
+            for code in set(FINDING.findall(metrics)) - self.findings:
                 say(f"  {node.name} reports {code}")
                 self.findings.add(code)
 
@@ -77,13 +77,10 @@ def peaks(samples: list[dict[str, float]]) -> Figures:
     """The peak of each quantity in each period. Compactions make single samples rise and fall."""
     for title in samples[0]:
         for period in range(PERIODS):
-            part = samples[
-                len(samples) * period // PERIODS : len(samples) * (period + 1) // PERIODS
-            ]
-            yield (
-                f"peak in period {period + 1} of {PERIODS}: {title}",
-                max(sample[title] for sample in part),
-            )
+            start = len(samples) * period // PERIODS
+            end = len(samples) * (period + 1) // PERIODS
+            peak = max(sample[title] for sample in samples[start:end])
+            yield f"peak in period {period + 1} of {PERIODS}: {title}", peak
 
 
 def run(commands: dict[str, list[str]], client: Path, args: Namespace, results: Results) -> bool:
@@ -92,6 +89,7 @@ def run(commands: dict[str, list[str]], client: Path, args: Namespace, results: 
             side: stack.enter_context(_under_load(command, client))
             for side, command in commands.items()
         }
+
         started = time.monotonic()
         for count in range(1, args.minutes * 60 // SAMPLE_SECONDS + 1):
             time.sleep(max(0, started + count * SAMPLE_SECONDS - time.monotonic()))
@@ -101,11 +99,13 @@ def run(commands: dict[str, list[str]], client: Path, args: Namespace, results: 
                 observed.sample()
                 if count % SAMPLES_PER_REPORT == 0:
                     values = "; ".join(
-                        f"{title}: {number(value)}" for title, value in observed.samples[-1].items()
+                        f"{title}: {format_number(value)}"
+                        for title, value in observed.samples[-1].items()
                     )
                     say(
                         f"{results.titles[side]} after {count * SAMPLE_SECONDS // 60} min: {values}"
                     )
+
         for side, observed in sides.items():
             say(f"steady: {results.titles[side]}")
             for title, value in observed.figures():
@@ -114,13 +114,15 @@ def run(commands: dict[str, list[str]], client: Path, args: Namespace, results: 
 
 
 @contextmanager
-def _under_load(command: list[str], client: Path) -> Iterator[Observed]:
+def _under_load(command: list[str], client: Path) -> Iterator[ObservedCluster]:
     with temporary_processes("bench") as processes:
         nodes = [Node.on_free_ports(f"n{index + 1}", processes) for index in range(NODES)]
         cluster = MeasuredCluster(processes, command, nodes, client)
         cluster.start()
+
         pods = ["--pods", PODS, "--prefix", PREFIX]
         output_of(cluster.command("bench", "kube", "create", *pods))
+
         # The load outlasts the run, which interrupts it.
         pace = [
             "--rate",
@@ -136,14 +138,14 @@ def _under_load(command: list[str], client: Path) -> Iterator[Observed]:
             cluster.renewing_leases(LEASES),
             # The watches of the load resume after an error, so they would not show that a node has
             # ended them.
-            streams.opened(
+            streams.open_streams(
                 [node.client_port for node in nodes], "Watch/Watch", reads=True
             ) as watches,
             in_background(cluster.command("bench", "kube", "update", *pods, *pace)) as load,
         ):
             streams.watch_prefix(watches, PREFIX)
             load.skip_phase()
-            yield Observed(cluster, load, watches, _term(cluster))
+            yield ObservedCluster(cluster, load, watches, _term(cluster))
 
 
 def _term(cluster: MeasuredCluster) -> int:

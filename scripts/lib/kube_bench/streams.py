@@ -1,6 +1,8 @@
-"""gRPC streams for clients that mostly wait: so little of HTTP/2 that a script can hold a thousand, and decide not to read.
+"""gRPC streams for clients that mostly wait: so little of HTTP/2 that a script can hold a thousand,
+and decide not to read.
 
-The JSON gateway would be simpler, but it takes another path through both stores, and costs etcd much more.
+The JSON gateway would be simpler, but it takes another path through both stores, and costs etcd
+much more.
 """
 
 import selectors
@@ -36,7 +38,10 @@ def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
 
 
 class Stream:
-    """One call on its own connection. Unless it `reads`, the server can send only its first window."""
+    """One call on its own connection.
+
+    Unless it `reads`, the server can send only its first window.
+    """
 
     def __init__(self, port: int, method: str, reads: bool) -> None:
         self.socket = socket.create_connection((HOST, port), WAIT_SECONDS_MAX)
@@ -47,6 +52,7 @@ class Stream:
         self._unread = b""
         self._consumed_bytes = 0
         self._sending = threading.Lock()
+
         headers = {
             ":method": "POST",
             ":scheme": "http",
@@ -88,7 +94,8 @@ class Stream:
             self.has_data.set()
             self._consumed_bytes += len(payload)
             if self._reads and self._consumed_bytes > FIRST_WINDOW_BYTES // 4:
-                increment, self._consumed_bytes = struct.pack(">I", self._consumed_bytes), 0
+                increment = struct.pack(">I", self._consumed_bytes)
+                self._consumed_bytes = 0
                 self._send(
                     frame(WINDOW_UPDATE, 0, 0, increment)
                     + frame(WINDOW_UPDATE, 0, STREAM, increment)
@@ -113,7 +120,7 @@ def wait_for_responses(streams: list[Stream]) -> None:
 
 
 @contextmanager
-def opened(ports: list[int], method: str, reads: bool) -> Iterator[list[Stream]]:
+def open_streams(ports: list[int], method: str, reads: bool) -> Iterator[list[Stream]]:
     """A stream to each of the ports. A thread answers the pings of the servers."""
     streams = [Stream(port, method, reads) for port in ports]
     is_over = threading.Event()

@@ -57,17 +57,22 @@ Medians of 3 rounds, etcd · Quorate:
 
 | load | ops/s | ratio | p50 ms | p99 ms | CPU µs/op | ratio | switches/op |
 | --- | --- | --- | --- | --- | --- | --- | --- |
-| put | 2,000 · 4,000 | **2.00** (0.50–4.50) | 1.00 · 1.00 | 8.0 · 8.0 | 100 · 25 | **0.25** (0.25–0.25) | 20.0 · 20.0 |
+| put | 2,000 · 4,000 | **2.00** (0.50–4.50) | 1.00 · 1.00 | 8.0 · 8.0 | 100 · 25 | \
+**0.25** (0.25–0.25) | 20.0 · 20.0 |
 
-Memory of the largest node in MB: after 100,000 keys of 256 B 30 · 5, after all loads 40 · 6. Errors: 3 · 0."""
+Memory of the largest node in MB: after 100,000 keys of 256 B 30 · 5, after all loads 40 · 6. \
+Errors: 3 · 0."""
         self.assertEqual(comparison.table("etcd", other, this), expected)
 
     def test_only_the_lone_put_is_compared_with_the_floor(self) -> None:
         this = comparison.Results(
             {"put": [row(1), row(1)], comparison.LONE_PUT: [row(500), row(1500)]}
         )
-        expected = "The floor: 2,500 ops/s, CPU 100 µs/op. A lone put at the leader reaches **0.40** (0.25–0.50) of that."
-        self.assertEqual(comparison.against_floor([row(2000), row(3000)], this), expected)
+        expected = (
+            "The floor: 2,500 ops/s, CPU 100 µs/op. A lone put at the leader reaches **0.40** "
+            "(0.25–0.50) of that."
+        )
+        self.assertEqual(comparison.floor_summary([row(2000), row(3000)], this), expected)
 
     def test_the_bars_of_the_chart_are_as_long_as_the_ratios(self) -> None:
         other = comparison.Results({"a & b": [row(1000)], "<c>": [row(1000)], "failed": [row(0)]})
@@ -98,12 +103,12 @@ class Growth(unittest.TestCase):
         self.assertEqual(growth.key_counts(199), [1, 10, 100])
 
     def test_cells_are_rounded(self) -> None:
-        self.assertEqual(growth.cells(row(9878.7, p99_ms=8.26)), "9879 | 8.3 | 100")
-        self.assertEqual(growth.cells(row(p99_ms=10.01)), "1000 | 10 | 100")
+        self.assertEqual(growth.format_cells(row(9878.7, p99_ms=8.26)), "9879 | 8.3 | 100")
+        self.assertEqual(growth.format_cells(row(p99_ms=10.01)), "1000 | 10 | 100")
 
 
 class Replacement(unittest.TestCase):
-    def test_it_ends_when_the_newcomer_votes_and_the_lost_member_is_gone(self) -> None:
+    def test_a_replacement_ends_when_the_new_member_votes_and_the_lost_one_is_gone(self) -> None:
         survivors = [{"ID": "1"}, {"ID": "2"}]
         before = [*survivors, {"ID": "3"}]
         for now in (
@@ -135,7 +140,10 @@ p99 meanwhile is 1.25 times what it was before"""
 
 
 class Web(unittest.TestCase):
-    WRK = "    Latency   1.00ms  2.00ms  9.00ms   87.50%\n     50%  {}\n     75%    9.00ms\nRequests/sec:   1234.50\n"
+    WRK = (
+        "    Latency   1.00ms  2.00ms  9.00ms   87.50%\n     50%  {}\n     75%    9.00ms\n"
+        "Requests/sec:   1234.50\n"
+    )
 
     def test_latencies_of_wrk_become_microseconds(self) -> None:
         for text, microseconds in {"250.00us": 250, "1.50ms": 1500, "2.00s ": 2e6}.items():

@@ -18,9 +18,11 @@ class ResultsTest(unittest.TestCase):
             first.add("put", "errors", "this", 1)
             first.add("leases", "written", "etcd", 0)
             first.add("leases", "written", "this", 0.5)
+
             later = Results(file, adds=True)
             later.forget("put", "this")
             later.add("put", "rate", "this", 1000)
+
             self.assertEqual(
                 later.table().splitlines(),
                 [

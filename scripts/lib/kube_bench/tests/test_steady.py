@@ -9,5 +9,8 @@ class SteadyTest(unittest.TestCase):
         self.assertEqual([value for _, value in peaks(samples)], [2, 9, 5, 8])
 
     def test_a_finding_that_has_ended_does_not_count(self) -> None:
-        metrics = 'quorate_findings{code="disk-slow",culprit="n1"} 1\nquorate_findings{code="no-leader",culprit=""} 0\n'
+        metrics = (
+            'quorate_findings{code="disk-slow",culprit="n1"} 1\n'
+            'quorate_findings{code="no-leader",culprit=""} 0\n'
+        )
         self.assertEqual(FINDING.findall(metrics), ["disk-slow"])
