@@ -25,38 +25,45 @@ def archive(trial: Trial) -> None:
         "s3",
         *(f"--from-literal={name}={value}" for name, value in access.items()),
     )
+
     values = variables(QUORATE_ARCHIVE=url) | {"extraEnvVarsSecret": "s3"}
     release = trial.install(trial.release(values))
     archived = _wait_until_archived(trial, release)
+
     say("  deleting the release and its volumes")
     namespace.helm("uninstall", release.name, "--wait")
     namespace.kubectl("delete", "pvc", "--all")
     trial.load.stop()
     trial.check_history()
 
-    (timeline,) = json.loads(
-        namespace.run(binaries.quorate(), "archive", "list", url, "-w", "json", **access)
-    )["timelines"]
-    last, lost = timeline["spans"][-1]["last"]["revision"], trial.history
+    listing = namespace.run(binaries.quorate(), "archive", "list", url, "-w", "json", **access)
+    (timeline,) = json.loads(listing)["timelines"]
+    last = timeline["spans"][-1]["last"]["revision"]
+    lost = trial.history
     if last < archived:
         raise Failure(f"the archive ends at revision {last}, but the status had said {archived}")
     say(
-        f"  the archive ends at revision {last}, and the last acknowledged write has {max(lost.acknowledged.values())}"
+        f"  the archive ends at revision {last}, "
+        f"and the last acknowledged write has {max(lost.acknowledged.values())}"
     )
+
     source = {"startFromArchive": {"enabled": True, "url": url, "to": last}}
     restored = trial.release(values | source | _passwords_of(release), "quorate-restored")
     trial.begin_history("restored/")
     trial.install(restored)
+
     found = restored.wait_for(
         "the old keys are read", partial(restored.service().call, "kv/range", lost.all_keys)
     )
     lost.require_writes(restored.name, found, up_to=last)
     if min(trial.history.acknowledged.values()) <= max(lost.acknowledged.values()) + 1_000_000:
         raise Failure("the revision has not jumped, so watchers would trust what they have seen")
+
     with trial.step("deleting a pod and its claim, which must not restore again"):
         pod = restored.pod_names[0]
         namespace.kubectl("delete", f"pvc/data-{pod}", f"pod/{pod}")
         restored.wait_until_ready()
+
     _wait_until_archived(trial, restored)
     trial.verify(restored)
 
@@ -65,16 +72,19 @@ def standby(trial: Trial) -> None:
     """a second release follows the first and is promoted, and the first then follows it"""
     east = trial.install(trial.release(name="quorate-east"))
     west = trial.release(_passwords_of(east), "quorate-west")
-    west.values |= _following(east, secret=east.name)
+    west.values |= _standby_values(east, secret=east.name)
     trial.install(west)
     _wait_until_following(west)
+
     with trial.step("promoting the standby"):
         west.quorate("standby", "promote")
+
     with trial.step("making the old primary the standby"):
         old = east.uids()
-        east.apply(_following(west, secret=east.name))
+        east.apply(_standby_values(west, secret=east.name))
         east.wait_until_ready(gone=old)
         _wait_until_following(east)
+
     trial.verify(west, east)
 
 
@@ -82,7 +92,7 @@ def _passwords_of(release: Release) -> Values:
     return {"auth": {"rbac": {"existingSecret": release.name}}}
 
 
-def _following(primary: Release, secret: str) -> Values:
+def _standby_values(primary: Release, secret: str) -> Values:
     password = {
         "name": "ROOT_PASSWORD_OF_PRIMARY",
         "valueFrom": {"secretKeyRef": {"name": secret, "key": "etcd-root-password"}},
@@ -104,10 +114,9 @@ def _wait_until_following(release: Release) -> None:
 def _wait_until_archived(trial: Trial, release: Release) -> int:
     written = max(list(trial.history.acknowledged.values()))
     what = f"has archived revision {written}"
-    return int(
-        release.wait_for_status(
-            "archive",
-            what,
-            lambda report: report.get("backup_unix_ms") and report["revision"] >= written,
-        )["revision"]
+    status = release.wait_for_status(
+        "archive",
+        what,
+        lambda report: report.get("backup_unix_ms") and report["revision"] >= written,
     )
+    return int(status["revision"])

@@ -38,9 +38,8 @@ class Gateway:
         return self.log_in() or self._send("GET", path, None)
 
     def _send(self, method: str, path: str, body: object) -> Response:
-        response = Client(PORT, self._tls, CALL_SECONDS_MAX, self.host).call_once(
-            method, path, body, self._token
-        )
+        client = Client(PORT, self._tls, CALL_SECONDS_MAX, self.host)
+        response = client.call_once(method, path, body, self._token)
         if response.status == 401:
             self._token = None
         return response

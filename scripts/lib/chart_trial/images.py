@@ -16,19 +16,26 @@ EARLIER_RELEASE = "0.1.4"
 REPOSITORY = "quorate-chart-trial"
 
 
-def export_earlier(folder: Path) -> Path:
+def export_earlier_release(folder: Path) -> Path:
     """Writes its Dockerfile and its chart to a folder, and returns the chart."""
-    export = 'set -o pipefail; . scripts/lib-cluster.sh; git archive "$(revision_of "$1")" Dockerfile deploy | tar -x -C "$2"'
+    export = (
+        'set -o pipefail; . scripts/lib-cluster.sh; git archive "$(revision_of "$1")" Dockerfile '
+        'deploy | tar -x -C "$2"'
+    )
     printed_by(["bash", "-c", export, "bash", EARLIER_RELEASE, folder], ROOT)
     return folder / "deploy/helm/quorate"
 
 
 def build(tag: str, tree: Path, program: Path) -> None:
-    """Uses the Dockerfile of a tree. Docker keeps the image until the program or that file changes."""
+    """Uses the Dockerfile of a tree.
+
+    Docker keeps the image until the program or that file changes.
+    """
     name, dockerfile = f"{REPOSITORY}:{tag}", (tree / "Dockerfile").read_text()
     label = f"source={hashlib.sha256(dockerfile.encode() + program.read_bytes()).hexdigest()}"
     if output_of(["docker", "images", "--quiet", f"--filter=label={label}", name]):
         return
+
     say(f"building the image {name}")
     if output_of(["docker", "images", "--quiet", name]):
         output_of(["docker", "rmi", name])
@@ -56,6 +63,7 @@ def build(tag: str, tree: Path, program: Path) -> None:
                 context,
             ]
         )
+
     output_of(
         ["docker", "image", "prune", "--force", f"--filter=label=quorate-builder={REPOSITORY}"]
     )

@@ -10,7 +10,7 @@ from kube import programs
 from kube.control_plane import ControlPlane
 from kube.kubeadm import Kubeadm
 from kube.logs import running
-from kube.store import Kind, Store
+from kube.store import Store, StoreKind
 from launcher import binaries
 from launcher.processes import ROOT, Processes, say
 from launcher.verdict import exit_code
@@ -23,10 +23,13 @@ from .trial import RESULTS, Trial
 
 
 def run(python: list[str], names: list[str], found: dict[str, Path]) -> None:
-    """`python` enters the namespaces. The scenarios must have one family of addresses. `found` has the variables that name programs."""
-    variables = {name: str(path) for name, path in found.items()} | {
-        "PYTHONPATH": str(ROOT / "scripts/lib")
-    }
+    """`python` enters the namespaces.
+
+    The scenarios must have one family of addresses. `found` has the variables that name programs.
+    """
+    variables = {name: str(path) for name, path in found.items()}
+    variables["PYTHONPATH"] = str(ROOT / "scripts/lib")
+
     call = "import sys; from chart_trial.inside import main; main(sys.argv[1:])"
     child = subprocess.Popen([*python, "-c", call, *names], env=os.environ | variables)
     try:
@@ -48,6 +51,7 @@ def _run_scenarios(names: list[str]) -> None:
         plane = _start_kubernetes(network, processes)
         machine = Machine(plane, network, processes, RESULTS)
         machine.start()
+
         for name in names:
             say(f"{name}: {SCENARIOS[name].run.__doc__}")
             Trial(Namespace(name, plane, machine, processes), family).run(SCENARIOS[name].run)
@@ -59,13 +63,11 @@ def _start_kubernetes(network: Network, processes: Processes) -> ControlPlane:
     network.create()
     kubeadm = Kubeadm(programs.kubernetes(), processes.folder, processes.reserve_port(), {})
     kubeadm.write_files()
+
     # With one node, a busy machine causes no elections. scripts/kubernetes breaks a store of three.
-    urls = Store(
-        Kind("quorate", "Quorate", [str(binaries.quorate()), "node"], {}),
-        kubeadm,
-        processes,
-        size=1,
-    ).serve()
+    kind = StoreKind("quorate", "Quorate", [str(binaries.quorate()), "node"], {})
+    urls = Store(kind, kubeadm, processes, size=1).serve()
+
     plane = ControlPlane(kubeadm, processes)
     plane.start(
         urls, {"advertise-address": family.machine, "service-cluster-ip-range": family.services}

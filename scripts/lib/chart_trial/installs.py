@@ -8,7 +8,7 @@ from launcher.client import Client, tls_context
 from launcher.processes import Failure
 
 from .gateway import CALL_SECONDS_MAX, Gateway
-from .lifecycle import restart_in_turn
+from .lifecycle import run_rolling_update
 from .namespace import POLL_SECONDS
 from .release import Release, is_ready
 from .trial import Trial
@@ -25,7 +25,10 @@ def tls(trial: Trial) -> None:
     namespace, certs = trial.namespace, trial.namespace.folder / "certs"
     # As in the manual.
     services = f"{namespace.name}.svc"
-    hosts = f"quorate,quorate-balancer,*.{services},*.{services}.cluster.local,*.quorate-headless.{services}.cluster.local"
+    hosts = (
+        f"quorate,quorate-balancer,*.{services},*.{services}.cluster.local,"
+        f"*.quorate-headless.{services}.cluster.local"
+    )
     namespace.run(binaries.quorate(), "certs", certs, f"--host={hosts}")
     for secret, files in SECRETS.items():
         namespace.kubectl(
@@ -35,16 +38,19 @@ def tls(trial: Trial) -> None:
             secret,
             *(f"--from-file={certs / file}.pem" for file in files),
         )
+
     release = trial.release()
     release.files = [CHART.parent / "examples/production.yaml"]
     release.tls = tls_context(
         certs / "client-ca.pem", certs / "client.pem", certs / "client-key.pem"
     )
     trial.install(release)
-    _use_front(trial, release)
+
+    _check_balancers_and_web_apps(trial, release)
     if Gateway(release.service().host, None, release.password).call("maintenance/status", {}).is_ok:
         raise Failure("a node has answered without TLS")
-    restart_in_turn(trial, release)
+
+    run_rolling_update(trial, release)
     trial.verify(release)
     _restore_backup(trial, release)
 
@@ -57,28 +63,28 @@ def ipv6(trial: Trial) -> None:
     addresses = [address["ip"] for pod in release.pods() for address in pod["status"]["podIPs"]]
     if not all(":" in address for address in addresses):
         raise Failure(f"the pods have addresses of IPv4: {addresses}")
-    _use_front(trial, release)
-    restart_in_turn(trial, release)
+    _check_balancers_and_web_apps(trial, release)
+    run_rolling_update(trial, release)
     trial.verify(release)
 
 
-def _use_front(trial: Trial, release: Release) -> None:
+def _check_balancers_and_web_apps(trial: Trial, release: Release) -> None:
     def are_ready(component: str) -> bool:
-        return [
-            is_ready(pod)
-            for pod in trial.namespace.pods(f"app.kubernetes.io/component={component}")
-        ] == [True, True]
+        pods = trial.namespace.pods(f"app.kubernetes.io/component={component}")
+        return [is_ready(pod) for pod in pods] == [True, True]
 
     with trial.step("using balancers and web apps"):
         for component in ["webapp", "balancer"]:
             trial.processes.wait_until(
                 f"two pods of {component} are ready", partial(are_ready, component), POLL_SECONDS
             )
+
         trial.load.add_writers(partial(release.service, "-balancer"))
         balancer = release.service("-balancer")
         release.wait_for(
             "a balancer passes a write on", partial(trial.history.put, 0, balancer, "balancer")
         )
+
         page = Client(WEB_PORT, release.tls, CALL_SECONDS_MAX, balancer.host).call_once("GET", "/")
         if not page.is_ok:
             raise Failure(f"the balancer does not lead to a web app: {page}")
@@ -90,6 +96,7 @@ def _restore_backup(trial: Trial, release: Release) -> None:
     namespace.kubectl("wait", "job/backup", "--for=condition=Complete", "--timeout=200s")
     # The schedule may have saved an earlier one.
     backup = max(file.name for file in namespace.folder.parent.glob("*/volume-*/quorate-*.db"))
+
     namespace.helm("uninstall", release.name, "--wait")
     source = {"enabled": True, "existingClaim": "quorate-backup", "snapshotFilename": backup}
     restored = trial.release(
@@ -98,10 +105,8 @@ def _restore_backup(trial: Trial, release: Release) -> None:
     )
     trial.begin_history("restored/")
     trial.install(restored)
-    saved.require_writes(
-        restored.name,
-        restored.wait_for(
-            "the old keys are read", partial(restored.service().call, "kv/range", saved.all_keys)
-        ),
-    )
+
+    read_old_keys = partial(restored.service().call, "kv/range", saved.all_keys)
+    found = restored.wait_for("the old keys are read", read_old_keys)
+    saved.require_writes(restored.name, found)
     trial.verify(restored)

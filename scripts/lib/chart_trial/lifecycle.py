@@ -3,7 +3,7 @@
 from launcher import binaries
 from launcher.processes import Failure, output_of
 
-from .images import export_earlier
+from .images import export_earlier_release
 from .release import Release, variables
 from .trial import Trial
 
@@ -13,16 +13,20 @@ def upgrade(trial: Trial) -> None:
     trial.has_older_release = True
     release = trial.release()
     release.values["image"]["tag"] = "earlier"
-    today, release.chart = release.chart, export_earlier(trial.namespace.folder)
+    current_chart = release.chart
+    release.chart = export_earlier_release(trial.namespace.folder)
     members = trial.install(release).wait_for_members()
     version = output_of([binaries.quorate(), "--version"])
     if version in _versions(trial, release):
         raise Failure(f"the earlier image already has {version}")
+
     with trial.step("upgrading"):
-        release.chart, old = today, release.uids()
+        old = release.uids()
+        release.chart = current_chart
         release.values["image"]["tag"] = "today"
         release.apply()
         release.wait_until_ready(gone=old)
+
     if (versions := _versions(trial, release)) != {version}:
         raise Failure(f"the pods run {versions}, and not {version}")
     _require_members(release, members)
@@ -34,6 +38,7 @@ def scale(trial: Trial) -> None:
     # The default would make the run wait for 10 minutes.
     release = trial.install(trial.release(variables(QUORATE_REAP_AFTER="45s")))
     first = release.uids()
+
     for size, returning in [(5, []), (3, []), (5, ["quorate-3", "quorate-4"])]:
         # A member that was removed while it was down exits when it learns that, and joins anew at
         # its next start.
@@ -44,6 +49,7 @@ def scale(trial: Trial) -> None:
             release.wait_for_members()
         if not first <= release.uids():
             raise Failure("scaling has restarted one of the first three pods")
+
     trial.verify(release)
 
 
@@ -66,6 +72,7 @@ def all_pods(trial: Trial) -> None:
     """all pods are deleted at once, then by force, and then stopped with replicaCount 0"""
     release = trial.install(trial.release())
     members = release.wait_for_members()
+
     for what, flags in {
         "deleting all pods": [],
         "deleting all pods by force": ["--force", "--grace-period=0"],
@@ -75,6 +82,7 @@ def all_pods(trial: Trial) -> None:
             trial.namespace.kubectl("delete", "pods", "--all", "--wait=false", *flags)
             release.wait_until_ready(gone=old)
         _require_members(release, members)
+
     with trial.step("scaling to 0, and back"):
         for size in [0, 3]:
             release.apply({"replicaCount": size})
@@ -90,11 +98,11 @@ def no_volumes(trial: Trial) -> None:
         trial.namespace.kubectl("delete", "pod", release.pod_names[0])
         release.wait_until_ready()
         release.wait_for_members()
-    restart_in_turn(trial, release)
+    run_rolling_update(trial, release)
     trial.verify(release)
 
 
-def restart_in_turn(trial: Trial, release: Release) -> None:
+def run_rolling_update(trial: Trial, release: Release) -> None:
     with trial.step("a rolling update"):
         old = release.uids()
         release.apply({"podAnnotations": {"restarted": "true"}})
@@ -108,5 +116,6 @@ def _versions(trial: Trial, release: Release) -> set[str]:
 def _require_members(release: Release, expected: dict[str, str]) -> None:
     if (members := release.wait_for_members()) != expected:
         raise Failure(
-            f"pods that have kept their volumes are other members now: {members}, instead of {expected}"
+            f"pods that have kept their volumes are other members now: {members}, "
+            f"instead of {expected}"
         )

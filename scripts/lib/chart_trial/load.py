@@ -1,4 +1,6 @@
-"""Clients that write and read all the time, and one without a password, which must never get an answer."""
+"""Clients that write and read all the time, and one without a password, which must never get an
+answer.
+"""
 
 from collections.abc import Callable
 from itertools import count
@@ -26,11 +28,10 @@ class Load(Workers):
         for _ in range(WRITERS):
             self._add_writer(next(self._clients), connect())
 
-    def add_stranger(self, gateway: Gateway) -> None:
+    def add_anonymous_reader(self, gateway: Gateway) -> None:
         def read() -> None:
-            if gateway.call(
-                "kv/range", {"key": encoded(self._history.prefix), "serializable": True}
-            ).is_ok:
+            request = {"key": encoded(self._history.prefix), "serializable": True}
+            if gateway.call("kv/range", request).is_ok:
                 raise Failure(f"{gateway.host} has answered a client without a password")
 
         self.repeat(PERIOD_SECONDS, read)

@@ -1,4 +1,6 @@
-"""The command line: builds what the scenarios need, and starts a Kubernetes for each family of addresses."""
+"""The command line: builds what the scenarios need, and starts a Kubernetes for each family of
+addresses.
+"""
 
 import shutil
 from functools import partial
@@ -23,7 +25,9 @@ def main(description: str) -> int:
     )
     parser = arguments.parser(description, f"scenarios:{listed}")
     parser.add_argument("names", nargs="*", metavar="SCENARIO", type=arguments.one_of(SCENARIOS))
-    return exit_code(partial(_run, list(dict.fromkeys(parser.parse_args().names or SCENARIOS))))
+
+    names = list(dict.fromkeys(parser.parse_args().names or SCENARIOS))
+    return exit_code(partial(_run, names))
 
 
 def _run(names: list[str]) -> int:
@@ -34,20 +38,23 @@ def _run(names: list[str]) -> int:
     python = namespaces.python(namespaces.NETWORK_AND_MOUNTS)
     for name in names:
         shutil.rmtree(RESULTS / name, ignore_errors=True)
+
     # Building or fetching them needs the machine's network.
     for install in [programs.kubernetes, programs.helm, programs.coredns, programs.network_plugins]:
         install()
-    found = {
-        "QUORATE_BINARY": binaries.quorate(),
-        **({"MINIO": binaries.minio()} if "archive" in names else {}),
-    }
+    found = {"QUORATE_BINARY": binaries.quorate()}
+    if "archive" in names:
+        found["MINIO"] = binaries.minio()
+
     images.build("today", ROOT, found["QUORATE_BINARY"])
     if "upgrade" in names:
         with temporary_folder("release") as tree:
-            images.export_earlier(tree)
+            images.export_earlier_release(tree)
             images.build("earlier", tree, binaries.against(images.EARLIER_RELEASE)[1])
+
     for family in dict.fromkeys(SCENARIOS[name].family for name in names):
         inside.run(python, [name for name in names if SCENARIOS[name].family == family], found)
+
     verdicts = {name: _verdict(name) for name in names}
     print("".join(f"\n{name:12} {verdict}" for name, verdict in verdicts.items()))
     return 0 if all(verdict.startswith("PASSED") for verdict in verdicts.values()) else 1
@@ -55,8 +62,6 @@ def _run(names: list[str]) -> int:
 
 def _verdict(name: str) -> str:
     file = RESULTS / name / "verdict.txt"
-    return (
-        file.read_text().partition("\n")[0]
-        if file.exists()
-        else "FAILED: it did not run to its end"
-    )
+    if not file.exists():
+        return "FAILED: it did not run to its end"
+    return file.read_text().partition("\n")[0]

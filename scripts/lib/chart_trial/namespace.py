@@ -36,6 +36,7 @@ class Namespace:
                 ]
             }
         }
+
         for number in range(VOLUMES):
             # It belongs to root, like a new disk.
             path = self.folder / f"volume-{number}"
@@ -73,6 +74,7 @@ class Namespace:
         process.may_exit = True
         line = " ".join(map(str, command))
         self.processes.wait_until(f"{line} ends", process.has_exited)
+
         output = process.log.read_text(errors="replace")
         if process.exit_code != 0:
             raise Failure(f"{line} failed:\n{output}")

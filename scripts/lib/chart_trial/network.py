@@ -1,4 +1,6 @@
-"""The network of the pods, in the namespace of this process: addresses, kube-proxy for services, and CoreDNS."""
+"""The network of the pods, in the namespace of this process: addresses, kube-proxy for services,
+and CoreDNS.
+"""
 
 import json
 import os
@@ -31,27 +33,30 @@ COREDNS = """cluster.local {{
 
 
 @dataclass(frozen=True)
-class Family:
+class AddressFamily:
     """The addresses of a cluster that has only IPv4, or only IPv6."""
 
     version: int
     machine: str
     pods: str
     services: str
-    everywhere: str
+    default_route: str
 
 
-IPV4 = Family(4, "198.51.100.1", "10.244.0.0/16", "10.96.0.0/16", "0.0.0.0/0")
-IPV6 = Family(6, "2001:db8::1", "fd00:10:244::/64", "fd00:10:96::/112", "::/0")
+IPV4 = AddressFamily(4, "198.51.100.1", "10.244.0.0/16", "10.96.0.0/16", "0.0.0.0/0")
+IPV6 = AddressFamily(6, "2001:db8::1", "fd00:10:244::/64", "fd00:10:96::/112", "::/0")
 
 
 class Network:
-    def __init__(self, family: Family, processes: Processes) -> None:
+    def __init__(self, family: AddressFamily, processes: Processes) -> None:
         self.family = family
         self._processes = processes
 
     def create(self) -> None:
-        """The interface leads nowhere. Without its route, a call to a service would fail before it is redirected."""
+        """The interface leads nowhere.
+
+        Without its route, a call to a service would fail before it is redirected.
+        """
         Path("/proc/sys/net/ipv6/conf/default/accept_dad").write_text("0")
         for command in [
             "link set lo up",
@@ -73,6 +78,7 @@ class Network:
             for suffix in ["", "-save", "-restore"]
         ]:
             (folder / "bin" / name).symlink_to(shutil.which("iptables-legacy") or "")
+
         flags = [
             f"--kubeconfig={kubeconfig}",
             f"--hostname-override={machine_name}",
@@ -88,21 +94,26 @@ class Network:
         self._processes.start(
             "kube-proxy", programs.kubernetes() / "kube-proxy", *flags, PATH=str(folder / "bin")
         )
+
         (folder / "Corefile").write_text(COREDNS.format(address=address, kubeconfig=kubeconfig))
         self._processes.start("coredns", programs.coredns(), f"-conf={folder / 'Corefile'}")
         (folder / "resolv.conf").write_text(f"nameserver {address}\n")
         output_of(["mount", "--bind", folder / "resolv.conf", "/etc/resolv.conf"])
 
     def connect(self, container: str, pid: int) -> str:
-        """Gives the namespace of a process a new address, and returns that. The interface ends with the namespace."""
+        """Gives the namespace of a process a new address, and returns that.
+
+        The interface ends with the namespace.
+        """
         addresses = {"type": "host-local", "dataDir": str(self._processes.folder / "addresses")}
         routes = {
             "ranges": [[{"subnet": self.family.pods}]],
-            "routes": [{"dst": self.family.everywhere}],
+            "routes": [{"dst": self.family.default_route}],
         }
         request = json.dumps(
             {"cniVersion": "0.4.0", "name": "pods", "type": "ptp", "ipam": addresses | routes}
         )
+
         plugins = programs.network_plugins()
         env = {
             "CNI_COMMAND": "ADD",
@@ -111,6 +122,7 @@ class Network:
             "CNI_IFNAME": "eth0",
         }
         env |= {"CNI_PATH": str(plugins), "PATH": os.environ["PATH"]}
+
         done = subprocess.run(
             [plugins / "ptp"], input=request, env=env, text=True, capture_output=True, check=False
         )

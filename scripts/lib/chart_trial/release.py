@@ -93,10 +93,10 @@ class Release:
         def is_ready() -> bool:
             nonlocal shown
             states = {pod["metadata"]["name"]: _state(pod, gone or set()) for pod in self.pods()}
-            if (
-                line := ", ".join(f"{name} {state}" for name, state in states.items()) or "no pods"
-            ) != shown:
-                say(f"    {(shown := line)}")
+            line = ", ".join(f"{name} {state}" for name, state in states.items()) or "no pods"
+            if line != shown:
+                shown = line
+                say(f"    {line}")
             return states == dict.fromkeys(self.pod_names, "ready")
 
         # Each pod of a rolling update may wait for the cache of DNS.
@@ -134,12 +134,10 @@ class Release:
         """Waits until the members are exactly the pods, and all vote. Returns their IDs."""
 
         def are_the_pods(answer: Any) -> bool:
-            return (
-                sorted(
-                    (member.get("name", ""), "isLearner" in member) for member in answer["members"]
-                )
-                == voters
-            )
+            members = [
+                (member.get("name", ""), "isLearner" in member) for member in answer["members"]
+            ]
+            return sorted(members) == voters
 
         voters, service = [(name, False) for name in self.pod_names], self.service()
         listed = self.wait_for(

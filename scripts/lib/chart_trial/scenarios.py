@@ -4,14 +4,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from . import copies, installs, lifecycle
-from .network import IPV4, IPV6, Family
+from .network import IPV4, IPV6, AddressFamily
 from .trial import Trial
 
 
 @dataclass(frozen=True)
 class Scenario:
     run: Callable[[Trial], None]
-    family: Family = IPV4
+    family: AddressFamily = IPV4
 
 
 SCENARIOS = {

@@ -12,7 +12,7 @@ from launcher.processes import Failure, say
 
 from .load import Load
 from .namespace import Namespace
-from .network import Family
+from .network import AddressFamily
 from .release import Release, Values
 
 RESULTS = KEPT_LOGS / "chart-trial"
@@ -20,7 +20,7 @@ WRITES_PER_STEP_MIN = 30
 
 
 class Trial:
-    def __init__(self, namespace: Namespace, family: Family) -> None:
+    def __init__(self, namespace: Namespace, family: AddressFamily) -> None:
         self.family = family
         self.processes = namespace.processes
         self.namespace = namespace
@@ -37,12 +37,14 @@ class Trial:
         self._results.mkdir(parents=True)
         self.namespace.create()
         self.processes.checks.append(self._check)
+
         try:
             scenario(self)
             self._check()
             verdict = f"PASSED: {self._writes} acknowledged writes"
         except Failure as failure:
             verdict = f"FAILED: {failure}"
+
         self.processes.checks.remove(self._check)
         self.load.stop()
         say(verdict)
@@ -58,7 +60,7 @@ class Trial:
         with self.step(f"installing {release.name}"):
             release.apply()
             self.load.add_writers(release.service)
-            self.load.add_stranger(release.service(is_anonymous=True))
+            self.load.add_anonymous_reader(release.service(is_anonymous=True))
             release.wait_until_ready()
             release.wait_for_members()
         return release
@@ -69,12 +71,17 @@ class Trial:
         say(f"  {what}")
         began = self.history.now()
         yield
+
         goal = len(self.history.acknowledged) + WRITES_PER_STEP_MIN
         self.processes.wait_until("writes succeed", lambda: len(self.history.acknowledged) >= goal)
+
         fault = {"what": what, "start_ns": began, "end_ns": self.history.now()}
         self.history.faults.append(fault)
         errors = self.history.errors(fault)
-        noticed = f"longest pause of writes {self.history.longest_pause(fault):.1f} s, {errors.total()} calls failed"
+        noticed = (
+            f"longest pause of writes {self.history.longest_pause(fault):.1f} s, "
+            f"{errors.total()} calls failed"
+        )
         say(f"    {noticed}")
         self._steps += [
             f"{what}: {noticed}",
@@ -86,12 +93,14 @@ class Trial:
         say("  checking")
         self.load.stop()
         self.load.check()
+
         primary, history = releases[0], self.history
         for pod in primary.pod_names:
             found = primary.wait_for(
                 f"{pod} returns all keys", partial(history.read_all, 0, primary.node(pod))
             )
             history.require_writes(pod, found)
+
         revision = int(found["header"]["revision"])
         hashes = {}
         for release in releases:
@@ -103,24 +112,25 @@ class Trial:
                 )["hash"]
         if len(set(hashes.values())) != 1:
             raise Failure(f"the hashes of revision {revision} differ: {hashes}")
+
         self.check_history(len(releases))
 
     def check_history(self, clusters: int = 1) -> None:
         if len(self.history.cluster_ids) != clusters:
             raise Failure(
-                f"expected {clusters} cluster ID(s), but the responses had {sorted(self.history.cluster_ids)}"
+                f"expected {clusters} cluster ID(s), "
+                f"but the responses had {sorted(self.history.cluster_ids)}"
             )
+
         folder = self._results / f"history-{self.history.prefix}"
         # Web apps write to the store too, and a restore skips revisions.
-        if (
-            self.history.check(
-                binaries.quorate(),
-                folder,
-                has_other_writers=True,
-                has_older_release=self.has_older_release,
-            )
-            != 0
-        ):
+        exit_code = self.history.check(
+            binaries.quorate(),
+            folder,
+            has_other_writers=True,
+            has_older_release=self.has_older_release,
+        )
+        if exit_code != 0:
             raise Failure(
                 f"the checkers do not accept the history:\n{(folder / 'checks.txt').read_text()}"
             )
@@ -133,7 +143,6 @@ class Trial:
 
     def _check(self) -> None:
         self.load.check()
-        if restarted := Counter(self.namespace.machine.restarted(self.namespace.name)) - Counter(
-            self.expected_restarts
-        ):
+        restarts = Counter(self.namespace.machine.restarted(self.namespace.name))
+        if restarted := restarts - Counter(self.expected_restarts):
             raise Failure(f"containers were restarted: {'; '.join(restarted)}")

@@ -26,6 +26,7 @@ class ControlPlane:
         self.kubeconfig = kubeadm.folder / "super-admin.conf"
         self._kubeadm = kubeadm
         self._processes = processes
+
         cert, key = kubeadm.pki / "super-admin.crt", kubeadm.pki / "super-admin.key"
         fields = dict(re.findall(r"client-(\w+)-data: (\S+)", self.kubeconfig.read_text()))
         cert.write_bytes(base64.b64decode(fields["certificate"]))
@@ -42,6 +43,7 @@ class ControlPlane:
         }
         self._start("kube-apiserver", {"bind-address": HOST, **store, **(api_flags or {})})
         self.wait_until_ready()
+
         # These two exit when they cannot renew their leases for 10 s.
         plugins = self._kubeadm.folder / "volume-plugins"
         flags = {
@@ -59,32 +61,31 @@ class ControlPlane:
         )
 
     def create(self, path: str, body: dict[str, Any]) -> Any:
-        """Creates an object, and returns it. A busy machine may cause an election even before the first fault."""
-        self._answer("POST", path, body, accepted=409)
+        """Creates an object, and returns it.
+
+        A busy machine may cause an election even before the first fault.
+        """
+        self._call_with_retries("POST", path, body, accepted=409)
         return self.get(f"{path}/{body['metadata']['name']}")
 
     def create_namespace(self, name: str) -> None:
         """Its pods must pass the strictest security standard."""
-        self.create(
-            "/api/v1/namespaces",
-            {
-                "metadata": {
-                    "name": name,
-                    "labels": {"pod-security.kubernetes.io/enforce": "restricted"},
-                }
-            },
-        )
+        labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+        self.create("/api/v1/namespaces", {"metadata": {"name": name, "labels": labels}})
 
     def create_volume(self, name: str, source: dict[str, object]) -> None:
         spec = {"capacity": {"storage": "100Gi"}, "accessModes": ["ReadWriteOnce"], **source}
         self.create("/api/v1/persistentvolumes", {"metadata": {"name": name}, "spec": spec})
 
     def get(self, path: str) -> Any:
-        return self._answer("GET", path).json()
+        return self._call_with_retries("GET", path).json()
 
     def cache_fills(self) -> int:
-        """How often the API server has listed a whole resource to fill its cache. It does when its watch fails."""
-        metrics = self._answer("GET", "/metrics").text
+        """How often the API server has listed a whole resource to fill its cache.
+
+        It does when its watch fails.
+        """
+        metrics = self._call_with_retries("GET", "/metrics").text
         counts = re.findall(
             r"^apiserver_watch_cache_initializations_total\S* (\d+)$", metrics, re.MULTILINE
         )
@@ -94,7 +95,9 @@ class ControlPlane:
             )
         return sum(map(int, counts))
 
-    def _answer(self, method: str, path: str, body: object = None, accepted: int = 200) -> Response:
+    def _call_with_retries(
+        self, method: str, path: str, body: object = None, accepted: int = 200
+    ) -> Response:
         call = partial(self.client().call_once, method, path, body)
         response = self._processes.poll(
             f"{method} {path} is answered", call, lambda response: not response.is_outage, 0.5

@@ -19,7 +19,7 @@ LONG_PAUSE_SECONDS = 60
 
 
 @dataclass(frozen=True)
-class Target:
+class FaultTarget:
     store: Store
     counter: Counter
     processes: Processes
@@ -27,7 +27,7 @@ class Target:
     churn: Churn
 
 
-Inject = Callable[[Target], None]
+Injector = Callable[[FaultTarget], None]
 FAULTS: dict[str, "Fault"] = {}
 
 
@@ -42,38 +42,38 @@ class Fault:
     # etcd cannot do it, and a balancer stays with its cluster.
     is_only_for_quorate: bool = False
 
-    def __call__(self, inject: Inject) -> Inject:
+    def __call__(self, inject: Injector) -> Injector:
         self.inject = inject
         FAULTS[self.name] = self
         return inject
 
 
 @Fault("none", "no fault")
-def _nothing(target: Target) -> None:
+def _wait_without_fault(target: FaultTarget) -> None:
     target.processes.sleep(QUIET_SECONDS)
 
 
 @Fault("kill", "leader killed")
-def _kill_leader(target: Target) -> None:
+def _kill_leader(target: FaultTarget) -> None:
     leader = target.store.leader()
     leader.process.kill()
     target.counter.wait_for_write()
     leader.process.start()
 
 
-def _pause(target: Target, node: Node, seconds: float) -> None:
+def _pause(target: FaultTarget, node: Node, seconds: float) -> None:
     node.process.send(signal.SIGSTOP)
     target.processes.sleep(seconds)
     node.process.send(signal.SIGCONT)
 
 
 @Fault("pause", f"leader paused for {PAUSE_SECONDS} s")
-def _pause_leader(target: Target) -> None:
+def _pause_leader(target: FaultTarget) -> None:
     _pause(target, target.store.leader(), PAUSE_SECONDS)
 
 
 @Fault("restart", "all nodes restarted in turn")
-def _restart_all(target: Target) -> None:
+def _restart_all(target: FaultTarget) -> None:
     for node in target.store.nodes:
         target.store.stop(node)
         target.counter.wait_for_write()
@@ -83,7 +83,7 @@ def _restart_all(target: Target) -> None:
 
 
 @Fault("replace", "leader removed and replaced")
-def _replace_leader(target: Target) -> None:
+def _replace_leader(target: FaultTarget) -> None:
     leader = target.store.leader()
     target.store.remove(leader)
     target.counter.wait_for_write()
@@ -92,21 +92,21 @@ def _replace_leader(target: Target) -> None:
 
 
 @Fault("restore", "all nodes destroyed, and restored from the archive", is_only_for_quorate=True)
-def _restore(target: Target) -> None:
+def _restore(target: FaultTarget) -> None:
     store, processes = target.store, target.processes
     # Each round begins an archive of its own, so the leader reports nothing of an earlier one.
     url = (processes.folder / f"archive-{len(target.counter.history.writes)}").as_uri()
     for node in store.nodes:
         store.stop(node)
-        node.process.command = [
-            word for word in node.process.command if not word.startswith("--archive=")
-        ] + [f"--archive={url}"]
+        kept = [word for word in node.process.command if not word.startswith("--archive=")]
+        node.process.command = [*kept, f"--archive={url}"]
         node.process.start()
         store.wait_until_ready()
-    revision = target.counter.hold()
+
+    revision = target.counter.pause()
 
     def is_archived() -> bool:
-        archive = store.copies(store.nodes[0]).get("archive", {})
+        archive = store.cluster_status(store.nodes[0]).get("archive", {})
         return bool(
             archive.get("url") == url
             and archive["backup_unix_ms"]
@@ -114,21 +114,23 @@ def _restore(target: Target) -> None:
         )
 
     processes.wait_until("the archive has the counter", is_archived)
+
     for node in store.nodes:
         node.process.kill()
         shutil.rmtree(node.data)
     say("  all nodes are destroyed")
+
     store.restore(url)
     target.counter.resume(target.plane)
     target.churn.request_again()
 
 
 @Fault("promote", "a standby promoted, and given the addresses", is_only_for_quorate=True)
-def _promote(target: Target) -> None:
+def _promote(target: FaultTarget) -> None:
     standby = target.store.start_standby()
 
     def follows() -> bool:
-        report = standby.copies(standby.nodes[0]).get("standby", {})
+        report = standby.cluster_status(standby.nodes[0]).get("standby", {})
         return bool(report.get("state") == "following" and report["complete_unix_ms"])
 
     target.processes.wait_until("the standby has caught up", follows)
@@ -138,5 +140,5 @@ def _promote(target: Target) -> None:
 
 
 @Fault("long-pause", f"follower paused for {LONG_PAUSE_SECONDS} s", is_long=True)
-def _pause_follower(target: Target) -> None:
+def _pause_follower(target: FaultTarget) -> None:
     _pause(target, target.store.other_than(target.store.leader()), LONG_PAUSE_SECONDS)

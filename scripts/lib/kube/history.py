@@ -1,7 +1,7 @@
 """What the writer and the watcher of the counter saw, and whether that is allowed. No I/O.
 
-One writer increments the counter by compare-and-set. Each attempt stores its own number with the count, so every
-event names the write that caused it.
+One writer increments the counter by compare-and-set. Each attempt stores its own number with the
+count, so every event names the write that caused it.
 """
 
 from dataclasses import dataclass, field
@@ -66,14 +66,17 @@ class History:
             or after.revision <= before.revision
             or after.attempt <= before.attempt
         ]
+
         for state in states[1:]:
             if not 0 <= state.attempt < len(self.writes):
                 found.append(f"nobody wrote {state}")
             elif self.writes[state.attempt].outcome is Outcome.CONFLICT:
                 found.append(f"a write was rejected, but executed: {state}")
+
         for write in self.writes:
             if write.result and write.result not in existed:
                 found.append(f"an acknowledged write has no event: {write.result}")
+
         for read in self.reads:
             if read.state.revision < read.known.revision:
                 found.append(f"the counter went back: {read.state} was read after {read.known}")
@@ -92,7 +95,9 @@ class History:
         )
 
     def longest_delay(self, since: float) -> float:
-        """The longest time from an acknowledgement to its event, among the events that came after `since`."""
+        """The longest time from an acknowledgement to its event, among the events that came after
+        `since`.
+        """
         acknowledged = {write.result: write.ended for write in self.writes if write.result}
         events = [
             event for event in self.events if event.arrived > since and event.state in acknowledged

@@ -1,4 +1,6 @@
-"""Lets kubeadm write certificates, kubeconfigs and manifests into the folder of a run, and reads their flags."""
+"""Lets kubeadm write certificates, kubeconfigs and manifests into the folder of a run, and reads
+their flags.
+"""
 
 import json
 import re
@@ -25,6 +27,7 @@ class Kubeadm:
         self.pki = folder / "pki"
         self._manifests = folder / "manifests"
         self._config = folder / "kubeadm.yaml"
+
         version = {"apiVersion": "kubeadm.k8s.io/v1beta4"}
         node = {
             "kind": "InitConfiguration",
@@ -40,6 +43,7 @@ class Kubeadm:
             "controlPlaneEndpoint": f"{HOST}:{api_port}",
             "etcd": etcd,
         }
+
         self._config.write_text(
             f"{json.dumps(version | node)}\n---\n{json.dumps(version | cluster)}\n"
         )
@@ -66,6 +70,7 @@ class Kubeadm:
         flags = dict(re.findall(r"^ +- --([\w-]+)=(.*)$", manifest, re.MULTILINE))
         if not flags:
             raise Failure(f"found no flags in kubeadm's manifest of {component}:\n{manifest}")
+
         moved = {
             name: value.replace("/etc/kubernetes/", f"{self.folder}/")
             for name, value in flags.items()

@@ -62,6 +62,7 @@ class Counter:
         # While a restore is under way, the watch may end because its revision is compacted. It then
         # continues from here.
         self._restored_at: float = 0
+
         self._writer = plane.client()
         self._watcher = plane.client(timeout_seconds=None)
         self._writing = Loop(processes, self._step, WRITE_INTERVAL_SECONDS)
@@ -78,16 +79,20 @@ class Counter:
     def wait_for_watch(self) -> None:
         revision = _state_of(self._object).revision
         self._processes.wait_until(
-            f"the watch has reached revision {revision}", lambda: self._watched() >= revision
+            f"the watch has reached revision {revision}",
+            lambda: self._watched_revision() >= revision,
         )
 
-    def hold(self) -> int:
-        """Stops the writer before a restore, which may lose its last writes. Returns the revision of the last one."""
+    def pause(self) -> int:
+        """Stops the writer before a restore, which may lose its last writes.
+
+        Returns the revision of the last one.
+        """
         self._writing.stop()
         self._processes.wait_until("the counter can be read", self._read)
         self.wait_for_watch()
         self._restored_at = math.inf
-        return self._watched()
+        return self._watched_revision()
 
     def resume(self, plane: ControlPlane) -> None:
         """Lists again, as every watcher must after a restore."""
@@ -121,24 +126,27 @@ class Counter:
         writes = self.history.writes
         changes = {"count": _state_of(self._object).count + 1, "message": str(len(writes))}
         response = self._writer.call("PUT", COUNTER, self._object | changes)
+
         if response.is_outage or response.status == 409:
             say(f"  a write failed: {response}")
             writes.append(
                 Write(Outcome.UNKNOWN if response.is_outage else Outcome.CONFLICT, time.monotonic())
             )
             return False
+
         self._object = response.json()
         writes.append(Write(Outcome.ACKNOWLEDGED, time.monotonic(), _state_of(self._object)))
         return True
 
-    def _watched(self) -> int:
+    def _watched_revision(self) -> int:
         events = self.history.events
         return (events[-1].state if events else self.history.initial).revision
 
     def _watch(self) -> None:
-        since = max(self._watched(), self._restored_at)
+        since = max(self._watched_revision(), self._restored_at)
         if since == math.inf:
             return
+
         path = f"{EVENTS}?watch=true&fieldSelector=metadata.name%3Dcounter&resourceVersion={since}"
         for change in self._watcher.stream(path):
             if change["type"] == "MODIFIED":
@@ -164,7 +172,10 @@ def create_machines(plane: ControlPlane) -> None:
 
 
 class Churn:
-    """Replaces all pods of a deployment, again and again. Each rollout needs the controllers and the scheduler."""
+    """Replaces all pods of a deployment, again and again.
+
+    Each rollout needs the controllers and the scheduler.
+    """
 
     def __init__(self, plane: ControlPlane, processes: Processes, pods: int) -> None:
         self.rollouts = 0
@@ -174,6 +185,7 @@ class Churn:
         self._is_requested = True
         self._seen: list[tuple[str, bool]] = []
         self._marked: set[str] = set()
+
         pod = {
             "containers": [
                 {"name": "web", "image": "web", "resources": {"requests": {"cpu": "10m"}}}
@@ -189,6 +201,7 @@ class Churn:
             "selector": {"matchLabels": {"app": "churn"}},
             "template": {"metadata": {"labels": self._labels()}, "spec": pod},
         }
+
         plane.create(DEPLOYMENTS, {"metadata": {"name": "churn"}, "spec": spec})
         Loop(processes, self._step, CHURN_INTERVAL_SECONDS)
 
@@ -201,7 +214,8 @@ class Churn:
             )
         except Stuck as stuck:
             raise Stuck(
-                f"{stuck}; in rollout {self.rollouts}, the pods are (rollout, is scheduled): {self._seen}"
+                f"{stuck}; in rollout {self.rollouts}, the pods are (rollout, is scheduled): "
+                f"{self._seen}"
             ) from None
 
     def request_again(self) -> None:
@@ -224,6 +238,7 @@ class Churn:
         response = self._client.call("GET", f"{PODS}?labelSelector=app%3Dchurn")
         if response.is_outage:
             return False
+
         pods = response.json()["items"]
         self._finish_deletions(pods)
         self._seen = [
@@ -232,10 +247,12 @@ class Churn:
         return self._seen == [(str(self.rollouts), True)] * self._pods
 
     def _finish_deletions(self, pods: list[Any]) -> None:
-        """A kubelet's job. The API server marks a pod before it deletes it, and an outage can come in between."""
+        """A kubelet's job.
+
+        The API server marks a pod before it deletes it, and an outage can come in between.
+        """
         marked = {pod["metadata"]["name"] for pod in pods if "deletionTimestamp" in pod["metadata"]}
         for name in marked & self._marked:
-            say(
-                f"  finishing the deletion of the pod {name}: {self._client.call('DELETE', f'{PODS}/{name}').status}"
-            )
+            response = self._client.call("DELETE", f"{PODS}/{name}")
+            say(f"  finishing the deletion of the pod {name}: {response.status}")
         self._marked = marked

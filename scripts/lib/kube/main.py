@@ -14,7 +14,7 @@ from launcher.verdict import exit_code
 
 from . import manifests, preflight, programs, shop, trial
 from .faults import FAULTS, Fault
-from .store import Kind
+from .store import StoreKind
 
 STORES = ["quorate", "balancer", "etcd"]
 PAGE = "docs/how-to/namespace.md"
@@ -69,17 +69,19 @@ def _parse(description: str) -> argparse.Namespace:
     add("--faults", type=arguments.some_of(FAULTS), help=f"some of {','.join(FAULTS)}")
     add(
         "--rounds",
-        type=_number(100),
+        type=_number_up_to(100),
         help="how often each fault happens, except long-pause (default: 3)",
     )
     add(
         "--pods",
-        type=_number(1000),
+        type=_number_up_to(1000),
         help="how many pods are replaced again and again (default: 20)",
     )
+
     args = parser.parse_args()
     if args.command == "up" and len(args.stores or []) > 1:
         parser.error("up takes one store")
+
     args.stores = args.stores or (STORES[:1] if args.short else STORES)
     args.faults = args.faults or [
         name for name, fault in FAULTS.items() if not (args.short and fault.is_long)
@@ -89,7 +91,7 @@ def _parse(description: str) -> argparse.Namespace:
     return args
 
 
-def _number(highest: int) -> Callable[[str], int]:
+def _number_up_to(highest: int) -> Callable[[str], int]:
     def parse(text: str) -> int:
         if not text.isdecimal() or not 1 <= int(text) <= highest:
             raise argparse.ArgumentTypeError(f"{text!r} is no number from 1 to {highest}")
@@ -98,22 +100,26 @@ def _number(highest: int) -> Callable[[str], int]:
     return parse
 
 
-def _kind(name: str) -> Kind:
+def _kind(name: str) -> StoreKind:
     if name == "etcd":
         etcd = binaries.etcd()
         version = binaries.version_of_etcd(etcd)
-        return Kind(name, f"etcd {version}", [str(etcd)], {"local": {"imageTag": f"{version}-0"}})
+        return StoreKind(
+            name, f"etcd {version}", [str(etcd)], {"local": {"imageTag": f"{version}-0"}}
+        )
     quorate = binaries.quorate()
     if name == "balancer":
-        return Kind(name, "Quorate with its balancer", [str(quorate), "node"], {}, balancer=quorate)
-    return Kind(name, "Quorate", [str(quorate), "node"], {})
+        return StoreKind(
+            name, "Quorate with its balancer", [str(quorate), "node"], {}, balancer=quorate
+        )
+    return StoreKind(name, "Quorate", [str(quorate), "node"], {})
 
 
 def _plan(names: list[str], rounds: int) -> list[Fault]:
     return [FAULTS[name] for name in names for _ in range(1 if FAULTS[name].is_long else rounds)]
 
 
-def _compare(kinds: list[Kind], kubernetes: Path, faults: list[Fault], pods: int) -> None:
+def _compare(kinds: list[StoreKind], kubernetes: Path, faults: list[Fault], pods: int) -> None:
     columns = {}
     try:
         for kind in kinds:
@@ -152,16 +158,12 @@ def _run_page(cluster: trial.Cluster, kubernetes: Path) -> None:
         "QUORATE_BINARY": cluster.store.kind.node_command[0],
     }
     command = [str(ROOT / "scripts/run-pages"), "--here", str(ROOT / PAGE)]
-    if (
-        subprocess.run(
-            command, env=os.environ | _variables(cluster) | programs_first, check=False
-        ).returncode
-        != 0
-    ):
+    env = os.environ | _variables(cluster) | programs_first
+    if subprocess.run(command, env=env, check=False).returncode != 0:
         raise Failure(f"the commands of {PAGE} have failed")
 
 
-def _keep_running(kind: Kind, kubernetes: Path) -> None:
+def _keep_running(kind: StoreKind, kubernetes: Path) -> None:
     with trial.cluster_on(kind, kubernetes) as cluster:
         print(
             "\n".join(f"export {name}={value}" for name, value in _variables(cluster).items()),

@@ -1,4 +1,6 @@
-"""Installs the Kustomize base and the Helm chart on three workers and a tainted machine, and checks where the nodes are placed."""
+"""Installs the Kustomize base and the Helm chart on three workers and a tainted machine, and checks
+where the nodes are placed.
+"""
 
 import json
 from collections import Counter
@@ -64,7 +66,9 @@ class Namespace:
             )
 
     def expect_waiting_after_drain(self) -> None:
-        """A second node on one of the other two workers would stay there, and that machine would hold the quorum."""
+        """A second node on one of the other two workers would stay there, and that machine would
+        hold the quorum.
+        """
         pod = self.nodes()[0]
         name, machine = pod["metadata"]["name"], pod["spec"]["nodeName"]
 
@@ -73,7 +77,8 @@ class Namespace:
                 if node["metadata"]["name"] == name:
                     if "nodeName" in node["spec"]:
                         raise Failure(
-                            f"{name} has moved to {node['spec']['nodeName']}, which has another node"
+                            f"{name} has moved to {node['spec']['nodeName']}, "
+                            "which has another node"
                         )
                     return "topology spread" in json.dumps(node["status"])
             return False
@@ -112,6 +117,7 @@ def _create_machines_and_volumes(plane: ControlPlane) -> None:
         plane.create(
             "/api/v1/nodes", {"metadata": metadata, "spec": {"taints": taints}, "status": status}
         )
+
     for number in range(VOLUMES):
         plane.create_volume(f"volume-{number}", {"hostPath": {"path": "/never-mounted"}})
 
@@ -126,8 +132,10 @@ def _check_base(namespace: Namespace) -> None:
         "--kustomize",
         ROOT / "deploy/kubernetes/base",
     )
+
     namespace.expect_nodes([1, 1, 1])
     namespace.expect_waiting_after_drain()
+
     namespace.kubectl("scale", "statefulset/kv-node", "--replicas=5")
     namespace.expect_nodes([1, 2, 2])
 
@@ -145,7 +153,7 @@ def _check_chart(namespace: Namespace) -> None:
             f"--set=replicaCount={nodes}",
         )
 
-    def what_scaling_keeps() -> tuple[Any, Any]:
+    def template_and_passwords() -> tuple[Any, Any]:
         template = namespace.get("/apis/apps/v1", "statefulsets/quorate")["spec"]["template"]
         return template, namespace.get("/api/v1", "secrets/quorate")["data"]
 
@@ -163,7 +171,8 @@ def _check_chart(namespace: Namespace) -> None:
     namespace.kubectl("create", "job", "backup", "--from=cronjob/quorate-backup")
     namespace.expect_nodes([1, 1, 1])
     namespace.expect_waiting_after_drain()
-    before = what_scaling_keeps()
+
+    before = template_and_passwords()
     # As if Helm had not seen the API server at first.
     namespace.kubectl(
         "patch",
@@ -174,11 +183,13 @@ def _check_chart(namespace: Namespace) -> None:
     )
     upgrade(5)
     namespace.expect_nodes([1, 2, 2])
-    if what_scaling_keeps() != before:
+    if template_and_passwords() != before:
         raise Failure("scaling the chart restarts its nodes, or changes their passwords")
+
     namespace.processes.wait_until(
         "balancers, web apps and a backup have pods", has_other_pods, POLL_SECONDS
     )
+
     # Removed nodes stay members for a while, and stopped ones for good, so a detour does not help.
     for allowed in [5, 3, 0]:
         upgrade(allowed)
@@ -189,6 +200,7 @@ def _check_chart(namespace: Namespace) -> None:
                 raise
         else:
             raise Failure(f"the chart was scaled from five nodes to two, by way of {allowed}")
+
     upgrade(3)
-    if what_scaling_keeps() != before:
+    if template_and_passwords() != before:
         raise Failure("stopping the nodes changes their passwords")

@@ -1,7 +1,7 @@
 """Asks kubeadm whether it accepts Quorate as an external etcd.
 
-kubeadm can only run all of its preflight checks together, and some listen on fixed ports of all addresses. So this
-check runs in a network namespace that has nothing but a loopback interface.
+kubeadm can only run all of its preflight checks together, and some listen on fixed ports of all
+addresses. So this check runs in a network namespace that has nothing but a loopback interface.
 """
 
 import fcntl
@@ -14,7 +14,7 @@ from launcher.processes import Failure, say
 
 from .kubeadm import Kubeadm
 from .logs import running
-from .store import Kind, Store
+from .store import Store, StoreKind
 
 SIOCSIFFLAGS = 0x8914
 IFF_UP = 1
@@ -26,25 +26,26 @@ def check(programs: Path) -> None:
     )
     with socket.socket() as any_socket:
         fcntl.ioctl(any_socket, SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", IFF_UP))
+
     with running("preflight") as processes:
         port = processes.reserve_port()
         local = Kubeadm(programs, processes.folder, port, {})
         local.write_files()
+
+        kind = StoreKind("quorate", "Quorate", [str(binaries.quorate()), "node"], {})
+        endpoints = Store(kind, local, processes, size=1).serve()
         external = {
-            "endpoints": Store(
-                Kind("quorate", "Quorate", [str(binaries.quorate()), "node"], {}),
-                local,
-                processes,
-                size=1,
-            ).serve(),
+            "endpoints": endpoints,
             "caFile": str(local.pki / "etcd/ca.crt"),
             "certFile": str(local.pki / "apiserver-etcd-client.crt"),
             "keyFile": str(local.pki / "apiserver-etcd-client.key"),
         }
+
         # The checks of the machine fail, as it has no container runtime. This turns all failures
         # into warnings.
         kubeadm = Kubeadm(programs, processes.folder, port, {"external": external})
         output = kubeadm.phase("preflight", "--dry-run", "--ignore-preflight-errors=all", "--v=1")
+
         if "validating the external etcd version" not in output:
             raise Failure(f"kubeadm did not check the version:\n{output}")
         if complaints := [

@@ -37,6 +37,7 @@ def _from_conda(name: str, version: str, packages: list[str], program: str) -> P
     if not finished.exists() or not (prefix / program).exists():
         if not shutil.which("micromamba"):
             raise Failure(f"micromamba is missing, which installs {name} from conda-forge")
+
         say(f"installing {name} {version}")
         shutil.rmtree(prefix, ignore_errors=True)
         pinned = [f"{package}={version}" for package in packages]

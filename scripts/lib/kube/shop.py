@@ -1,4 +1,7 @@
-"""Applies the manifests of the example shop, and checks what the controllers make of them. Without a kubelet, no pod runs."""
+"""Applies the manifests of the example shop, and checks what the controllers make of them.
+
+Without a kubelet, no pod runs.
+"""
 
 import json
 from pathlib import Path

@@ -1,4 +1,6 @@
-"""The cluster below Kubernetes: kubeadm's flags and certificates, and what kubeadm and operators do to its members."""
+"""The cluster below Kubernetes: kubeadm's flags and certificates, and what kubeadm and operators do
+to its members.
+"""
 
 import shutil
 from dataclasses import dataclass
@@ -15,7 +17,7 @@ from .kubeadm import Kubeadm
 
 
 @dataclass(frozen=True)
-class Kind:
+class StoreKind:
     """What a column of the table measures."""
 
     name: str
@@ -29,7 +31,12 @@ class Kind:
 
 class Store(Cluster):
     def __init__(
-        self, kind: Kind, kubeadm: Kubeadm, processes: Processes, size: int = 3, name: str = "node"
+        self,
+        kind: StoreKind,
+        kubeadm: Kubeadm,
+        processes: Processes,
+        size: int = 3,
+        name: str = "node",
     ) -> None:
         self.kind = kind
         self._kubeadm = kubeadm
@@ -65,7 +72,7 @@ class Store(Cluster):
         self.start_node(node, membership.EXISTING)
         membership.promote(self, node)
 
-    def copies(self, node: Node) -> Any:
+    def cluster_status(self, node: Node) -> Any:
         """What a node of Quorate reports about its cluster, with the archive and the standby."""
         response = node.client().call_once("GET", "/v1/cluster")
         return {} if response.is_outage else response.json()
@@ -75,7 +82,10 @@ class Store(Cluster):
         output_of([self.kind.node_command[0], *arguments, *self.client_flags()])
 
     def restore(self, url: str) -> None:
-        """Starts the stopped nodes as a new cluster, from an archive. Watchers must then read everything again."""
+        """Starts the stopped nodes as a new cluster, from an archive.
+
+        Watchers must then read everything again.
+        """
         for node in self.nodes:
             self.quorate(
                 "snapshot",
@@ -99,7 +109,9 @@ class Store(Cluster):
         return standby
 
     def move_to(self, other: "Store") -> None:
-        """Gives the nodes of another cluster the client URLs of this one, as a change of DNS would."""
+        """Gives the nodes of another cluster the client URLs of this one, as a change
+        of DNS would.
+        """
         for old, new in zip(self.nodes, other.nodes, strict=True):
             old.process.kill()
             other.stop(new)
@@ -114,8 +126,10 @@ class Store(Cluster):
         output_of([
             "openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/O=balancer",
             "-addext", "basicConstraints=CA:FALSE", "-addext", "extendedKeyUsage=clientAuth",
-            "-CA", pki / "ca.crt", "-CAkey", pki / "ca.key", "-keyout", pki / "balancer.key", "-out", pki / "balancer.crt",
+            "-CA", pki / "ca.crt", "-CAkey", pki / "ca.key",
+            "-keyout", pki / "balancer.key", "-out", pki / "balancer.crt",
         ])  # fmt: skip
+
         port, stats_port = self.processes.reserve_port(), self.processes.reserve_port()
         flags = {
             "seed": ",".join(node.client_url for node in self.nodes),
@@ -128,6 +142,7 @@ class Store(Cluster):
             "backend-cert": pki / "balancer.crt",
             "backend-key": pki / "balancer.key",
         }
+
         self.processes.start("balancer", program, "balancer", *as_words(flags))
         stats = Client(stats_port, None, CALL_SECONDS_MAX)
         self.processes.wait_until(

@@ -10,13 +10,13 @@ from launcher import membership
 from launcher.processes import Processes, say
 
 from .control_plane import ControlPlane
-from .faults import Fault, Target
+from .faults import Fault, FaultTarget
 from .history import Outcome
 from .kubeadm import Kubeadm
 from .load import Churn, Counter, create_machines
 from .logs import running
 from .programs import KUBERNETES_VERSION
-from .store import Kind, Store
+from .store import Store, StoreKind
 
 
 @dataclass(frozen=True)
@@ -34,13 +34,14 @@ class Results:
 
 
 @contextmanager
-def cluster_on(kind: Kind, programs: Path) -> Iterator[Cluster]:
+def cluster_on(kind: StoreKind, programs: Path) -> Iterator[Cluster]:
     with running(kind.name) as processes:
         say(f"{kind.title}: starting three nodes")
         kubeadm = Kubeadm(programs, processes.folder, processes.reserve_port(), kind.kubeadm_etcd)
         kubeadm.write_files()
         store = Store(kind, kubeadm, processes)
         urls = store.serve()
+
         say(f"starting Kubernetes {KUBERNETES_VERSION}")
         plane = ControlPlane(kubeadm, processes)
         plane.start(urls)
@@ -54,28 +55,37 @@ def run(cluster: Cluster, faults: list[Fault], pods: int) -> Results:
     churn.wait_for_rollout()
     counter = Counter(cluster.plane, cluster.processes)
     counter.wait_for_write()
+
     history = counter.history
     results = Results()
     fills = first_fills = cluster.plane.cache_fills()
+
     for fault in faults:
         if fault.is_only_for_quorate and cluster.store.kind.name != "quorate":
             results.pauses[fault.title] = []
             continue
+
         say(fault.title)
         began = time.monotonic()
-        fault.inject(Target(cluster.store, counter, cluster.processes, cluster.plane, churn))
+        fault.inject(FaultTarget(cluster.store, counter, cluster.processes, cluster.plane, churn))
         _wait_for_recovery(cluster, counter, churn)
+
         pause = history.longest_pause(began)
         results.pauses.setdefault(fault.title, []).append(pause)
         earlier_fills, fills = fills, cluster.plane.cache_fills()
         say(
-            f"  writes paused for {pause:.2f} s, events were up to {history.longest_delay(began):.2f} s late; "
-            f"unknown outcomes: {history.count(Outcome.UNKNOWN, began)}, caches refilled: {fills - earlier_fills}"
+            f"  writes paused for {pause:.2f} s, "
+            f"events were up to {history.longest_delay(began):.2f} s late; "
+            f"unknown outcomes: {history.count(Outcome.UNKNOWN, began)}, caches refilled: "
+            f"{fills - earlier_fills}"
         )
+
     counter.finish()
     say(
-        f"none of {len(history.events)} updates was lost, repeated or out of order; {churn.rollouts} rollouts"
+        f"none of {len(history.events)} updates was lost, repeated or out of order; "
+        f"{churn.rollouts} rollouts"
     )
+
     results.totals = {
         "in all: acknowledged writes": f"{history.count(Outcome.ACKNOWLEDGED):,}",
         "writes with an unknown outcome": f"{history.count(Outcome.UNKNOWN):,}",
@@ -100,19 +110,20 @@ def table(columns: dict[str, Results]) -> str:
     all_results = list(columns.values())
     rows = [[f"Kubernetes {KUBERNETES_VERSION}: longest pause of writes", *columns]]
     rows += [
-        [title, *(_span(results.pauses[title]) for results in all_results)]
+        [title, *(_format_range(results.pauses[title]) for results in all_results)]
         for title in all_results[0].pauses
     ]
     rows += [
         [title, *(results.totals[title] for results in all_results)]
         for title in all_results[0].totals
     ]
+
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     rows.insert(1, ["-" * width for width in widths])
     return "\n".join(f"| {' | '.join(map(str.ljust, row, widths))} |" for row in rows)
 
 
-def _span(seconds: list[float]) -> str:
+def _format_range(seconds: list[float]) -> str:
     if not seconds:
         return "not run"
     shortest, longest = f"{min(seconds):.2f}", f"{max(seconds):.2f}"

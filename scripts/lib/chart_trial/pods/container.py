@@ -32,17 +32,17 @@ def options(spec: Any, variables: dict[str, str], volumes: dict[str, str]) -> li
     words += [f"--env={name}={value}" for name, value in variables.items()]
     if memory := spec["resources"].get("limits", {}).get("memory"):
         words.append(f"--memory={memory.removesuffix('i')}")
+
     for mount in spec.get("volumeMounts", []):
         if mount.get("subPath"):
             raise Failure(f"subPath is not implemented: {mount}")
         source = volumes[mount["name"]]
         is_read_only = mount.get("readOnly") or source.endswith(":ro")
-        words.append(
-            f"--volume={source.removesuffix(':ro')}:{mount['mountPath']}:{'ro' if is_read_only else 'rw'}"
-        )
-    command, arguments = (
-        [expand(word, variables) for word in spec.get(key, [])] for key in ["command", "args"]
-    )
+        mode = "ro" if is_read_only else "rw"
+        words.append(f"--volume={source.removesuffix(':ro')}:{mount['mountPath']}:{mode}")
+
+    command = [expand(word, variables) for word in spec.get("command", [])]
+    arguments = [expand(word, variables) for word in spec.get("args", [])]
     return [
         *words,
         *(f"--entrypoint={program}" for program in command[:1]),
@@ -61,6 +61,7 @@ class Container:
         self._spec = spec
         self._address = address
         self._ended = threading.Event()
+
         with log.open("ab") as file:
             self._logs = subprocess.Popen(
                 [DOCKER, "logs", "--follow", "--timestamps", self.id], stdout=file, stderr=file
@@ -72,16 +73,16 @@ class Container:
 
     def start_probes(self, spawn: Callable[[Callable[[], None]], object]) -> None:
         def after_start() -> None:
-            for result in self._results("startupProbe"):
+            for result in self._probe_results("startupProbe"):
                 if result:
                     break
                 self.failed_probe = "startupProbe"
             spawn(liveness)
-            for result in self._results("readinessProbe"):
+            for result in self._probe_results("readinessProbe"):
                 self.is_ready = result
 
         def liveness() -> None:
-            if not all(self._results("livenessProbe")):
+            if not all(self._probe_results("livenessProbe")):
                 self.failed_probe = "livenessProbe"
 
         spawn(after_start)
@@ -91,12 +92,9 @@ class Container:
         deadline = time.monotonic() + grace_seconds
         if hook := self._spec.get("lifecycle", {}).get("preStop"):
             self._execute(hook["exec"]["command"], grace_seconds)
-        docker(
-            "stop",
-            "-t",
-            str(max(GRACE_SECONDS_MIN, math.ceil(deadline - time.monotonic()))),
-            self.id,
-        )
+
+        seconds_left = max(GRACE_SECONDS_MIN, math.ceil(deadline - time.monotonic()))
+        docker("stop", "-t", str(seconds_left), self.id)
 
     def remove(self) -> int:
         """Waits for its end, and returns the exit code."""
@@ -107,12 +105,16 @@ class Container:
         docker("rm", self.id)
         return code
 
-    def _results(self, kind: str) -> Iterator[bool]:
-        """Yields each success, and each failure from the threshold on. A probe that does not exist succeeds once."""
+    def _probe_results(self, kind: str) -> Iterator[bool]:
+        """Yields each success, and each failure from the threshold on.
+
+        A probe that does not exist succeeds once.
+        """
         probe, failures = self._spec.get(kind), 0
         if not probe:
             yield True
             return
+
         pause = probe.get("initialDelaySeconds", 0)
         while not self._ended.wait(pause):
             began = time.monotonic()
@@ -124,26 +126,20 @@ class Container:
     def _succeeds(self, probe: Any) -> bool:
         if "exec" in probe:
             return self._execute(probe["exec"]["command"], probe["timeoutSeconds"])
+
         request = probe["httpGet"]
-        port = {port["name"]: port["containerPort"] for port in self._spec["ports"]}[
-            request["port"]
-        ]
-        return (
-            Client(port, None, probe["timeoutSeconds"], self._address)
-            .call_once("GET", request["path"])
-            .is_ok
-        )
+        ports = {port["name"]: port["containerPort"] for port in self._spec["ports"]}
+        client = Client(ports[request["port"]], None, probe["timeoutSeconds"], self._address)
+        return client.call_once("GET", request["path"]).is_ok
 
     def _execute(self, command: list[str], seconds_max: float) -> bool:
         try:
-            return (
-                subprocess.run(
-                    [DOCKER, "exec", self.id, *command],
-                    capture_output=True,
-                    timeout=seconds_max,
-                    check=False,
-                ).returncode
-                == 0
+            done = subprocess.run(
+                [DOCKER, "exec", self.id, *command],
+                capture_output=True,
+                timeout=seconds_max,
+                check=False,
             )
+            return done.returncode == 0
         except subprocess.TimeoutExpired:
             return False

@@ -12,7 +12,7 @@ from launcher.processes import Failure, Processes
 from ..network import Network
 from .api import Api
 from .docker import DOCKER, docker
-from .pod import Pod, Surroundings
+from .pod import Pod, PodContext
 
 NAME = "machine"
 # From the cache of the API server, which only moves forward.
@@ -37,7 +37,7 @@ class Machine:
             "--log-driver=json-file",
             f"--label={self._label}",
         ]
-        self._around = Surroundings(
+        self._context = PodContext(
             Api(plane), network, run, processes.folder / "pods", logs, self._workers.spawn
         )
         self._pods: dict[str, tuple[Pod, threading.Thread]] = {}
@@ -50,24 +50,24 @@ class Machine:
             "conditions": [{"type": "Ready", "status": "True"}],
         }
         addresses = {
-            "addresses": [{"type": "InternalIP", "address": self._around.network.family.machine}]
+            "addresses": [{"type": "InternalIP", "address": self._context.network.family.machine}]
         }
         metadata = {"name": NAME, "labels": {"kubernetes.io/hostname": NAME}}
         self._plane.create("/api/v1/nodes", {"metadata": metadata, "status": status | addresses})
-        self._around.network.serve(self._plane.kubeconfig, NAME)
+
+        self._context.network.serve(self._plane.kubeconfig, NAME)
         self._processes.checks.append(self._check)
         self._processes.cleanups.append(self._remove_containers)
         self._workers.repeat(POLL_SECONDS, self._sync_pods)
 
     def container_id(self, namespace: str, name: str, container: str) -> str:
-        return (
-            [pod for pod in self._pods_of(namespace) if pod.name == name][-1]
-            .containers[container]
-            .id
-        )
+        pods = [pod for pod in self._pods_of(namespace) if pod.name == name]
+        return pods[-1].containers[container].id
 
     def restarted(self, namespace: str) -> list[str]:
-        """The containers that have ended by themselves or failed a probe, even if their pods are gone."""
+        """The containers that have ended by themselves or failed a probe, even if their pods are
+        gone.
+        """
         return [restart for pod in self._pods_of(namespace) for restart in pod.restarts]
 
     def runs_pods(self) -> bool:
@@ -77,10 +77,11 @@ class Machine:
         return [pod for pod, _ in list(self._pods.values()) if pod.namespace == namespace]
 
     def _sync_pods(self) -> None:
-        listed = {pod["metadata"]["uid"]: pod for pod in self._around.api.get(PODS)["items"]}
+        listed = {pod["metadata"]["uid"]: pod for pod in self._context.api.get(PODS)["items"]}
         for uid in listed.keys() - self._pods.keys():
-            pod = Pod(listed[uid], self._around)
+            pod = Pod(listed[uid], self._context)
             self._pods[uid] = pod, self._workers.spawn(pod.run)
+
         for uid, (pod, _) in self._pods.items():
             # One that is gone was deleted by force. Its successor does not wait for it.
             grace_seconds = (
@@ -97,6 +98,7 @@ class Machine:
         self._workers.stopping.set()
         for pod, _ in list(self._pods.values()):
             pod.end(0)
+
         # A pod that was starting may add one more.
         while containers := docker(
             "ps", "--all", "--quiet", f"--filter=label={self._label}"

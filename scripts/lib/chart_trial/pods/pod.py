@@ -1,4 +1,6 @@
-"""The life of one pod: its namespaces, its init containers in turn, the others side by side, and its status."""
+"""The life of one pod: its namespaces, its init containers in turn, the others side by side, and
+its status.
+"""
 
 import threading
 import time
@@ -21,7 +23,7 @@ RESTART_SECONDS = 10
 
 
 @dataclass(frozen=True)
-class Surroundings:
+class PodContext:
     """What all pods of a machine share."""
 
     api: Api
@@ -34,16 +36,16 @@ class Surroundings:
 
 
 class Pod:
-    def __init__(self, pod: Any, around: Surroundings) -> None:
-        self.namespace, self.name, self._uid = (
-            pod["metadata"][key] for key in ["namespace", "name", "uid"]
-        )
+    def __init__(self, pod: Any, context: PodContext) -> None:
+        self.namespace = pod["metadata"]["namespace"]
+        self.name = pod["metadata"]["name"]
+        self._uid = pod["metadata"]["uid"]
         self.containers: dict[str, Container] = {}
         self.restarts: list[str] = []
         self._pod = pod
-        self._around = around
+        self._context = context
         self._path = f"namespaces/{self.namespace}/pods/{self.name}"
-        self._folder = around.folder / self._uid
+        self._folder = context.folder / self._uid
         self._ending = threading.Event()
         self._grace_seconds = pod["spec"]["terminationGracePeriodSeconds"]
         self._exit_codes: dict[str, int] = {}
@@ -62,8 +64,9 @@ class Pod:
         self._report("Pending")
         for container in spec.get("initContainers", []):
             self._keep_running(container, until_success=True)
+
         threads = [
-            self._around.spawn(partial(self._keep_running, container))
+            self._context.spawn(partial(self._keep_running, container))
             for container in spec["containers"]
         ]
         while any(thread.is_alive() for thread in threads):
@@ -72,22 +75,27 @@ class Pod:
                 "Running", is_ready=all(container and container.is_ready for container in running)
             )
             time.sleep(POLL_SECONDS)
+
         docker("rm", "--force", sandbox)
         self._report("Failed" if any(self._exit_codes.values()) else "Succeeded")
+
         self._ending.wait()
         self._change(
             "DELETE", self._path, {"gracePeriodSeconds": 0, "preconditions": {"uid": self._uid}}
         )
 
     def _create_sandbox(self) -> str:
-        """Returns the container that holds the network namespace. It has the pod's image, so none is needed for it."""
-        spec, network = self._pod["spec"], self._around.network
+        """Returns the container that holds the network namespace.
+
+        It has the pod's image, so none is needed for it.
+        """
+        spec, network = self._pod["spec"], self._context.network
         self._folder.mkdir(parents=True)
         for volume in spec.get("volumes", []):
             suffix = ":ro" if volume.get("persistentVolumeClaim", {}).get("readOnly") else ""
-            self._volumes[volume["name"]] = (
-                f"{volumes.prepare(volume, self._pod, self._folder, self._around.api)}{suffix}"
-            )
+            path = volumes.prepare(volume, self._pod, self._folder, self._context.api)
+            self._volumes[volume["name"]] = f"{path}{suffix}"
+
         words = [
             "--network=none",
             f"--hostname={spec.get('hostname', self.name)}",
@@ -99,11 +107,11 @@ class Pod:
             spec["containers"][0]["image"],
             "infinity",
         ]
-        sandbox = docker(*self._around.run, *words)
-        self._address = network.connect(
-            sandbox, int(docker("inspect", "--format={{.State.Pid}}", sandbox))
-        )
-        files = volumes.write_name_files(
+        sandbox = docker(*self._context.run, *words)
+        pid = int(docker("inspect", "--format={{.State.Pid}}", sandbox))
+        self._address = network.connect(sandbox, pid)
+
+        files = volumes.write_resolver_files(
             self._pod, self._address, network.family.machine, self._folder
         )
         self._shared = [
@@ -117,15 +125,17 @@ class Pod:
         name, pause = spec["name"], 0
         while not self._ending.wait(pause):
             container = self.containers[name] = self._start(spec)
-            container.start_probes(self._around.spawn)
+            container.start_probes(self._context.spawn)
             while not (
                 container.has_exited() or container.failed_probe or self._ending.wait(POLL_SECONDS)
             ):
                 pass
+
             reason = container.failed_probe
             if not container.has_exited():
                 container.stop(self._grace_seconds)
             code = self._exit_codes[name] = container.remove()
+
             if (
                 self._ending.is_set()
                 or self._pod["spec"]["restartPolicy"] == "Never"
@@ -136,15 +146,15 @@ class Pod:
             pause = RESTART_SECONDS
 
     def _start(self, spec: Any) -> Container:
-        around = self._around
+        context = self._context
         env = variables.environment(
             spec,
             self._pod,
             self._address,
-            lambda path: around.api.get(f"namespaces/{self.namespace}/{path}"),
+            lambda path: context.api.get(f"namespaces/{self.namespace}/{path}"),
         )
-        container_id = docker(*around.run, *self._shared, *options(spec, env, self._volumes))
-        log = around.logs / self.namespace / f"{self.name}.{spec['name']}.log"
+        container_id = docker(*context.run, *self._shared, *options(spec, env, self._volumes))
+        log = context.logs / self.namespace / f"{self.name}.{spec['name']}.log"
         return Container(spec, container_id, self._address, log)
 
     def _report(self, phase: str, is_ready: bool = False) -> None:
@@ -167,7 +177,7 @@ class Pod:
 
     def _change(self, method: str, path: str, body: object) -> None:
         """The pod may be gone, and its name may be that of its successor."""
-        response = self._around.api.call(method, path, body)
+        response = self._context.api.call(method, path, body)
         if (
             not response.is_ok
             and response.status not in (404, 409)

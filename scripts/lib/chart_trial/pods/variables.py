@@ -34,6 +34,7 @@ def environment(
     for source in container.get("envFrom", []):
         ((kind, reference),) = source.items()
         variables |= data(kind, reference["name"])
+
     for variable in container.get("env", []):
         match variable.get("valueFrom"):
             case None:

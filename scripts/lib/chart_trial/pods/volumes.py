@@ -25,19 +25,19 @@ def prepare(volume: Any, pod: Any, folder: Path, api: Api) -> Path:
                 (path / item["path"]).write_bytes(b64decode(data[item["key"]]))
                 (path / item["path"]).chmod(secret["defaultMode"])
         case {"persistentVolumeClaim": claim}:
-            name = api.get(f"{namespace}/persistentvolumeclaims/{claim['claimName']}")["spec"][
-                "volumeName"
-            ]
+            bound_claim = api.get(f"{namespace}/persistentvolumeclaims/{claim['claimName']}")
+            name = bound_claim["spec"]["volumeName"]
             path = Path(api.get(f"persistentvolumes/{name}")["spec"]["local"]["path"])
             if claim.get("readOnly"):
                 return path
         case _:
             raise Failure(f"this kind of volume is not implemented: {volume}")
+
     _give_to_group(path, pod["spec"]["securityContext"]["fsGroup"])
     return Path(path)
 
 
-def write_name_files(pod: Any, address: str, nameserver: str, folder: Path) -> dict[Path, str]:
+def write_resolver_files(pod: Any, address: str, nameserver: str, folder: Path) -> dict[Path, str]:
     """Returns where each file is mounted."""
     spec, services = pod["spec"], f"{pod['metadata']['namespace']}.svc.cluster.local"
     names = (
@@ -45,9 +45,11 @@ def write_name_files(pod: Any, address: str, nameserver: str, folder: Path) -> d
         if "subdomain" in spec
         else pod["metadata"]["name"]
     )
+
     (folder / "hosts").write_text(f"127.0.0.1 localhost\n::1 localhost\n{address} {names}\n")
     (folder / "resolv.conf").write_text(
-        f"search {services} svc.cluster.local cluster.local\nnameserver {nameserver}\noptions ndots:5\n"
+        f"search {services} svc.cluster.local cluster.local\nnameserver {nameserver}\n"
+        "options ndots:5\n"
     )
     return {folder / name: f"/etc/{name}" for name in ["hosts", "resolv.conf"]}
 

@@ -19,7 +19,7 @@ class Node:
         return self._response
 
 
-def found(**revisions):
+def range_response(**revisions):
     pairs = {encoded(f"p/{name}"): revision for name, revision in revisions.items()}
     return {
         "kvs": [
@@ -37,16 +37,16 @@ class Writes(unittest.TestCase):
                 1, Node(200, {"header": {"revision": revision, "cluster_id": "7"}}), name
             )
 
-    def test_one_that_is_missing_or_has_moved_is_lost(self):
-        self.history.require_writes("n", found(a=2, b=3))
-        for wrong in [found(a=2), found(a=2, b=4), {}]:
+    def test_a_write_that_is_missing_or_has_another_revision_is_lost(self):
+        self.history.require_writes("n", range_response(a=2, b=3))
+        for wrong in [range_response(a=2), range_response(a=2, b=4), {}]:
             with self.assertRaisesRegex(Failure, "acknowledged writes"):
                 self.history.require_writes("n", wrong)
 
-    def test_an_archive_needs_only_those_up_to_its_end(self):
-        self.history.require_writes("n", found(a=2), up_to=2)
+    def test_an_archive_needs_only_the_writes_up_to_its_end(self):
+        self.history.require_writes("n", range_response(a=2), up_to=2)
         with self.assertRaises(Failure):
-            self.history.require_writes("n", found(a=2), up_to=3)
+            self.history.require_writes("n", range_response(a=2), up_to=3)
 
     def test_only_the_refusal_of_a_standby_is_certain(self):
         for message, outcome in {

@@ -7,8 +7,11 @@ from kube.history import Event, History, Outcome, Read, State, Write
 FIRST, LATE, LAST = State(1, 0, 11), State(2, 1, 15), State(3, 4, 20)
 
 
-def allowed():
-    """A write with an unknown outcome is executed late, and makes the next one conflict. Another is never executed."""
+def valid_history():
+    """A write with an unknown outcome is executed late, and makes the next one conflict.
+
+    Another is never executed.
+    """
     writes = [
         Write(Outcome.ACKNOWLEDGED, 1, FIRST),
         Write(Outcome.UNKNOWN, 2),
@@ -27,48 +30,48 @@ class Violations(unittest.TestCase):
         self.assertIn(text, "\n".join(history.violations()))
 
     def with_events(self, *states):
-        history = allowed()
+        history = valid_history()
         history.events = [Event(state, 0) for state in states]
         return history
 
-    def test_an_unknown_outcome_may_be_either(self):
-        self.assertEqual(allowed().violations(), [])
+    def test_a_write_with_an_unknown_outcome_may_be_executed_or_not(self):
+        self.assertEqual(valid_history().violations(), [])
 
-    def test_a_missed_repeated_or_swapped_event(self):
+    def test_a_missed_repeated_or_swapped_event_is_a_violation(self):
         for states in [(FIRST, LAST), (FIRST, LATE, LATE, LAST), (LATE, FIRST, LAST)]:
             self.assert_finds(self.with_events(*states), "missed, repeated or out of order")
 
-    def test_a_write_that_is_executed_twice(self):
+    def test_a_write_that_is_executed_twice_is_a_violation(self):
         self.assert_finds(
             self.with_events(FIRST, LATE, LAST, State(4, 4, 21)), "missed, repeated or out of order"
         )
 
-    def test_an_acknowledged_write_that_another_one_replaces(self):
-        history = allowed()
+    def test_an_acknowledged_write_that_another_one_replaces_is_a_violation(self):
+        history = valid_history()
         history.writes[1] = Write(Outcome.ACKNOWLEDGED, 2, LATE)
         history.events[1] = Event(State(2, 3, 15), 0)
         self.assert_finds(history, "an acknowledged write has no event")
 
-    def test_a_rejected_write_that_is_executed(self):
+    def test_a_rejected_write_that_is_executed_is_a_violation(self):
         self.assert_finds(self.with_events(FIRST, State(2, 2, 15), LAST), "rejected, but executed")
 
-    def test_an_event_without_a_write(self):
+    def test_an_event_without_a_write_is_a_violation(self):
         self.assert_finds(self.with_events(FIRST, LATE, LAST, State(4, 5, 21)), "nobody wrote")
 
-    def test_a_stale_read(self):
-        history = allowed()
+    def test_a_stale_read_is_a_violation(self):
+        history = valid_history()
         history.reads.append(Read(LATE, known=LAST))
         self.assert_finds(history, "went back")
 
-    def test_a_read_of_a_write_that_is_lost_later(self):
-        history = allowed()
+    def test_a_read_of_a_write_that_is_lost_later_is_a_violation(self):
+        history = valid_history()
         history.reads.append(Read(State(3, 3, 18), known=LATE))
         self.assert_finds(history, "a state that was read has no event")
 
 
 class Figures(unittest.TestCase):
     def test_a_pause_spans_failed_writes_and_the_start_of_the_fault(self):
-        self.assertEqual([allowed().longest_pause(since) for since in (0, 5, 9)], [7, 7, 0])
+        self.assertEqual([valid_history().longest_pause(since) for since in (0, 5, 9)], [7, 7, 0])
 
     def test_a_delay_counts_from_the_acknowledgement(self):
-        self.assertEqual([allowed().longest_delay(since) for since in (0, 11)], [2, 0])
+        self.assertEqual([valid_history().longest_delay(since) for since in (0, 11)], [2, 0])
