@@ -1,4 +1,6 @@
-"""The text of the runbooks, from which the drills must take their commands and the messages that they look for."""
+"""The text of the runbooks, from which the drills must take their commands and the messages that
+they look for.
+"""
 
 import re
 from dataclasses import dataclass, field
@@ -40,15 +42,17 @@ class Runbook:
 
     def quote(self, code: str) -> str:
         """Returns a message, flag or other piece of code that the runbook has in full."""
-        if code not in _spans(self.text):
+        if code not in _code_spans(self.text):
             raise Failure(f"the runbook does not have `{code}`")
         return code
 
     def command(self, command: str, link: str | None = None) -> str:
-        """Returns a command that the runbook has in full, or else the section to which it links with `link`."""
+        """Returns a command that the runbook has in full, or else the section to which it links
+        with `link`.
+        """
         if link and f"]({link})" not in self.text:
             raise Failure(f"the runbook does not link to {link}")
-        if command not in _commands(_linked(link) if link else self.text):
+        if command not in _commands(_linked_section(link) if link else self.text):
             raise Failure(f"{link or 'the runbook'} does not have the command `{command}`")
         self._covered.add(command)
         return command
@@ -57,7 +61,7 @@ class Runbook:
         """The lines of its blocks in that language."""
         return _lines(self.text, language)
 
-    def untried(self) -> list[str]:
+    def untested_commands(self) -> list[str]:
         return [command for command in _commands(self.text) if command not in self._covered]
 
 
@@ -74,7 +78,7 @@ def _sections(page: str) -> list[tuple[str, str]]:
     return list(zip(parts[1::2], parts[2::2], strict=True))
 
 
-def _linked(link: str) -> str:
+def _linked_section(link: str) -> str:
     file, _, anchor = link.partition("#")
     page = (PAGE.parent / file).read_text() if file else PAGE.read_text()
     if not anchor:
@@ -84,7 +88,7 @@ def _linked(link: str) -> str:
     )
 
 
-def _spans(text: str) -> list[str]:
+def _code_spans(text: str) -> list[str]:
     return [span.replace("\n", " ") for span in re.findall(r"`([^`]+)`", BLOCK.sub("", text))]
 
 
@@ -100,6 +104,6 @@ def _lines(text: str, language: str) -> list[str]:
 
 def _commands(text: str) -> list[str]:
     return [
-        *(span for span in _spans(text) if span.split()[0] in PROGRAMS and span != "quorate"),
+        *(span for span in _code_spans(text) if span.split()[0] in PROGRAMS and span != "quorate"),
         *_lines(text, "sh"),
     ]

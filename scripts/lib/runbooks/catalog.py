@@ -12,7 +12,7 @@ NOT_PROVOKED: dict[str, str] = {}
 
 
 @dataclass(frozen=True)
-class Scene:
+class Scenario:
     """One cause of a runbook's problem, with a cluster of its own."""
 
     steps: Steps
@@ -24,14 +24,14 @@ class Scene:
         return self.steps.__name__.replace("_", " ")
 
 
-SCENES: dict[str, list[Scene]] = {}
+SCENARIOS: dict[str, list[Scenario]] = {}
 
 
-def scene(heading: str, *programs: str, needs_root: bool = False) -> Callable[[Steps], Steps]:
+def scenario(heading: str, *programs: str, needs_root: bool = False) -> Callable[[Steps], Steps]:
     """`programs` are those that it needs, and that a small installation lacks."""
 
     def register(steps: Steps) -> Steps:
-        SCENES.setdefault(heading, []).append(Scene(steps, needs_root, programs))
+        SCENARIOS.setdefault(heading, []).append(Scenario(steps, needs_root, programs))
         return steps
 
     return register

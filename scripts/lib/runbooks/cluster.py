@@ -10,7 +10,7 @@ class Site(site.Site):
     start_seconds_max = 90
     call_seconds_max = 5
 
-    def start_in_vain(self, node: Node) -> int | None:
+    def start_and_wait_for_exit(self, node: Node) -> int | None:
         """Returns the exit code."""
         self.start_node(node)
         node.process.may_exit = True

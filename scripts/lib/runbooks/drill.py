@@ -20,7 +20,7 @@ POLL_SECONDS = 0.3
 
 
 @dataclass(frozen=True)
-class Outcome:
+class CommandResult:
     code: int
     stdout: str
     # With standard error.
@@ -43,7 +43,7 @@ class Drill:
         # That of the operator's shell.
         self.env = dict(env)
         self._network = network
-        self._last = ""
+        self._last_output = ""
 
     def site(
         self,
@@ -62,10 +62,10 @@ class Drill:
             self._network if has_network else None,
         )
         site.flags = flags or {}
-        self.turn_to(site)
+        self.use_endpoints_of(site)
         return site
 
-    def turn_to(self, site: Site) -> None:
+    def use_endpoints_of(self, site: Site) -> None:
         self.env["ETCDCTL_ENDPOINTS"] = site.endpoints
 
     def run(
@@ -75,20 +75,24 @@ class Drill:
         *,
         link: str | None = None,
         code: int = 0,
-        typed: str = "",
+        stdin: str = "",
     ) -> str:
         """Runs a command of the runbook once. `fill` has the values of its placeholders."""
-        return self.do(_filled(self.runbook.command(command, link), fill), code=code, typed=typed)
+        return self.run_shell(
+            _fill_placeholders(self.runbook.command(command, link), fill), code=code, stdin=stdin
+        )
 
-    def shows(
+    def wait_for_output(
         self,
         command: str,
         *quotes: str,
         fill: Mapping[str, object] | None = None,
         pattern: str = "",
     ) -> str:
-        """Runs a command of the runbook until it prints what the runbook quotes, and something that matches `pattern`."""
-        line = _filled(self.runbook.command(command), fill)
+        """Runs a command of the runbook until it prints what the runbook quotes, and something that
+        matches `pattern`.
+        """
+        line = _fill_placeholders(self.runbook.command(command), fill)
         patterns = [*(re.escape(self.runbook.quote(quote)) for quote in quotes), pattern]
 
         def has_all() -> bool:
@@ -97,50 +101,55 @@ class Drill:
 
         self.wait(f"`{line}` shows {' and '.join(filter(None, [*quotes, pattern]))}", has_all)
         self._record()
-        return self._last
+        return self._last_output
 
-    def finds(self, code: str, *culprits: Node) -> None:
-        """Waits until `quorate status` has a finding that the runbook names, and blames these members."""
-        self.shows("quorate status", pattern=rf"\[{self.runbook.quote(code)}\]")
+    def wait_for_finding(self, code: str, *culprits: Node) -> None:
+        """Waits until `quorate status` has a finding that the runbook names, and blames these
+        members.
+        """
+        self.wait_for_output("quorate status", pattern=rf"\[{self.runbook.quote(code)}\]")
         if culprits:
             self.wait(
                 f"{code} blames {' and '.join(node.name for node in culprits)}",
                 lambda: self._blamed(code) == {node.name for node in culprits},
             )
 
-    def logged(self, process: Process, quote: str) -> str:
-        """Waits for a message that the runbook quotes, and returns its lines. The file stands for journalctl and `kubectl logs`."""
+    def wait_for_log(self, process: Process, quote: str) -> str:
+        """Waits for a message that the runbook quotes, and returns its lines.
+
+        The file stands for journalctl and `kubectl logs`.
+        """
         self.runbook.quote(quote)
 
-        def has_it() -> bool:
-            self._last = "".join(
+        def has_message() -> bool:
+            self._last_output = "".join(
                 line
                 for line in process.log.read_text(errors="replace").splitlines(keepends=True)
                 if quote in line
             )
-            return bool(self._last)
+            return bool(self._last_output)
 
-        self.wait(f"{process.name} has logged `{quote}`", has_it)
+        self.wait(f"{process.name} has logged `{quote}`", has_message)
         self._record()
-        return self._last
+        return self._last_output
 
-    def instead(self, command: str, equivalent: str) -> None:
+    def skip_command(self, command: str, equivalent: str) -> None:
         """For a command of the runbook that needs systemd, Kubernetes or real hardware."""
         say(f"    not `{self.runbook.command(command)}`: {equivalent}")
 
-    def do(self, line: str, *, code: int = 0, typed: str = "") -> str:
+    def run_shell(self, line: str, *, code: int = 0, stdin: str = "") -> str:
         """Runs a command that provokes or checks something, and so need not be in the runbook."""
-        outcome = self.attempt(line, typed)
+        outcome = self.attempt(line, stdin)
         self._record()
         self.check(outcome.code == code, f"`{line}` has exited with {outcome.code}, not {code}")
         return outcome.stdout
 
-    def attempt(self, line: str, typed: str = "") -> Outcome:
+    def attempt(self, line: str, stdin: str = "") -> CommandResult:
         command = ["bash", "-c", line]
         try:
             done = subprocess.run(
                 command,
-                input=typed,
+                input=stdin,
                 env=self.env,
                 cwd=self.folder,
                 capture_output=True,
@@ -150,40 +159,44 @@ class Drill:
             )
         except subprocess.TimeoutExpired:
             raise Stuck(f"`{line}` does not end") from None
-        self._last = f"$ {line}\n{done.stdout}{done.stderr}"
-        return Outcome(done.returncode, done.stdout, done.stdout + done.stderr)
+
+        self._last_output = f"$ {line}\n{done.stdout}{done.stderr}"
+        return CommandResult(done.returncode, done.stdout, done.stdout + done.stderr)
 
     def check(self, is_true: object, complaint: str) -> None:
         if not is_true:
-            raise Failure(f"{complaint}\n{self._last}")
+            raise Failure(f"{complaint}\n{self._last_output}")
 
     def wait(
         self, what: str, is_true: Callable[[], bool], poll_seconds: float = POLL_SECONDS
     ) -> None:
         self.processes.poll(
-            what, is_true, bool, poll_seconds, WAIT_SECONDS_MAX, lambda _: f"\n{self._last}"
+            what, is_true, bool, poll_seconds, WAIT_SECONDS_MAX, lambda _: f"\n{self._last_output}"
         )
 
-    def ends_well(
-        self, *, voters: int = 3, but: str | None = None, takes_writes: bool = True
+    def wait_until_healthy(
+        self, *, voters: int = 3, allowed_finding: str | None = None, takes_writes: bool = True
     ) -> None:
-        """Waits until there are no problems, except for one of which the runbook says that it stays."""
-        stays = {self.runbook.quote(but)} if but else set()
+        """Waits until there are no problems, except for one of which the runbook says that it
+        stays.
+        """
+        allowed = {self.runbook.quote(allowed_finding)} if allowed_finding else set()
 
-        def is_well() -> bool:
+        def is_healthy() -> bool:
             printed = self.attempt("quorate status -w json").stdout
             if not printed:
                 return False
+
             status = json.loads(printed)
             is_whole = status["voters"] == voters and all(
-                member["health"] == "healthy" or stays for member in status["members"]
+                member["health"] == "healthy" or allowed for member in status["members"]
             )
-            self._last = json.dumps([status["summary"], status["problems"]], indent=1)
-            return is_whole and {problem.get("code") for problem in status["problems"]} <= stays
+            self._last_output = json.dumps([status["summary"], status["problems"]], indent=1)
+            return is_whole and {problem.get("code") for problem in status["problems"]} <= allowed
 
-        self.wait("`quorate status` has no problems", is_well)
+        self.wait("`quorate status` has no problems", is_healthy)
         if takes_writes:
-            self.do("quorate put drill done")
+            self.run_shell("quorate put drill done")
 
     def _blamed(self, code: str) -> set[str]:
         status = json.loads(
@@ -199,10 +212,10 @@ class Drill:
 
     def _record(self) -> None:
         with (self.folder / "operator.log").open("a") as transcript:
-            transcript.write(f"{self._last}\n")
+            transcript.write(f"{self._last_output}\n")
 
 
-def _filled(command: str, fill: Mapping[str, object] | None) -> str:
+def _fill_placeholders(command: str, fill: Mapping[str, object] | None) -> str:
     for placeholder, value in (fill or {}).items():
         if placeholder not in command:
             raise Failure(f"`{command}` has no {placeholder}")

@@ -1,4 +1,7 @@
-"""An instance of a service: instance.py PORT RELEASE. The release `crashes` passes its health checks, and breaks other requests off."""
+"""An instance of a service: instance.py PORT RELEASE.
+
+The release `crashes` passes its health checks, and breaks other requests off.
+"""
 
 import sys
 import threading

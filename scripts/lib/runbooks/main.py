@@ -21,12 +21,12 @@ from launcher.verdict import Verdict, exit_code, table
 
 from . import book, drills
 from .book import Runbook
-from .catalog import NOT_PROVOKED, SCENES, Scene
+from .catalog import NOT_PROVOKED, SCENARIOS, Scenario
 from .drill import Drill
 
 
 @dataclass(frozen=True)
-class Bench:
+class RunContext:
     quorate: Path
     network: Network | None
     env: dict[str, str]
@@ -49,34 +49,32 @@ def main(description: str | None) -> int:
         help="keep the logs and commands of all drills there [default: of failed ones, in TMPDIR]",
     )
     options = parser.parse_args()
+
     drills.register()
     runbooks = book.read()
     if mismatches := _mismatches(runbooks):
         print("\n".join(mismatches), file=sys.stderr)
         return 1
+
     names = options.only.split(",") if options.only else [runbook.name for runbook in runbooks]
     if unknown := set(names) - {runbook.name for runbook in runbooks}:
         parser.error(f"no runbook is named {', '.join(sorted(unknown))}: see --list")
     chosen = [
-        runbook for runbook in runbooks if runbook.name in names and runbook.heading in SCENES
+        runbook for runbook in runbooks if runbook.name in names and runbook.heading in SCENARIOS
     ]
+
     for heading, reason in NOT_PROVOKED.items():
         print(f"{heading} has no drill: {reason}")
     if options.list:
-        print(
-            table(
-                [
-                    ["runbook", "needs"],
-                    *([runbook.name, ", ".join(_needs([runbook]))] for runbook in chosen),
-                ]
-            )
-        )
+        rows = [[runbook.name, ", ".join(_needs([runbook]))] for runbook in chosen]
+        print(table([["runbook", "needs"], *rows]))
         return 0
+
     return exit_code(partial(_run, chosen, options.out), "error", Verdict.UNDECIDED)
 
 
 def _mismatches(runbooks: list[Runbook]) -> list[str]:
-    headings, known = {runbook.heading for runbook in runbooks}, {*SCENES, *NOT_PROVOKED}
+    headings, known = {runbook.heading for runbook in runbooks}, {*SCENARIOS, *NOT_PROVOKED}
     return [
         *(f"the runbook {heading} has no drill" for heading in sorted(headings - known)),
         *(f"the drill {heading} has no runbook" for heading in sorted(known - headings)),
@@ -84,30 +82,34 @@ def _mismatches(runbooks: list[Runbook]) -> list[str]:
 
 
 def _needs(runbooks: list[Runbook]) -> list[str]:
-    scenes = [scene for runbook in runbooks for scene in SCENES[runbook.heading]]
-    return ["root"] * any(scene.needs_root for scene in scenes) + sorted(
-        {program for scene in scenes for program in scene.programs}
-    )
+    scenarios = [scenario for runbook in runbooks for scenario in SCENARIOS[runbook.heading]]
+    programs = sorted({program for scenario in scenarios for program in scenario.programs})
+    if any(scenario.needs_root for scenario in scenarios):
+        return ["root", *programs]
+    return programs
 
 
 def _run(runbooks: list[Runbook], out: Path | None) -> int:
     needs = _needs(runbooks)
     if missing := [program for program in needs if program != "root" and not shutil.which(program)]:
         raise Failure(f"these programs are missing: {', '.join(missing)}")
+
     quorate = binaries.quorate_for_chaos()
     if "root" in needs:
         namespaces.require_root(
             "some of these drills need root, for network namespaces and loop devices: see --list"
         )
         namespaces.enter(namespaces.NETWORK_AND_MOUNTS, lambda: {"QUORATE_BINARY": quorate})
+
     began = time.monotonic()
     with temporary_processes("runbooks") as processes:
         network = Network(processes) if "root" in needs else None
         kept = out or Path(tempfile.gettempdir()) / f"quorate-runbooks-{os.getpid()}"
-        bench = Bench(
+        context = RunContext(
             quorate, network, _environment(quorate, processes.folder), kept, out is not None
         )
-        rows = [_drill(bench, runbook) for runbook in runbooks]
+        rows = [_run_drill(context, runbook) for runbook in runbooks]
+
     print(table([["runbook", "time", "result"], *rows]))
     passed = sum(row[-1] == "passed" for row in rows)
     print(
@@ -118,7 +120,9 @@ def _run(runbooks: list[Runbook], out: Path | None) -> int:
 
 
 def _environment(quorate: Path, folder: Path) -> dict[str, str]:
-    """In it, `quorate` is the program under test, and none of the user's settings leads it elsewhere."""
+    """In it, `quorate` is the program under test, and none of the user's settings leads it
+    elsewhere.
+    """
     (folder / "quorate").symlink_to(quorate)
     own = {
         name: value
@@ -128,12 +132,14 @@ def _environment(quorate: Path, folder: Path) -> dict[str, str]:
     return own | {"PATH": f"{folder}:{own['PATH']}"}
 
 
-def _drill(bench: Bench, runbook: Runbook) -> list[str]:
+def _run_drill(context: RunContext, runbook: Runbook) -> list[str]:
     began = time.monotonic()
     failures = [
-        failure for scene in SCENES[runbook.heading] if (failure := _play(bench, runbook, scene))
+        failure
+        for scenario in SCENARIOS[runbook.heading]
+        if (failure := _run_scenario(context, runbook, scenario))
     ]
-    if not failures and (untried := runbook.untried()):
+    if not failures and (untried := runbook.untested_commands()):
         failures.append(f"the drill does not run `{'`, `'.join(untried)}`")
     return [
         runbook.name,
@@ -142,16 +148,16 @@ def _drill(bench: Bench, runbook: Runbook) -> list[str]:
     ]
 
 
-def _play(bench: Bench, runbook: Runbook, scene: Scene) -> str | None:
+def _run_scenario(context: RunContext, runbook: Runbook, scenario: Scenario) -> str | None:
     """Returns what went wrong."""
-    say(f"{runbook.name}: {scene.name}")
+    say(f"{runbook.name}: {scenario.name}")
     complaint = None
-    with temporary_processes("drill", bench.env) as processes:
+    with temporary_processes("drill", context.env) as processes:
         try:
-            scene.steps(Drill(runbook, processes, bench.quorate, bench.network, bench.env))
+            scenario.steps(Drill(runbook, processes, context.quorate, context.network, context.env))
         except Failure as failure:
             say(f"    FAILED: {failure}")
-            complaint = f"{scene.name}: {str(failure).splitlines()[0]}"
-        if complaint or bench.keeps_all:
-            processes.keep_logs(bench.out / runbook.name / scene.steps.__name__)
+            complaint = f"{scenario.name}: {str(failure).splitlines()[0]}"
+        if complaint or context.keeps_all:
+            processes.keep_logs(context.out / runbook.name / scenario.steps.__name__)
     return complaint

@@ -1,10 +1,13 @@
-"""The drills, by subject. A scene provokes the problem, checks the runbook's Diagnosis, and applies its Remedy."""
+"""The drills, by subject.
+
+A scenario provokes the problem, checks the runbook's Diagnosis, and applies its Remedy.
+"""
 
 import importlib
 import pkgutil
 
 
 def register() -> None:
-    """Scenes enter the catalog when their module is loaded."""
+    """Scenarios enter the catalog when their module is loaded."""
     for module in pkgutil.iter_modules(__path__):
         importlib.import_module(f"{__name__}.{module.name}")

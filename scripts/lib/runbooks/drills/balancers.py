@@ -1,4 +1,7 @@
-"""A balancer in front of a cluster and of the service `shop`. /stats.json stands for its page, which a person would read."""
+"""A balancer in front of a cluster and of the service `shop`.
+
+/stats.json stands for its page, which a person would read.
+"""
 
 import sys
 from pathlib import Path
@@ -8,9 +11,9 @@ from launcher.client import Client
 from launcher.node import Flags, as_words
 from launcher.processes import HOST, Process
 
-from ..catalog import scene
+from ..catalog import scenario
 from ..drill import Drill
-from .connections import leak, names_leaker
+from .connections import check_leaking_client_is_listed, leak_connection
 
 INSTANCE = Path(__file__).resolve().parents[1] / "instance.py"
 CALL_SECONDS_MAX = 5
@@ -23,6 +26,7 @@ class Balancer:
         self.client_port, self.http_port, self.stats_port = (
             drill.processes.reserve_port() for _ in range(3)
         )
+
         ports = {"client": self.client_port, "http": self.http_port, "stats": self.stats_port}
         listeners = {f"listen-{name}": f"{HOST}:{port}" for name, port in ports.items()}
         seed = f"{HOST}:{self.site.nodes[0].client_port}"
@@ -40,29 +44,20 @@ class Balancer:
     def metric(self, name: str, label: str = 'service="shop"') -> float:
         return Client(self.stats_port, None, CALL_SECONDS_MAX).metric(name, label)
 
-    def serves(self, instances: int = 1) -> None:
+    def wait_until_serving(self, instances: int = 1) -> None:
         self._drill.wait(
             f"the balancer uses {instances} instances",
             lambda: self.metric("quorate_lb_usable_backends") == instances,
         )
         self._drill.wait("the balancer serves the service", lambda: self.status_of() == 200)
-        self._drill.wait(
-            "it serves the store",
-            lambda: (
-                self._drill.attempt(
-                    f"ETCDCTL_ENDPOINTS={HOST}:{self.client_port} quorate put a b"
-                ).code
-                == 0
-            ),
-        )
 
-    def shows_error_of(self, instance: "Instance") -> None:
+        put = f"ETCDCTL_ENDPOINTS={HOST}:{self.client_port} quorate put a b"
+        self._drill.wait("it serves the store", lambda: self._drill.attempt(put).code == 0)
+
+    def wait_for_error_of(self, instance: "Instance") -> None:
         def has_error() -> bool:
-            stats = (
-                Client(self.stats_port, None, CALL_SECONDS_MAX)
-                .call_once("GET", "/stats.json")
-                .json()
-            )
+            client = Client(self.stats_port, None, CALL_SECONDS_MAX)
+            stats = client.call_once("GET", "/stats.json").json()
             return any(
                 backend["state"] != "up" and "refused" in str(backend)
                 for backend in _backends(stats)
@@ -75,18 +70,18 @@ class Balancer:
 def _backends(stats: Any) -> list[Any]:
     """Those of all pools and services."""
     if isinstance(stats, dict):
-        return (
-            [stats] if "address" in stats and "state" in stats else _backends(list(stats.values()))
-        )
-    return (
-        [backend for item in stats for backend in _backends(item)]
-        if isinstance(stats, list)
-        else []
-    )
+        if "address" in stats and "state" in stats:
+            return [stats]
+        return _backends(list(stats.values()))
+    if isinstance(stats, list):
+        return [backend for item in stats for backend in _backends(item)]
+    return []
 
 
 class Instance:
-    """Announced by a key without a lease, as by a program that does not withdraw its announcement when it fails."""
+    """Announced by a key without a lease, as by a program that does not withdraw its announcement
+    when it fails.
+    """
 
     def __init__(self, drill: Drill, name: str, release: str) -> None:
         port = drill.processes.reserve_port()
@@ -94,64 +89,66 @@ class Instance:
         self.process: Process = drill.processes.start(name, sys.executable, INSTANCE, port, release)
         self._drill = drill
         self._key = f"services/shop/{name}"
-        drill.do(f"""quorate put {self._key} '{{"address": "{self.url}", "path": "/shop"}}'""")
+        drill.run_shell(
+            f"""quorate put {self._key} '{{"address": "{self.url}", "path": "/shop"}}'"""
+        )
 
     def stop(self) -> None:
-        self._drill.do(f"quorate del {self._key}")
+        self._drill.run_shell(f"quorate del {self._key}")
         self.process.kill()
 
 
-@scene("QuorateBalancerDown")
+@scenario("QuorateBalancerDown")
 def the_balancer_stops(drill: Drill) -> None:
     balancer = Balancer(drill)
     balancer.announce("shop-1")
-    balancer.serves()
+    balancer.wait_until_serving()
     balancer.process.terminate()
 
-    drill.instead("journalctl -u quorate-balancer -n 100", "the log is in a file")
-    drill.logged(balancer.process, "draining")
-    drill.do("quorate put direct yes")
+    drill.skip_command("journalctl -u quorate-balancer -n 100", "the log is in a file")
+    drill.wait_for_log(balancer.process, "draining")
+    drill.run_shell("quorate put direct yes")
 
     balancer.process.start()
-    balancer.serves()
+    balancer.wait_until_serving()
 
 
-@scene("QuorateServiceUnavailable")
+@scenario("QuorateServiceUnavailable")
 def the_only_instance_fails_and_then_goes(drill: Drill) -> None:
     balancer = Balancer(drill)
-    drill.do("""quorate put services/shop '{"path": "/shop"}'""")
+    drill.run_shell("""quorate put services/shop '{"path": "/shop"}'""")
     instance = balancer.announce("shop-1")
-    balancer.serves()
+    balancer.wait_until_serving()
     instance.process.kill()
     drill.wait("no backend is usable", lambda: balancer.metric("quorate_lb_usable_backends") == 0)
     drill.check(balancer.status_of() == 503, "requests do not fail with 503")
 
-    balancer.shows_error_of(instance)
-    drill.shows("quorate services", pattern=f"{instance.url} .* down ")
+    balancer.wait_for_error_of(instance)
+    drill.wait_for_output("quorate services", pattern=f"{instance.url} .* down ")
     instance.stop()
     drill.check(instance.url not in drill.run("quorate services"), "the instance is still listed")
 
     balancer.announce("shop-2")
-    balancer.serves()
+    balancer.wait_until_serving()
 
 
-@scene("QuorateBackendDown")
+@scenario("QuorateBackendDown")
 def one_of_two_instances_fails(drill: Drill) -> None:
     balancer = Balancer(drill)
     healthy, failing = balancer.announce("shop-1"), balancer.announce("shop-2")
-    balancer.serves(2)
+    balancer.wait_until_serving(2)
     failing.process.kill()
-    balancer.serves(1)
+    balancer.wait_until_serving(1)
 
-    balancer.shows_error_of(failing)
+    balancer.wait_for_error_of(failing)
     drill.run("quorate health URL", {"URL": healthy.url})
     drill.run("quorate health URL", {"URL": failing.url}, code=1)
 
     failing.process.start()
-    balancer.serves(2)
+    balancer.wait_until_serving(2)
 
 
-@scene("QuorateRequestsFail")
+@scenario("QuorateRequestsFail")
 def a_release_crashes(drill: Drill) -> None:
     balancer = Balancer(drill)
     bad = balancer.announce("shop-1", "crashes")
@@ -170,17 +167,17 @@ def a_release_crashes(drill: Drill) -> None:
 
     bad.stop()
     balancer.announce("shop-2")
-    balancer.serves()
+    balancer.wait_until_serving()
 
 
-@scene("QuorateRequestsFail")
+@scenario("QuorateRequestsFail")
 def too_many_requests_are_in_flight(drill: Drill) -> None:
     limit = drill.runbook.quote("--max-in-flight-per-route")
     balancer = Balancer(drill, {limit.removeprefix("--"): 4})
     balancer.announce("shop-1")
-    balancer.serves()
+    balancer.wait_until_serving()
     for _ in range(8):
-        leak(drill, balancer.http_port, "/shop/forever")
+        leak_connection(drill, balancer.http_port, "/shop/forever")
 
     rejected = drill.runbook.quote("quorate_lb_rejected_total")
     drill.wait("requests count as rejected", lambda: balancer.metric(rejected) > 0)
@@ -188,27 +185,27 @@ def too_many_requests_are_in_flight(drill: Drill) -> None:
     balancer.process.kill()
     balancer.process.command[-1] = f"{limit}=100"
     balancer.process.start()
-    balancer.serves()
+    balancer.wait_until_serving()
     for _ in range(8):
-        leak(drill, balancer.http_port, "/shop/forever")
+        leak_connection(drill, balancer.http_port, "/shop/forever")
     drill.wait("all are in flight", lambda: balancer.metric("quorate_lb_backend_in_flight") == 8)
     drill.check(balancer.metric(rejected) == 0, "requests are still rejected")
 
 
-@scene("QuorateConnectionsRejected", "ss")
+@scenario("QuorateConnectionsRejected", "ss")
 def a_client_holds_all_connections(drill: Drill) -> None:
     balancer = Balancer(drill, {drill.runbook.quote("--max-connections").removeprefix("--"): 8})
     balancer.announce("shop-1")
-    balancer.serves()
+    balancer.wait_until_serving()
     connections = []
 
     def is_rejecting() -> bool:
-        connections.append(leak(drill, balancer.http_port, "/shop/forever"))
+        connections.append(leak_connection(drill, balancer.http_port, "/shop/forever"))
         return balancer.metric("quorate_lb_client_connections_rejected_total", "") > 0
 
     drill.wait("connections are rejected", is_rejecting, poll_seconds=0.05)
-    names_leaker(drill, balancer.http_port, "#quoratefiledescriptors")
+    check_leaking_client_is_listed(drill, balancer.http_port, "#quoratefiledescriptors")
 
     for connection in connections:
         connection.close()
-    balancer.serves()
+    balancer.wait_until_serving()

@@ -5,16 +5,19 @@ import socket
 
 from launcher.processes import HOST
 
-from ..catalog import scene
+from ..catalog import scenario
 from ..drill import Drill
 
-COUNT = """ss -Htn state established 'sport = :2379' | awk '{sub(/:[0-9]+$/, "", $4); print $4}' | sort | uniq -c | sort -rn | head"""
+COUNT_CONNECTIONS = (
+    "ss -Htn state established 'sport = :2379' "
+    """| awk '{sub(/:[0-9]+$/, "", $4); print $4}' | sort | uniq -c | sort -rn | head"""
+)
 # A node keeps 300 from its clients, so with less than 3000 they cannot take 90 %.
 DESCRIPTORS = 4096
 LEAKER = "127.0.0.2"
 
 
-def leak(drill: Drill, port: int, path: str) -> socket.socket:
+def leak_connection(drill: Drill, port: int, path: str) -> socket.socket:
     """A connection with a request, because a silent one would soon be closed."""
     connection = socket.create_connection((HOST, port), timeout=10, source_address=(LEAKER, 0))
     drill.processes.cleanups.append(connection.close)
@@ -22,15 +25,15 @@ def leak(drill: Drill, port: int, path: str) -> socket.socket:
     return connection
 
 
-def names_leaker(drill: Drill, port: int, link: str | None = None) -> None:
-    counts = drill.run(COUNT, {"2379": port}, link=link)
+def check_leaking_client_is_listed(drill: Drill, port: int, link: str | None = None) -> None:
+    counts = drill.run(COUNT_CONNECTIONS, {"2379": port}, link=link)
     drill.check(
         counts.split()[1:2] == [LEAKER],
         "the first line is not that of the client with most connections",
     )
 
 
-@scene("QuorateFileDescriptors", "ss", "prlimit")
+@scenario("QuorateFileDescriptors", "ss", "prlimit")
 def a_client_leaks_connections(drill: Drill) -> None:
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     drill.check(
@@ -38,31 +41,33 @@ def a_client_leaks_connections(drill: Drill) -> None:
         f"this drill needs a hard limit of {2 * DESCRIPTORS} open files",
     )
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+
     site = drill.site(size=1)
     node = site.nodes[0]
     site.wrappers[node] = ["prlimit", f"--nofile={DESCRIPTORS}"]
     site.start_all()
 
-    def share() -> float:
+    def used_fraction() -> float:
         return node.metric("process_open_fds") / node.metric("process_max_fds")
 
-    def use_up() -> list[socket.socket]:
+    def use_up_descriptors() -> list[socket.socket]:
         connections = []
         for _ in range(int(0.91 * DESCRIPTORS)):
-            connections.append(leak(drill, node.client_port, "/version"))
+            connections.append(leak_connection(drill, node.client_port, "/version"))
             connections[-1].recv(4096)
         return connections
 
-    connections = use_up()
-    drill.wait("90 % of the descriptors are in use", lambda: share() > 0.9)
-    names_leaker(drill, node.client_port)
+    connections = use_up_descriptors()
+    drill.wait("90 % of the descriptors are in use", lambda: used_fraction() > 0.9)
+    check_leaking_client_is_listed(drill, node.client_port)
+
     for connection in connections:
         connection.close()
-    drill.wait("the descriptors are free", lambda: share() < 0.1)
+    drill.wait("the descriptors are free", lambda: used_fraction() < 0.1)
 
-    drill.instead("ulimit -Hn N", "prlimit sets the limit")
+    drill.skip_command("ulimit -Hn N", "prlimit sets the limit")
     site.wrappers[node] = ["prlimit", f"--nofile=1024:{2 * DESCRIPTORS}"]
     site.restart(node)
-    use_up()
-    drill.check(share() < 0.5, "a higher hard limit has not helped")
-    drill.ends_well(voters=1)
+    use_up_descriptors()
+    drill.check(used_fraction() < 0.5, "a higher hard limit has not helped")
+    drill.wait_until_healthy(voters=1)

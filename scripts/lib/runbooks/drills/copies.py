@@ -3,12 +3,12 @@
 import shutil
 from pathlib import Path
 
-from ..catalog import scene
+from ..catalog import scenario
 from ..cluster import Site
 from ..drill import Drill
 
 
-@scene("QuorateBackupsFail")
+@scenario("QuorateBackupsFail")
 def the_directory_is_gone(drill: Drill) -> None:
     backups = drill.folder / "backups"
     backups.mkdir()
@@ -22,16 +22,16 @@ def the_directory_is_gone(drill: Drill) -> None:
         ),
     )
 
-    drill.finds("backups-fail")
-    drill.shows("quorate status", "cannot save scheduled backups", pattern=str(backups))
+    drill.wait_for_finding("backups-fail")
+    drill.wait_for_output("quorate status", "cannot save scheduled backups", pattern=str(backups))
 
     drill.run("quorate snapshot save backup.db")
     backups.mkdir()
-    drill.ends_well()
+    drill.wait_until_healthy()
     drill.check(any(backups.glob("*.db")), "there is no new backup")
 
 
-@scene("QuorateAuditLinesDropped")
+@scenario("QuorateAuditLinesDropped")
 def the_directory_of_the_log_is_gone(drill: Drill) -> None:
     folder = drill.folder / "audit"
     folder.mkdir()
@@ -44,7 +44,7 @@ def the_directory_of_the_log_is_gone(drill: Drill) -> None:
     )
 
     drill.check(
-        "No such file" in drill.logged(node.process, "cannot write the audit log"),
+        "No such file" in drill.wait_for_log(node.process, "cannot write the audit log"),
         "the log lacks the reason",
     )
     drill.run("quorate history KEY", {"KEY": "key"})
@@ -54,7 +54,7 @@ def the_directory_of_the_log_is_gone(drill: Drill) -> None:
         "lines are written again",
         lambda: node.put("key").is_ok and any(file.stat().st_size for file in folder.iterdir()),
     )
-    drill.ends_well(voters=1)
+    drill.wait_until_healthy(voters=1)
 
 
 class Archive:
@@ -67,7 +67,7 @@ class Archive:
         self.url = f"file://{self._folder}"
         self.site: Site = drill.site({"archive": self.url}).start_all()
         self.site.leader().must_put("key")
-        drill.shows("quorate status", "has revision")
+        drill.wait_for_output("quorate status", "has revision")
 
     def fail(self) -> None:
         # Nodes would create a directory that is only missing, and no permission stops root.
@@ -79,22 +79,22 @@ class Archive:
         self._away.rename(self._folder)
 
 
-@scene("QuorateArchiveBehind")
+@scenario("QuorateArchiveBehind")
 def the_store_fails(drill: Drill) -> None:
     archive = Archive(drill)
     archive.fail()
     archive.site.leader().must_put("key")
 
-    drill.finds("archive")
-    drill.shows("quorate status", "The archive fails")
+    drill.wait_for_finding("archive")
+    drill.wait_for_output("quorate status", "The archive fails")
 
     drill.run("quorate snapshot save backup.db")
     archive.repair()
-    drill.shows("quorate status", "has revision")
-    drill.ends_well()
+    drill.wait_for_output("quorate status", "has revision")
+    drill.wait_until_healthy()
 
 
-@scene("QuorateArchiveBehind")
+@scenario("QuorateArchiveBehind")
 def the_leader_lacks_the_flag(drill: Drill) -> None:
     archive = Archive(drill)
     site, node = archive.site, archive.site.followers()[0]
@@ -102,15 +102,15 @@ def the_leader_lacks_the_flag(drill: Drill) -> None:
     site.flags = {"leader-priority": 2}
     site.restart(node)
 
-    drill.shows("quorate status", "its leader lacks", pattern="--archive")
+    drill.wait_for_output("quorate status", "its leader lacks", pattern="--archive")
 
     site.flags = flags
     site.restart(node)
-    drill.shows("quorate status", "has revision")
-    drill.ends_well()
+    drill.wait_for_output("quorate status", "has revision")
+    drill.wait_until_healthy()
 
 
-@scene("QuorateArchiveHasGap", "jq")
+@scenario("QuorateArchiveHasGap", "jq")
 def a_client_compacts_during_an_outage(drill: Drill) -> None:
     archive = Archive(drill)
     leader = archive.site.leader()
@@ -120,66 +120,66 @@ def a_client_compacts_during_an_outage(drill: Drill) -> None:
     drill.wait("an upload has failed", lambda: leader.metric("quorate_archive_failures_total") > 0)
     for _ in range(10):
         leader.must_put("key")
-    drill.do('quorate compact --physical "$(quorate get key -w json | jq .header.revision)"')
+    drill.run_shell('quorate compact --physical "$(quorate get key -w json | jq .header.revision)"')
     archive.repair()
     drill.wait("there is a gap", lambda: leader.metric("quorate_archive_gaps_total") > 0)
 
-    drill.logged(leader.process, "The archive lacks revisions")
+    drill.wait_for_log(leader.process, "The archive lacks revisions")
     # Two rows: before the gap, and after it.
-    drill.shows(
+    drill.wait_for_output(
         "quorate archive list URL", fill={"URL": archive.url}, pattern=r"(?s)\| 1 .*\| 1 +\| \d{4}-"
     )
 
-    drill.shows("quorate status", "has revision")
-    drill.ends_well()
+    drill.wait_for_output("quorate status", "has revision")
+    drill.wait_until_healthy()
 
 
-def _pair(drill: Drill) -> tuple[Site, Site]:
+def _start_primary_and_standby(drill: Drill) -> tuple[Site, Site]:
     primary = drill.site(size=1, prefix="east").start_all()
     standby = drill.site({"standby-of": primary.endpoints}, size=1, prefix="west")
     standby.start_node(standby.nodes[0])
-    _follows(drill, primary, "first")
+    _check_standby_follows(drill, primary, "first")
     return primary, standby
 
 
-def _follows(drill: Drill, primary: Site, key: str) -> None:
+def _check_standby_follows(drill: Drill, primary: Site, key: str) -> None:
     primary.wait_until_ready()
     primary.nodes[0].must_put(key)
     drill.wait(
         f"the standby has {key}",
         lambda: drill.attempt(f"quorate get {key} --consistency s").code == 0,
     )
-    drill.shows("quorate status", "following", pattern=" 0 behind")
-    drill.ends_well(voters=1, takes_writes=False)
+    drill.wait_for_output("quorate status", "following", pattern=" 0 behind")
+    drill.wait_until_healthy(voters=1, takes_writes=False)
 
 
-def _lags(drill: Drill, standby: Site, reason: str) -> None:
+def _check_standby_lags(drill: Drill, standby: Site, reason: str) -> None:
     drill.wait("the lag grows", lambda: standby.nodes[0].metric("quorate_standby_lag_seconds") > 2)
-    drill.finds("standby")
-    drill.shows("quorate status", "cannot follow its source", reason)
+    drill.wait_for_finding("standby")
+    drill.wait_for_output("quorate status", "cannot follow its source", reason)
 
 
-@scene("QuorateStandbyBehind")
+@scenario("QuorateStandbyBehind")
 def the_primary_is_down_and_later_replaced(drill: Drill) -> None:
-    primary, standby = _pair(drill)
+    primary, standby = _start_primary_and_standby(drill)
     primary.stop(primary.nodes[0])
-    _lags(drill, standby, "no endpoint reachable")
+    _check_standby_lags(drill, standby, "no endpoint reachable")
     primary.start_all()
-    _follows(drill, primary, "second")
+    _check_standby_follows(drill, primary, "second")
 
     primary.start_empty()
-    _lags(drill, standby, "the source has another history")
+    _check_standby_lags(drill, standby, "the source has another history")
     standby.start_empty()
-    _follows(drill, primary, "third")
+    _check_standby_follows(drill, primary, "third")
 
 
-@scene("QuorateStandbyBehind")
+@scenario("QuorateStandbyBehind")
 def the_primary_has_lost_its_data(drill: Drill) -> None:
-    primary, standby = _pair(drill)
+    primary, standby = _start_primary_and_standby(drill)
     primary.start_empty()
-    _lags(drill, standby, "the source has another history")
+    _check_standby_lags(drill, standby, "the source has another history")
 
     primary.kill()
     drill.run("quorate standby promote --force", {"--force": "--force --yes"})
-    drill.ends_well(voters=1)
-    drill.do("quorate get first")
+    drill.wait_until_healthy(voters=1)
+    drill.run_shell("quorate get first")

@@ -6,7 +6,7 @@ import shutil
 from launcher.disk import MEGABYTE
 from launcher.node import Node
 
-from ..catalog import scene
+from ..catalog import scenario
 from ..cluster import Site
 from ..drill import Drill
 from .space import compact
@@ -31,7 +31,7 @@ def _damage(drill: Drill, site: Site, node: Node) -> None:
         file.seek(MEGABYTE // 2)
         file.write(bytes(64))
     for command in ["dmesg", "smartctl -a DEVICE"]:
-        drill.instead(command, NO_HARDWARE)
+        drill.skip_command(command, NO_HARDWARE)
 
 
 def _damage_only_copy(drill: Drill) -> tuple[Site, Node]:
@@ -40,18 +40,20 @@ def _damage_only_copy(drill: Drill) -> tuple[Site, Node]:
     first_segment = min(node.data.glob("wal/*.wal"))
     _write_values(node)
     # The node would rebuild its store from a whole log.
+
     drill.wait(
         "the log is purged",
         lambda: node.put("filler", MEGABYTE).is_ok and not first_segment.exists(),
         poll_seconds=0,
     )
+
     _damage(drill, site, node)
     site.start_node(node)
-    drill.finds("store-damaged", node)
+    drill.wait_for_finding("store-damaged", node)
     return site, node
 
 
-@scene("QuorateStoreDamaged")
+@scenario("QuorateStoreDamaged")
 def another_member_has_the_value(drill: Drill) -> None:
     site = drill.site().start_all()
     node = site.followers()[0]
@@ -59,52 +61,64 @@ def another_member_has_the_value(drill: Drill) -> None:
     _damage(drill, site, node)
     site.start_node(node)
 
-    drill.logged(node.process, "the store is damaged")
-    drill.logged(node.process, "repaired damage in the store")
-    drill.finds("disk-error", node)
-    drill.do(f"ETCDCTL_ENDPOINTS={node.client_url} quorate get key/0 >/dev/null")
+    drill.wait_for_log(node.process, "the store is damaged")
+    drill.wait_for_log(node.process, "repaired damage in the store")
+    drill.wait_for_finding("disk-error", node)
+    drill.run_shell(f"ETCDCTL_ENDPOINTS={node.client_url} quorate get key/0 >/dev/null")
 
     site.replace_disk(node)
-    drill.ends_well()
+    drill.wait_until_healthy()
 
 
-@scene("QuorateStoreDamaged", "jq")
+@scenario("QuorateStoreDamaged", "jq")
 def the_only_copy_is_deleted(drill: Drill) -> None:
     _, node = _damage_only_copy(drill)
     drill.check(
-        "key/0" in drill.logged(node.process, "no other member has supplied"),
+        "key/0" in drill.wait_for_log(node.process, "no other member has supplied"),
         "the log does not name the key",
     )
 
     drill.run("quorate del KEY", {"KEY": "key/0"})
     compact(drill)
-    drill.ends_well(voters=1, but="disk-error")
+    drill.wait_until_healthy(voters=1, allowed_finding="disk-error")
 
 
-@scene("QuorateStoreDamaged")
+@scenario("QuorateStoreDamaged")
 def the_only_copy_is_salvaged(drill: Drill) -> None:
     site, node = _damage_only_copy(drill)
 
     site.stop(node)
     report = drill.run("quorate salvage DIR --to salvaged.db", {"DIR": node.data}, code=3)
     drill.check("key/0" in report, "the report does not name the key")
+
     node.data = drill.folder / "restored"
-    member = f"--name {node.name} --initial-advertise-peer-urls {node.peer_url} --initial-cluster {node.name}={node.peer_url}"
-    drill.do(f"quorate snapshot restore salvaged.db --data-dir {node.data} {member}")
+    member = (
+        f"--name {node.name} --initial-advertise-peer-urls {node.peer_url} --initial-cluster "
+        f"{node.name}={node.peer_url}"
+    )
+    drill.run_shell(f"quorate snapshot restore salvaged.db --data-dir {node.data} {member}")
+
     site.start_all()
     node.must_put("key/0")
-    drill.ends_well(voters=1)
-    drill.do(f"quorate get key/{VALUES - 1} >/dev/null")
+    drill.wait_until_healthy(voters=1)
+    drill.run_shell(f"quorate get key/{VALUES - 1} >/dev/null")
 
 
 def _write_and_stop(drill: Drill, site: Site, value: str) -> None:
-    """Starts the cluster, and writes `key`. Its log always ends at the same index, term and leader, so that Raft sees no difference."""
+    """Starts the cluster, and writes `key`.
+
+    Its log always ends at the same index, term and leader, so that Raft sees no difference.
+    """
     site.start_all()
     first, second, last = site.nodes
+
     while site.leader().metric("quorate_raft_term") < LAST_TERM - 1:
-        drill.do(f"quorate move-leader {(last if site.leader() is second else second).member_id()}")
-    drill.do(f"quorate move-leader {first.member_id()}")
-    drill.do(f"quorate put key {value}")
+        drill.run_shell(
+            f"quorate move-leader {(last if site.leader() is second else second).member_id()}"
+        )
+    drill.run_shell(f"quorate move-leader {first.member_id()}")
+
+    drill.run_shell(f"quorate put key {value}")
     while first.metric("quorate_raft_last_index") < LAST_INDEX:
         # An entry without a revision.
         first.call("kv/deleterange", {"key": "AA=="}).json()
@@ -115,56 +129,63 @@ def _write_and_stop(drill: Drill, site: Site, value: str) -> None:
     drill.check(
         last.metric("quorate_raft_term") == LAST_TERM, "an election has disturbed the forgery"
     )
+
     site.stop(last)
     site.kill()
 
 
-def _forge(drill: Drill, site: Site) -> Node:
-    """Lets the same cluster have two pasts, and gives the last member the store of the other one."""
+def _create_divergent_member(drill: Drill, site: Site) -> Node:
+    """Lets the same cluster have two pasts, and gives the last member the store of the
+    other one.
+    """
     site.start_all()
     site.kill()
-    odd, copies = site.nodes[-1], drill.folder / "copies"
+    divergent, copies = site.nodes[-1], drill.folder / "copies"
     for node in site.nodes:
         shutil.copytree(node.data, copies / node.name)
+
     _write_and_stop(drill, site, "wrong")
-    (odd.data / "store").rename(copies / "store")
+    (divergent.data / "store").rename(copies / "store")
+
     for node in site.nodes:
         shutil.rmtree(node.data)
         (copies / node.name).rename(node.data)
     _write_and_stop(drill, site, "right")
-    shutil.rmtree(odd.data / "store")
-    (copies / "store").rename(odd.data / "store")
-    return odd
+
+    shutil.rmtree(divergent.data / "store")
+    (copies / "store").rename(divergent.data / "store")
+    return divergent
 
 
-@scene("QuorateDataDiffer")
+@scenario("QuorateDataDiffer")
 def a_member_has_the_store_of_another_past(drill: Drill) -> None:
     site = drill.site()
-    odd = _forge(drill, site)
+    divergent = _create_divergent_member(drill, site)
     for node in site.nodes:
         site.start_node(node, {"corrupt-check-time": "2s"})
     drill.wait("the alarm is raised", lambda: site.nodes[0].metric("quorate_alarms", "CORRUPT") > 0)
 
-    drill.finds("data-differ", odd)
-    culprit = odd.member_id()
-    drill.shows("quorate status", pattern=f"quorate member remove {culprit}")
-    drill.shows("quorate alarm list", "CORRUPT", pattern=str(int(culprit, 16)))
-    drill.shows("quorate member list", pattern=f"{culprit} .* {odd.name} ")
+    drill.wait_for_finding("data-differ", divergent)
+    culprit = divergent.member_id()
+    drill.wait_for_output("quorate status", pattern=f"quorate member remove {culprit}")
+    drill.wait_for_output("quorate alarm list", "CORRUPT", pattern=str(int(culprit, 16)))
+    drill.wait_for_output("quorate member list", pattern=f"{culprit} .* {divergent.name} ")
+
     hashes = dict(
         re.findall(r"(http://[\d.:]+)\W+(\d+)", drill.run("quorate endpoint hashkv --cluster"))
     )
     drill.check(
-        len(hashes) == 3 and list(hashes.values()).count(hashes[odd.client_url]) == 1,
+        len(hashes) == 3 and list(hashes.values()).count(hashes[divergent.client_url]) == 1,
         "the hashes do not single the member out",
     )
-    drill.instead("dmesg", NO_HARDWARE)
+    drill.skip_command("dmesg", NO_HARDWARE)
 
-    site.stop(odd)
+    site.stop(divergent)
     drill.run("quorate member remove ID", {"ID": culprit})
     drill.run("quorate alarm disarm")
-    site.replace_disk(odd)
-    drill.ends_well()
+    site.replace_disk(divergent)
+    drill.wait_until_healthy()
     drill.check(
-        "right" in drill.do(f"ETCDCTL_ENDPOINTS={odd.client_url} quorate get key"),
+        "right" in drill.run_shell(f"ETCDCTL_ENDPOINTS={divergent.client_url} quorate get key"),
         "the member still has the wrong value",
     )

@@ -7,7 +7,7 @@ import signal
 from launcher.disk import MEGABYTE, Disk
 from launcher.node import Node
 
-from ..catalog import scene
+from ..catalog import scenario
 from ..cluster import Site
 from ..drill import Drill
 
@@ -21,7 +21,7 @@ def _write_to_full_disks(leader: Node, disks: list[Disk]) -> None:
     leader.put("large", MEGABYTE)
 
 
-@scene("QuorateWritesBlocked", needs_root=True)
+@scenario("QuorateWritesBlocked", needs_root=True)
 def the_disks_of_both_followers_are_full(drill: Drill) -> None:
     site = drill.site()
     disks = {node: site.give_disk(node) for node in site.nodes}
@@ -34,17 +34,17 @@ def the_disks_of_both_followers_are_full(drill: Drill) -> None:
 
     drill.wait("a majority stores nothing", is_blocked, poll_seconds=0)
 
-    drill.finds("disk-full", *followers)
-    drill.shows("quorate status", "stalled")
-    drill.shows("df -h DIR", fill={"DIR": followers[0].data}, pattern=FULL)
-    drill.instead("dmesg", "a loop device has no errors of hardware")
+    drill.wait_for_finding("disk-full", *followers)
+    drill.wait_for_output("quorate status", "stalled")
+    drill.wait_for_output("df -h DIR", fill={"DIR": followers[0].data}, pattern=FULL)
+    drill.skip_command("dmesg", "a loop device has no errors of hardware")
 
     for node in followers:
         disks[node].free()
-    drill.ends_well()
+    drill.wait_until_healthy()
 
 
-def _with_log_elsewhere(drill: Drill) -> tuple[Site, Node, Disk]:
+def _start_with_separate_wal(drill: Drill) -> tuple[Site, Node, Disk]:
     """The last member never leads for long, and only its store is on the disk."""
     site = drill.site()
     node = site.nodes[2]
@@ -63,9 +63,9 @@ def _is_not_applying(node: Node) -> bool:
     )
 
 
-@scene("QuorateStoreStalled", needs_root=True)
+@scenario("QuorateStoreStalled", needs_root=True)
 def the_disk_of_a_store_is_full(drill: Drill) -> None:
-    site, node, disk = _with_log_elsewhere(drill)
+    site, node, disk = _start_with_separate_wal(drill)
     leader = site.leader()
 
     def is_stalled() -> bool:
@@ -74,17 +74,17 @@ def the_disk_of_a_store_is_full(drill: Drill) -> None:
 
     drill.wait("the store applies nothing", is_stalled, poll_seconds=0)
 
-    drill.finds("disk-full", node)
-    drill.shows("df -h DIR", fill={"DIR": node.data}, pattern=FULL)
+    drill.wait_for_finding("disk-full", node)
+    drill.wait_for_output("df -h DIR", fill={"DIR": node.data}, pattern=FULL)
 
     disk.free()
-    drill.ends_well()
+    drill.wait_until_healthy()
     site.wait_for(node)
 
 
-@scene("QuorateStoreStalled", needs_root=True)
+@scenario("QuorateStoreStalled", needs_root=True)
 def the_disk_of_a_store_is_stuck(drill: Drill) -> None:
-    site, node, disk = _with_log_elsewhere(drill)
+    site, node, disk = _start_with_separate_wal(drill)
     leader = site.leader()
     disk.freeze()
     drill.wait(
@@ -93,27 +93,29 @@ def the_disk_of_a_store_is_stuck(drill: Drill) -> None:
         poll_seconds=0,
     )
 
-    drill.finds("disk-stalled", node)
-    drill.instead("dmesg", "a frozen file system leaves no message")
+    drill.wait_for_finding("disk-stalled", node)
+    drill.skip_command("dmesg", "a frozen file system leaves no message")
 
     node.process.may_exit = True
     node.process.send(signal.SIGKILL)
-    drill.finds("member-hangs", node)
+    drill.wait_for_finding("member-hangs", node)
     drill.check(
         not node.process.has_exited(), "the process has ended although its write has not returned"
     )
+
     # This stands for detaching the volume, or a reboot.
     disk.thaw()
     node.process.kill()
     shutil.rmtree(drill.folder / "log/quorate")
     site.replace_disk(node)
-    drill.ends_well()
+    drill.wait_until_healthy()
 
 
-@scene("QuorateSlowDisk", "strace", "iostat", "pidstat", needs_root=True)
+@scenario("QuorateSlowDisk", "strace", "iostat", "pidstat", needs_root=True)
 def the_leader_syncs_slowly(drill: Drill) -> None:
     site = drill.site().start_all()
     node, other = site.leader(), site.followers()[0]
+
     # The delay ends with the process, which stands for the faster disk that the next one has.
     delay = ["-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=600ms"]
     tracer = drill.processes.start(
@@ -127,15 +129,17 @@ def the_leader_syncs_slowly(drill: Drill) -> None:
         "while :; do quorate put key value; sleep 0.2; done",
         ETCDCTL_ENDPOINTS=other.client_url,
     )
+
     syncs = "etcd_disk_wal_fsync_duration_seconds"
     drill.wait("syncs are slow", lambda: node.metric(f"{syncs}_sum") > 2)
 
-    drill.finds("disk-slow", node)
-    drill.shows("iostat -x 1 2", "%util", "f_await")
-    drill.shows("pidstat -d 1 2", pattern=rf" {other.process.pid} ")
+    drill.wait_for_finding("disk-slow", node)
+    drill.wait_for_output("iostat -x 1 2", "%util", "f_await")
+    drill.wait_for_output("pidstat -d 1 2", pattern=rf" {other.process.pid} ")
 
     drill.run("quorate move-leader ID", {"ID": other.member_id()})
     drill.check(site.leader() is other, "the leadership has not moved")
+
     writer.kill()
     site.stop(node)
     (drill.folder / "fast").mkdir()
@@ -151,4 +155,4 @@ def the_leader_syncs_slowly(drill: Drill) -> None:
         link="disks.md#a-disk-for-the-log",
     )
     site.start_node(node, {"wal-dir": drill.folder / "fast"})
-    drill.ends_well()
+    drill.wait_until_healthy()

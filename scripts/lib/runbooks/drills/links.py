@@ -7,20 +7,22 @@ from dataclasses import dataclass
 
 from launcher.network import Flaw
 
-from ..catalog import scene
+from ..catalog import scenario
 from ..cluster import Site
 from ..drill import Drill
 
 
 @dataclass(frozen=True)
-class Bursts(Flaw):
-    """TCP makes up for single packets in time, so heartbeats fail only if all are lost for more than 1.5 s."""
+class BurstLoss(Flaw):
+    """TCP makes up for single packets in time, so heartbeats fail only if all are lost for more
+    than 1.5 s.
+    """
 
     def drops(self, packet: bytes) -> bool:
         return time.monotonic() % 3 < 2
 
 
-@scene("QuorateMemberBehind", needs_root=True)
+@scenario("QuorateMemberBehind", needs_root=True)
 def a_firewall_closes_a_peer_port(drill: Drill) -> None:
     site = drill.site(has_network=True).start_all()
     leader, node = site.leader(), site.followers()[0]
@@ -30,14 +32,16 @@ def a_firewall_closes_a_peer_port(drill: Drill) -> None:
         lambda: leader.metric("quorate_autopilot_healthy") == 0,
     )
 
-    drill.finds("peer-port-closed", node)
-    drill.shows("quorate cluster autopilot", "unreachable", pattern=f"{node.name} .*unreachable")
+    drill.wait_for_finding("peer-port-closed", node)
+    drill.wait_for_output(
+        "quorate cluster autopilot", "unreachable", pattern=f"{node.name} .*unreachable"
+    )
 
     site.repair()
-    drill.ends_well()
+    drill.wait_until_healthy()
 
 
-@scene("QuorateMemberBehind")
+@scenario("QuorateMemberBehind")
 def a_member_no_longer_exists(drill: Drill) -> None:
     site = drill.site({"reap-after": 0}).start_all()
     gone = site.add("n4")
@@ -49,12 +53,14 @@ def a_member_no_longer_exists(drill: Drill) -> None:
         lambda: site.leader().metric("quorate_autopilot_healthy") == 0,
     )
 
-    shown = drill.shows("quorate cluster autopilot", "unreachable", pattern=r"\| \w+ .*unreachable")
+    shown = drill.wait_for_output(
+        "quorate cluster autopilot", "unreachable", pattern=r"\| \w+ .*unreachable"
+    )
     drill.run("quorate member remove ID", {"ID": re.findall(r"\| (\w+) .*unreachable", shown)[0]})
-    drill.ends_well()
+    drill.wait_until_healthy()
 
 
-@scene("QuorateHeartbeatsLost", "ping", needs_root=True)
+@scenario("QuorateHeartbeatsLost", "ping", needs_root=True)
 def a_link_loses_packets(drill: Drill) -> None:
     site = drill.site(has_network=True)
     node = site.nodes[2]
@@ -62,47 +68,50 @@ def a_link_loses_packets(drill: Drill) -> None:
     site.start_all()
     drill.wait("another member leads", lambda: site.leader() is not node)
     to = node.member_id()
+
     # On both links, or else the leader would hand over to the member with the healthy one.
     for source in site.nodes[:2]:
-        site.impair(source, node, Bursts())
+        site.impair(source, node, BurstLoss())
     failures = "etcd_network_peer_sent_failures_total"
     drill.wait(
         "heartbeats fail",
         lambda: any(sender.metric(failures, f'To="{to}"') >= 2 for sender in site.nodes[:2]),
     )
 
-    drill.shows("quorate member list", pattern=f"{to} .* {node.name} ")
+    drill.wait_for_output("quorate member list", pattern=f"{to} .* {node.name} ")
     # On the leader's machine.
     ping = {"ping": " ".join([*site.wrappers[site.leader()], "ping"]), "HOST": node.host}
-    drill.shows("ping -c 25 -i 0.2 HOST", fill=ping, pattern=r" [1-9][\d.]*% packet loss")
+    drill.wait_for_output("ping -c 25 -i 0.2 HOST", fill=ping, pattern=r" [1-9][\d.]*% packet loss")
     drill.run("quorate status")
 
     site.repair()
-    drill.ends_well()
+    drill.wait_until_healthy()
+
     other = site.followers()[0]
     drill.run("quorate move-leader ID", {"ID": other.member_id()})
     drill.check(site.leader() is other, "the leadership has not moved")
-    drill.ends_well()
+    drill.wait_until_healthy()
 
 
-@scene("QuorateLeaderChanges", needs_root=True)
+@scenario("QuorateLeaderChanges", needs_root=True)
 def leaders_lose_their_link_or_pause(drill: Drill) -> None:
     site = drill.site(has_network=True).start_all()
     first = site.leader()
     site.cut_links(first, site.followers()[0])
-    drill.logged(first.process, "transferring leadership, because")
+    drill.wait_for_log(first.process, "transferring leadership, because")
     site.repair()
     site.wait_until_ready()
+
     while first.metric("etcd_server_leader_changes_seen_total") <= 4:
         _pause_leader(drill, site)
 
-    drill.shows("quorate status", "UP")
-    drill.logged(site.leader().process, "starting an election")
+    drill.wait_for_output("quorate status", "UP")
+    drill.wait_for_log(site.leader().process, "starting an election")
 
     site.flags |= {"heartbeat-interval": 200, "election-timeout": 2000}
     for node in site.nodes:
         site.restart(node)
-    drill.ends_well()
+    drill.wait_until_healthy()
 
 
 def _pause_leader(drill: Drill, site: Site) -> None:
@@ -114,7 +123,7 @@ def _pause_leader(drill: Drill, site: Site) -> None:
     site.wait_until_ready()
 
 
-@scene("QuorateCallsFail", needs_root=True)
+@scenario("QuorateCallsFail", needs_root=True)
 def clients_use_a_member_that_is_cut_off(drill: Drill) -> None:
     site = drill.site(has_network=True).start_all()
     node = site.followers()[0]
@@ -127,16 +136,18 @@ def clients_use_a_member_that_is_cut_off(drill: Drill) -> None:
         return node.metric("grpc_server_handled_total", 'grpc_code="Unavailable"') > 0
 
     drill.wait("calls end with Unavailable", has_failed_calls)
-    drill.shows("quorate health 'URL/readyz?verbose'", "[-]", fill={"URL": node.client_url})
-    drill.finds("member-unreachable", node)
+    drill.wait_for_output(
+        "quorate health 'URL/readyz?verbose'", "[-]", fill={"URL": node.client_url}
+    )
+    drill.wait_for_finding("member-unreachable", node)
     drill.check(
         node.metric(drill.runbook.quote("quorate_requests_waiting_for_memory")) == 0,
         "requests wait for memory",
     )
 
     site.stop(node)
-    drill.do("quorate put moved yes")
+    drill.run_shell("quorate put moved yes")
     site.repair()
     site.start_node(node)
-    drill.ends_well()
+    drill.wait_until_healthy()
     drill.check(node.put("key").is_ok, "the member still fails calls")

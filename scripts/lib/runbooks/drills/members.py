@@ -1,17 +1,23 @@
-"""Members that are down, or differ. Starting and stopping a process stands for systemctl and kubectl."""
+"""Members that are down, or differ.
+
+Starting and stopping a process stands for systemctl and kubectl.
+"""
 
 import signal
 
-from ..catalog import scene
+from ..catalog import scenario
 from ..drill import Drill
 
-REMOVE_N3 = """quorate member remove "$(quorate member list -w simple | awk -F', ' '$3 == "n3" {print $1}')\""""
+REMOVE_N3 = (
+    'quorate member remove "$(quorate member list -w simple '
+    """| awk -F', ' '$3 == "n3" {print $1}')\""""
+)
 
 
-@scene("QuorateNoLeader")
+@scenario("QuorateNoLeader")
 def two_members_die(drill: Drill) -> None:
     site = drill.site().start_all()
-    drill.do("quorate put kept yes")
+    drill.run_shell("quorate put kept yes")
     survivor = site.followers()[0]
     dead = [node for node in site.nodes if node is not survivor]
     drill.wait(
@@ -20,22 +26,23 @@ def two_members_die(drill: Drill) -> None:
             drill.attempt(f"ETCDCTL_ENDPOINTS={survivor.client_url} quorate get kept").code == 0
         ),
     )
+
     for node in dead:
         node.process.kill()
     drill.wait("there is no leader", lambda: survivor.metric("etcd_server_has_leader") == 0)
 
-    drill.finds("no-leader")
-    drill.finds("member-down", *dead)
-    drill.logged(survivor.process, "member-down")
-    drill.do(f"quorate get kept {drill.runbook.quote('--consistency s')}")
+    drill.wait_for_finding("no-leader")
+    drill.wait_for_finding("member-down", *dead)
+    drill.wait_for_log(survivor.process, "member-down")
+    drill.run_shell(f"quorate get kept {drill.runbook.quote('--consistency s')}")
 
     for node in dead:
         site.start_node(node)
-    drill.ends_well()
-    drill.do("quorate get kept")
+    drill.wait_until_healthy()
+    drill.run_shell("quorate get kept")
 
 
-@scene("QuorateNoFailureTolerance")
+@scenario("QuorateNoFailureTolerance")
 def a_machine_is_lost(drill: Drill) -> None:
     site = drill.site().start_all()
     lost = site.nodes[2]
@@ -45,8 +52,8 @@ def a_machine_is_lost(drill: Drill) -> None:
         lambda: site.leader().metric("quorate_autopilot_failure_tolerance") == 0,
     )
 
-    drill.finds("member-down", lost)
-    drill.shows(
+    drill.wait_for_finding("member-down", lost)
+    drill.wait_for_output(
         "quorate cluster autopilot",
         "unreachable",
         "NEXT",
@@ -57,22 +64,22 @@ def a_machine_is_lost(drill: Drill) -> None:
     site.start_node(new)
     site.wait_for(new)
     drill.run(REMOVE_N3, link="members.md#replacing-a-dead-machine")
-    drill.ends_well()
+    drill.wait_until_healthy()
 
 
-@scene("QuorateMemberDown")
+@scenario("QuorateMemberDown")
 def a_process_hangs_and_then_ends(drill: Drill) -> None:
     site = drill.site().start_all()
     node = site.followers()[0]
     node.process.send(signal.SIGSTOP)
-    drill.finds("member-hangs", node)
+    drill.wait_for_finding("member-hangs", node)
     node.process.kill()
-    drill.finds("member-down", node)
+    drill.wait_for_finding("member-down", node)
     site.start_node(node)
-    drill.ends_well()
+    drill.wait_until_healthy()
 
 
-@scene("QuorateMemberDown")
+@scenario("QuorateMemberDown")
 def autopilot_has_removed_it(drill: Drill) -> None:
     site = drill.site({"reap-after": "5s"}).start_all()
     spare = site.add("n4")
@@ -80,6 +87,7 @@ def autopilot_has_removed_it(drill: Drill) -> None:
     site.wait_for(spare)
     node = next(node for node in site.followers() if node is not spare)
     former = node.member_id()
+
     node.process.kill()
 
     def is_removed() -> bool:
@@ -87,53 +95,61 @@ def autopilot_has_removed_it(drill: Drill) -> None:
         return members.code == 0 and former not in members.stdout
 
     drill.wait("autopilot has removed it", is_removed)
-    drill.check(site.start_in_vain(node) == 1, "a removed member must exit with 1")
-    drill.logged(node.process, "was removed from its cluster")
+    drill.check(site.start_and_wait_for_exit(node) == 1, "a removed member must exit with 1")
+    drill.wait_for_log(node.process, "was removed from its cluster")
+
     site.replace_disk(node)
-    drill.ends_well()
+    drill.wait_until_healthy()
 
 
-@scene("QuorateMemberRestarting", needs_root=True)
+@scenario("QuorateMemberRestarting", needs_root=True)
 def a_disk_fails(drill: Drill) -> None:
     site = drill.site()
     node = site.nodes[2]
     disk = site.give_disk(node)
     site.start_all()
     site.nodes[0].must_put("kept")
+
     node.process.may_exit = True
     # From now on, each operation ends with an I/O error.
     disk.cut()
     drill.wait(
         "the node has exited", lambda: site.nodes[0].put("key").is_ok and node.process.has_exited()
     )
-    codes = [node.process.exit_code, site.start_in_vain(node), site.start_in_vain(node)]
+    codes = [
+        node.process.exit_code,
+        site.start_and_wait_for_exit(node),
+        site.start_and_wait_for_exit(node),
+    ]
 
     drill.check(codes == [1, 1, 1], f"the exit codes after a disk error are {codes}")
-    drill.logged(node.process, "Input/output error")
+    drill.wait_for_log(node.process, "Input/output error")
     for command in ["systemctl status quorate-node", "kubectl describe pod NAME"]:
-        drill.instead(command, "the exit codes are those of the processes")
+        drill.skip_command(command, "the exit codes are those of the processes")
 
     site.replace_disk(node)
-    drill.ends_well()
-    drill.do("quorate get kept")
+    drill.wait_until_healthy()
+    drill.run_shell("quorate get kept")
 
 
-@scene("QuorateFinding")
+@scenario("QuorateFinding")
 def one_member_has_another_flag(drill: Drill) -> None:
     site = drill.site()
-    odd = site.nodes[2]
-    site.own_flags[odd] = {"max-txn-ops": 256}
+    divergent = site.nodes[2]
+    site.own_flags[divergent] = {"max-txn-ops": 256}
     site.start_all()
     drill.wait(
         "the metric has the finding",
-        lambda: odd.metric("quorate_findings", 'code="settings-differ"') > 0,
+        lambda: divergent.metric("quorate_findings", 'code="settings-differ"') > 0,
     )
 
-    drill.finds("settings-differ")
-    drill.shows("quorate status", "--max-txn-ops", pattern=f"256.*{odd.name}|{odd.name}.*256")
+    drill.wait_for_finding("settings-differ")
+    drill.wait_for_output(
+        "quorate status", "--max-txn-ops", pattern=f"256.*{divergent.name}|{divergent.name}.*256"
+    )
     drill.run("quorate status --report FILE", {"FILE": drill.folder / "report.json"})
     drill.check((drill.folder / "report.json").exists(), "there is no report")
 
-    del site.own_flags[odd]
-    site.restart(odd)
-    drill.ends_well()
+    del site.own_flags[divergent]
+    site.restart(divergent)
+    drill.wait_until_healthy()

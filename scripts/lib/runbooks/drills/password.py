@@ -7,13 +7,16 @@ from contextlib import contextmanager
 from launcher.node import Credentials, Flags, Node
 from launcher.processes import HOST
 
-from ..catalog import scene
+from ..catalog import scenario
 from ..cluster import Site
 from ..drill import Drill
 
 HEADING = "A forgotten root password"
 RESCUE = "/etc/quorate/rescue"
-AS_ROOT = f"--cacert {RESCUE}/client-ca.pem --cert {RESCUE}/user-root.pem --key {RESCUE}/user-root-key.pem"
+AS_ROOT = (
+    f"--cacert {RESCUE}/client-ca.pem --cert {RESCUE}/user-root.pem --key "
+    f"{RESCUE}/user-root-key.pem"
+)
 PASSWD = f"quorate user passwd root --endpoints https://127.0.0.1:2379 {AS_ROOT}"
 # A person would type the password at the prompt.
 NO_TERMINAL: dict[str, object] = {"passwd root": "passwd root --interactive=false"}
@@ -30,8 +33,9 @@ def _without_variables(drill: Drill) -> Iterator[None]:
 
 def _lock_out(drill: Drill, site: Site) -> None:
     site.start_all()
-    drill.do(
-        "quorate put kept yes && quorate user add root:forgotten && quorate user grant-role root root && quorate auth enable"
+    drill.run_shell(
+        "quorate put kept yes && quorate user add root:forgotten && "
+        "quorate user grant-role root root && quorate auth enable"
     )
     drill.check(
         "authentication failed"
@@ -40,21 +44,24 @@ def _lock_out(drill: Drill, site: Site) -> None:
     )
 
 
-def _is_recovered(drill: Drill) -> None:
+def _check_recovered(drill: Drill) -> None:
     drill.check(
         "authentication failed" in drill.attempt("quorate get kept --user root:forgotten").text,
         "the old password still works",
     )
+
     drill.env["ETCDCTL_USER"] = f"root:{NEW_PASSWORD}"
-    drill.ends_well()
-    drill.do("quorate get kept")
-    drill.check("true" in drill.do("quorate auth status"), "authentication is no longer enabled")
+    drill.wait_until_healthy()
+    drill.run_shell("quorate get kept")
+    drill.check(
+        "true" in drill.run_shell("quorate auth status"), "authentication is no longer enabled"
+    )
 
 
-def _with_tls(drill: Drill) -> Site:
+def _create_site_with_tls(drill: Drill) -> Site:
     """Members and clients need certificates, and the operator has only an application's at hand."""
     certs = drill.folder / "certs"
-    drill.do(f"quorate certs certs --host {HOST} --user shop")
+    drill.run_shell(f"quorate certs certs --host {HOST} --user shop")
     flags: Flags = {
         "cert-file": certs / "server.pem",
         "key-file": certs / "server-key.pem",
@@ -66,13 +73,14 @@ def _with_tls(drill: Drill) -> Site:
         "peer-trusted-ca-file": certs / "peer-ca.pem",
     }
     site = drill.site(flags | {"client-cert-auth": "true", "peer-client-cert-auth": "true"})
+
     credentials = Credentials(
         certs / "client-ca.pem", certs / "user-shop.pem", certs / "user-shop-key.pem"
     )
     for node in site.nodes:
         node.credentials = credentials
     drill.env |= {f"ETCDCTL_{name.upper()}": str(path) for name, path in credentials.flags.items()}
-    drill.turn_to(site)
+    drill.use_endpoints_of(site)
     return site
 
 
@@ -94,56 +102,56 @@ def _rescue(drill: Drill, site: Site) -> None:
     node, port = site.nodes[0], drill.processes.reserve_port()
     here: dict[str, object] = {RESCUE: drill.folder / "rescue"}
     drill.run(f"quorate certs {RESCUE} --host 127.0.0.1", here)
-    drill.instead(f"chown -R quorate {RESCUE}", "the node runs as the same user")
-    drill.instead("systemctl restart quorate-node", "the process is restarted")
+    drill.skip_command(f"chown -R quorate {RESCUE}", "the node runs as the same user")
+    drill.skip_command("systemctl restart quorate-node", "the process is restarted")
     site.restart(node, _rescue_flags(drill, node, port))
 
     listeners = set(
-        re.findall(rf"(\S+) +\S+ +users:.*pid={node.process.pid},", drill.do("ss -Hltnp"))
+        re.findall(rf"(\S+) +\S+ +users:.*pid={node.process.pid},", drill.run_shell("ss -Hltnp"))
     )
     drill.check(
         listeners == {f"{HOST}:{own}" for own in (port, node.peer_port, node.probe_port)},
         f"the member listens on {listeners}",
     )
+
     with _without_variables(drill):
         stranger = drill.attempt(
             f"quorate user list --endpoints https://{HOST}:{port} --cacert rescue/client-ca.pem"
         )
         drill.check(stranger.code != 0, "a client without a certificate is served")
-        drill.run(PASSWD, here | {":2379": f":{port}"} | NO_TERMINAL, typed=f"{NEW_PASSWORD}\n")
+        drill.run(PASSWD, here | {":2379": f":{port}"} | NO_TERMINAL, stdin=f"{NEW_PASSWORD}\n")
 
     site.restart(node)
     drill.run(f"rm -r {RESCUE}", here)
-    _is_recovered(drill)
+    _check_recovered(drill)
 
 
-@scene(HEADING, "ss")
+@scenario(HEADING, "ss")
 def without_tls(drill: Drill) -> None:
     site = drill.site()
     _lock_out(drill, site)
     _rescue(drill, site)
 
 
-@scene(HEADING, "ss")
+@scenario(HEADING, "ss")
 def with_tls_and_without_the_key_of_the_ca(drill: Drill) -> None:
-    site = _with_tls(drill)
+    site = _create_site_with_tls(drill)
     for name in ["client-ca-key.pem", "user-root-key.pem"]:
         (drill.folder / "certs" / name).unlink()
     _lock_out(drill, site)
     _rescue(drill, site)
 
 
-@scene(HEADING)
+@scenario(HEADING)
 def with_the_certificate_of_root(drill: Drill) -> None:
-    site = _with_tls(drill)
+    site = _create_site_with_tls(drill)
     _lock_out(drill, site)
-    command = "quorate user passwd root --endpoints https://NODE:2379 " + AS_ROOT.replace(
-        RESCUE, "certs"
-    )
+    as_root = AS_ROOT.replace(RESCUE, "certs")
+    command = f"quorate user passwd root --endpoints https://NODE:2379 {as_root}"
     with _without_variables(drill):
         drill.run(
             command,
             {"https://NODE:2379": site.nodes[0].client_url} | NO_TERMINAL,
-            typed=f"{NEW_PASSWORD}\n",
+            stdin=f"{NEW_PASSWORD}\n",
         )
-    _is_recovered(drill)
+    _check_recovered(drill)

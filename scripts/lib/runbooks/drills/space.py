@@ -6,7 +6,7 @@ from itertools import count
 from launcher.disk import MEGABYTE, Disk
 from launcher.node import Node
 
-from ..catalog import scene
+from ..catalog import scenario
 from ..drill import Drill
 
 QUOTA_BYTES = 10 * MEGABYTE
@@ -16,24 +16,26 @@ SAVE = "quorate snapshot save /elsewhere/backup.db"
 
 def compact(drill: Drill) -> None:
     drill.run(
-        'quorate compact --physical "$(quorate get any --prefix --count-only -w json | jq .header.revision)"',
+        (
+            'quorate compact --physical "$(quorate get any --prefix --count-only -w json | '
+            'jq .header.revision)"'
+        ),
         link="sizing.md#freeing-space",
     )
 
 
-@scene("QuorateQuotaNearlyFull", "jq")
+@scenario("QuorateQuotaNearlyFull", "jq")
 def nobody_compacts(drill: Drill) -> None:
     site = drill.site({"quota-backend-bytes": QUOTA_BYTES}).start_all()
     for _ in range(17):
         site.nodes[0].must_put("app/state", MEGABYTE // 2)
 
-    drill.finds("quota-fills-up")
-    drill.shows("quorate status", "STORE")
-    used = json.loads(drill.run("quorate endpoint status -w json"))[0]["Status"][
-        drill.runbook.quote("dbSizeInUse")
-    ]
+    drill.wait_for_finding("quota-fills-up")
+    drill.wait_for_output("quorate status", "STORE")
+    statuses = json.loads(drill.run("quorate endpoint status -w json"))
+    used = statuses[0]["Status"][drill.runbook.quote("dbSizeInUse")]
     drill.check(used > 0.8 * QUOTA_BYTES, f"only {used} bytes are in use")
-    drill.shows(
+    drill.wait_for_output(
         "quorate get PREFIX --prefix --count-only -w json",
         fill={"PREFIX": "app/"},
         pattern=r'"count":1\b',
@@ -43,10 +45,10 @@ def nobody_compacts(drill: Drill) -> None:
     site.flags[drill.runbook.quote("--auto-compaction-retention").removeprefix("--")] = "1h"
     for node in site.nodes:
         site.restart(node)
-    drill.ends_well()
+    drill.wait_until_healthy()
 
 
-@scene("QuorateOutOfSpace", "jq")
+@scenario("QuorateOutOfSpace", "jq")
 def the_quota_is_used_up(drill: Drill) -> None:
     site = drill.site({"quota-backend-bytes": QUOTA_BYTES}).start_all()
     leader, numbers = site.leader(), count()
@@ -56,15 +58,15 @@ def the_quota_is_used_up(drill: Drill) -> None:
         poll_seconds=0,
     )
 
-    drill.shows("quorate alarm list", "NOSPACE")
-    drill.finds("quota-full")
+    drill.wait_for_output("quorate alarm list", "NOSPACE")
+    drill.wait_for_finding("quota-full")
 
     drill.run("quorate del PREFIX --prefix", {"PREFIX": "junk/"})
     compact(drill)
-    drill.ends_well()
+    drill.wait_until_healthy()
 
 
-def _with_junk(drill: Drill, megabytes: int) -> tuple[Node, Disk]:
+def _start_filled_node(drill: Drill, megabytes: int) -> tuple[Node, Disk]:
     # Alone, because the leader of a larger cluster may hand over.
     site = drill.site(size=1)
     node = site.nodes[0]
@@ -76,7 +78,7 @@ def _with_junk(drill: Drill, megabytes: int) -> tuple[Node, Disk]:
     return node, disk
 
 
-def _shows_full_disk(drill: Drill, node: Node) -> None:
+def _check_full_disk_is_reported(drill: Drill, node: Node) -> None:
     drill.wait(
         "the alarm is raised",
         lambda: not node.put("key").is_ok and node.metric("quorate_alarms", "NOSPACE") > 0,
@@ -86,37 +88,38 @@ def _shows_full_disk(drill: Drill, node: Node) -> None:
         in drill.attempt("quorate put key value").text,
         "the error is another one",
     )
-    drill.shows("quorate alarm list", "NOSPACE", pattern=str(int(node.member_id(), 16)))
-    drill.finds("disk-full", node)
-    drill.shows("df -h DIR", fill={"DIR": node.data}, pattern=r" (9\d|100)% ")
+    drill.wait_for_output("quorate alarm list", "NOSPACE", pattern=str(int(node.member_id(), 16)))
+    drill.wait_for_finding("disk-full", node)
+    drill.wait_for_output("df -h DIR", fill={"DIR": node.data}, pattern=r" (9\d|100)% ")
 
 
-@scene("QuorateOutOfSpace", "jq", needs_root=True)
+@scenario("QuorateOutOfSpace", "jq", needs_root=True)
 def the_disk_of_the_leader_is_full(drill: Drill) -> None:
     # Enough that deleting it ends the alarm.
-    node, disk = _with_junk(drill, 220)
+    node, disk = _start_filled_node(drill, 220)
     disk.fill_as_user()
-    _shows_full_disk(drill, node)
+    _check_full_disk_is_reported(drill, node)
 
     drill.run(SAVE, {"/elsewhere": drill.folder})
     drill.run("quorate del PREFIX --prefix", {"PREFIX": "junk/"})
     compact(drill)
     drill.run("quorate defrag --cluster")
+
     drill.wait("writes resume", lambda: node.put("key").is_ok)
-    drill.finds("disk-fills-up", node)
+    drill.wait_for_finding("disk-fills-up", node)
     disk.free()
-    drill.ends_well(voters=1)
+    drill.wait_until_healthy(voters=1)
 
 
-@scene("QuorateOutOfSpace", needs_root=True)
+@scenario("QuorateOutOfSpace", needs_root=True)
 def root_has_filled_the_disk_and_the_reserve_does_not_help(drill: Drill) -> None:
-    node, disk = _with_junk(drill, 1)
+    node, disk = _start_filled_node(drill, 1)
     disk.fill()
-    _shows_full_disk(drill, node)
+    _check_full_disk_is_reported(drill, node)
 
     drill.run(SAVE, {"/elsewhere": drill.folder}, code=1)
     drill.check(disk.available_bytes < RESERVE_BYTES, "step 4 does not apply")
     disk.free_until(RESERVE_BYTES)
     drill.run(SAVE, {"/elsewhere": drill.folder})
     disk.free()
-    drill.ends_well(voters=1)
+    drill.wait_until_healthy(voters=1)
