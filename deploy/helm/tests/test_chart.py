@@ -1,4 +1,7 @@
-"""The chart's refusals, and its scripts on real nodes. scripts/lib/kube/manifests.py installs it in Kubernetes."""
+"""The chart's refusals, and its scripts on real nodes.
+
+scripts/lib/kube/manifests.py installs it in Kubernetes.
+"""
 
 import json
 import re
@@ -25,23 +28,29 @@ def install(values):
 
 
 class Values(unittest.TestCase):
-    def test_what_cannot_be_honoured_is_refused_with_its_cause(self):
+    def test_unsupported_values_are_refused_with_their_cause(self):
         causes = {
             "image.repository=bitnami/etcd": "is an image of etcd",
             "configuration=x": "configuration: it would replace",
             "volumePermissions.enabled=true": "nothing as root",
             "auth.rbac.create=false,auth.rbac.rootPassword=x": "would protect nothing",
-            "auth.rbac.create=false,auth.rbac.allowNoneAuthentication=false": "needs auth.rbac.create",
+            "auth.rbac.create=false,auth.rbac.allowNoneAuthentication=false": (
+                "needs auth.rbac.create"
+            ),
             "auth.client.enableAuthentication=true": "auth.client.secureTransport: it is false",
             "auth.client.crlFilename=crl": "clients present no certificates",
             "auth.peer.secureTransport=true": "auth.peer.existingSecret:",
             "extraEnvVars[0].name=ETCD_DATA_DIR": "ETCD_DATA_DIR conflicts",
             "extraEnvVars[1].name=ETCD_ROOT_PASSWORD": "ETCD_ROOT_PASSWORD conflicts",
             "startFromSnapshot.enabled=true": "needs existingClaim",
-            "startFromArchive.enabled=true,startFromArchive.url=s3://b/q,startFromArchive.to=10m": "all nodes restore the same state",
+            (
+                "startFromArchive.enabled=true,startFromArchive.url=s3://b/q,"
+                "startFromArchive.to=10m"
+            ): "all nodes restore the same state",
             "startFromArchive.enabled=true": "excludes startFromSnapshot",
             "webapp.enabled=true": "Set balancer.enabled",
         }
+
         refusal = install(",".join(causes)).stderr
         for cause in causes.values():
             self.assertIn(cause, refusal)
@@ -49,7 +58,7 @@ class Values(unittest.TestCase):
     def test_a_misspelt_value_is_refused(self):
         self.assertIn("secureTransprot", install("auth.client.secureTransprot=true").stderr)
 
-    def test_what_has_no_effect_or_risks_data_is_a_warning(self):
+    def test_ineffective_or_risky_values_cause_warnings(self):
         notes = install(
             "persistence.enabled=false,defrag.enabled=true,auth.rbac.rootPassword=x"
         ).stdout
@@ -69,10 +78,14 @@ class Values(unittest.TestCase):
         )
 
     def test_nodes_and_balancers_get_the_revocation_list(self) -> None:
-        tls = "secureTransport=true existingSecret=tls caFilename=ca clientCertFilename=cert clientKeyFilename=key crlFilename=crl"
+        tls = (
+            "secureTransport=true existingSecret=tls caFilename=ca clientCertFilename=cert "
+            "clientKeyFilename=key crlFilename=crl"
+        )
         rendered = install(
             ",".join(["balancer.enabled=true", *(f"auth.client.{value}" for value in tls.split())])
         ).stdout
+
         for kind in ("StatefulSet", "Deployment"):
             manifest = next(part for part in rendered.split("\n---\n") if f"\nkind: {kind}" in part)
             self.assertIn("QUORATE_CLIENT_CRL_FILE, value: /certs/client/client-crl.pem", manifest)
@@ -99,10 +112,15 @@ class Values(unittest.TestCase):
         self.assertIn("\nimmutable: true\n", secret("replicaCount=3"))
 
     def test_the_restore_from_an_archive_gets_its_point_and_the_credentials_of_the_nodes(self):
-        source = "startFromArchive.enabled=true,startFromArchive.url=s3://b/q,startFromArchive.to=1000000000123,startFromArchive.timeline=2"
+        source = (
+            "startFromArchive.enabled=true,startFromArchive.url=s3://b/q,"
+            "startFromArchive.to=1000000000123,startFromArchive.timeline=2"
+        )
         rendered = install(
-            f"{source},extraEnvVarsSecret=s3,extraEnvVars[0].name=AWS_REGION,extraVolumeMounts[0].name=key"
+            f"{source},extraEnvVarsSecret=s3,extraEnvVars[0].name=AWS_REGION,"
+            "extraVolumeMounts[0].name=key"
         ).stdout
+
         prepare, node = rendered.split("initContainers:")[1].split("containers:")
         for expected in [
             'TO, value: "1000000000123"',
@@ -121,6 +139,7 @@ class Values(unittest.TestCase):
         restore = (
             "startFromArchive.enabled=true,startFromArchive.url=s3://b/q,startFromArchive.to=5"
         )
+
         for values in [all_pods, f"{all_pods},{own_mount}", f"{all_pods},{own_mount},{restore}"]:
             done = install(values)
             containers = done.stdout.split("imagePullPolicy:")[1:]
@@ -139,7 +158,7 @@ class Values(unittest.TestCase):
             self.assertIn(f"\n  replicas: {size}\n", rendered)
             self.assertTrue(size <= 2 * founders - 1 <= len(peers), size)
 
-    def test_it_takes_the_values_that_apisix_and_milvus_keep_in_its_section(self):
+    def test_the_chart_accepts_the_etcd_values_of_apisix_and_milvus(self):
         apisix = {
             "prefix": "/apisix",
             "timeout": 30,
@@ -152,6 +171,7 @@ class Values(unittest.TestCase):
             "persistence": {"accessMode": "ReadWriteOncePod"},
         }
         milvus["persistence"]["storageClass"] = None
+
         parent = Path(self.enterContext(tempfile.TemporaryDirectory()))
         shutil.copytree(CHART, parent / "charts/quorate")
         dependency = {"name": "quorate", "alias": "etcd", "version": "*"}
@@ -160,6 +180,7 @@ class Values(unittest.TestCase):
                 {"apiVersion": "v2", "name": "p", "version": "1.0.0", "dependencies": [dependency]}
             )
         )
+
         for values, mode in [(apisix, "ReadWriteOnce"), (milvus, "ReadWriteOncePod")]:
             (parent / "values.yaml").write_text(json.dumps({"etcd": values}))
             done = subprocess.run(
@@ -172,9 +193,8 @@ class Values(unittest.TestCase):
                 self.assertIn(expected, done.stdout, done.stderr)
 
     def test_the_chart_has_the_version_of_the_program(self):
-        version = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)[
-            1
-        ]
+        manifest = (ROOT / "Cargo.toml").read_text()
+        version = re.search(r'^version = "(.*)"', manifest, re.MULTILINE)[1]
         self.assertIn(
             f"\nversion: {version}\nappVersion: {version}\n", (CHART / "Chart.yaml").read_text()
         )
@@ -187,6 +207,7 @@ class Scripts(unittest.TestCase):
         for name in ["bin", "passwords", "backups", "first", "second"]:
             (self.folder / name).mkdir()
         (self.folder / "bin/quorate").symlink_to(binaries.quorate())
+
         self.env = {
             "PATH": f"{self.folder}/bin:/usr/bin:/bin",
             "ETCDCTL_DIAL_TIMEOUT": "60s",
@@ -228,6 +249,7 @@ class Scripts(unittest.TestCase):
             "sh",
             CHART / "files/start.sh",
         ]
+
         node.start()
         self.processes.wait_until(
             f"{name} is ready",
@@ -242,6 +264,7 @@ class Scripts(unittest.TestCase):
         ready = self.folder / "ready"
         ready.unlink(missing_ok=True)
         variables = self.env | {"PASSWORDS": self.folder / "passwords", "READY": ready}
+
         # Without the last lines, which only keep the container running.
         script = (CHART / "files/users.sh").read_text().split("sleep infinity")[0]
         done = subprocess.run(
@@ -261,6 +284,7 @@ class Scripts(unittest.TestCase):
         self.assertEqual(
             self.create_users(PASSWORD), "Authentication is enabled.\n", "a restart changes nothing"
         )
+
         self.assertIn("user name is empty", self.run_program("quorate", "get", "names/ada").stderr)
         webapp = {"ETCDCTL_USER": "webapp", "ETCDCTL_PASSWORD": PASSWORD}
         self.assertEqual(
@@ -279,11 +303,13 @@ class Scripts(unittest.TestCase):
             self.run_program(
                 "quorate", "snapshot", "save", file, ETCDCTL_USER="root", ETCDCTL_PASSWORD=PASSWORD
             ).check_returncode()
+
         job = {"BACKUPS": backups, "PREFIX": "q", "KEEP": "2", "ETCDCTL_USER": "root"}
         self.assertNotEqual(
             self.script("backup", NODES=url, ETCDCTL_PASSWORD="wrong", **job).returncode, 0
         )
         self.assertTrue(older.exists())
+
         # Nothing listens at the first address.
         done = self.script("backup", NODES=f"{self.url()},{url}", ETCDCTL_PASSWORD=PASSWORD, **job)
         self.assertEqual(done.returncode, 0, done.stderr)
@@ -303,9 +329,11 @@ class Scripts(unittest.TestCase):
             "already runs", self.script("prepare", PROBE_URLS=f"{url}/readyz", **restore).stdout
         )
         self.assertEqual(list(volume.iterdir()), [])
+
         for _start_of_the_pod in range(2):
             done = self.script("prepare", PROBE_URLS=f"{self.url()}/readyz", **restore)
             self.assertEqual(done.returncode, 0, done.stderr)
+
         self.start_node("second", peer_url)
         self.assertIn("does not have root's password", self.create_users("that of a new release"))
         self.assertEqual(
@@ -338,10 +366,12 @@ class Scripts(unittest.TestCase):
         archive = (self.folder / "backups").as_uri()
         self.start_node("first", self.url(), ARCHIVE=archive)
         self.processes.wait_until("the archive has a backup", lambda: has_archived(1))
+
         early, late = (
             reported("put", "key", value)["header"]["revision"] for value in ["early", "late"]
         )
         self.processes.wait_until("the archive has both writes", lambda: has_archived(late))
+
         peer_url = self.url()
         pod = {
             "DATA": "second",
@@ -360,6 +390,7 @@ class Scripts(unittest.TestCase):
             **pod,
         )
         self.assertEqual(done.returncode, 0, done.stderr)
+
         self.start_node("second", peer_url)
         self.assertEqual(self.run_program("quorate", "get", "key").stdout, "key\nearly\n")
         self.assertGreaterEqual(reported("get", "key")["header"]["revision"], early + 1000)
@@ -375,25 +406,26 @@ class Scripts(unittest.TestCase):
         program.unlink()
         program.write_text("#!/bin/sh\nenv | sed -n s/^QUORATE_//p\n")
         program.chmod(0o755)
+
         self.assertEqual(settings("web", "10.0.0.5"), {"WEB_ADVERTISE": "http://10.0.0.5:3000"})
         self.assertEqual(
             settings("web", "fd00::5"),
             {"WEB_ADVERTISE": "http://[fd00::5]:3000", "WEB_LISTEN": "[::]:3000"},
         )
+
         self.assertEqual(settings("balancer", "10.0.0.5"), {})
         listens = {"LISTEN_CLIENT": "[::]:2379", "LISTEN_HTTP": "own", "LISTEN_STATS": "[::]:8404"}
         self.assertEqual(settings("balancer", "fd00::5", QUORATE_LISTEN_HTTP="own"), listens)
+
         rendered = install("balancer.enabled=true,webapp.enabled=true").stdout
         for expected in ["exec quorate balancer", "exec quorate web"]:
             self.assertRegex(rendered, rf"(?s){expected}\n(?:(?!\n---).)*name: POD_IP")
 
     def test_only_the_first_pods_may_found_a_cluster(self):
         def prepare(pod, founders, url):
-            command = (
-                ["timeout", "3", "sh", CHART / "files/prepare.sh"]
-                if url is None
-                else ["sh", CHART / "files/prepare.sh"]
-            )
+            command = ["sh", CHART / "files/prepare.sh"]
+            if url is None:
+                command = ["timeout", "3", *command]
             return self.run_program(
                 *command,
                 DATA="second",
@@ -404,10 +436,12 @@ class Scripts(unittest.TestCase):
 
         self.assertEqual(prepare("q-2", "3", self.url()).returncode, 0)
         self.assertEqual(prepare("q-3", "3", None).returncode, 124, "it waits")
+
         running_url = self.start_node("first", self.url())
         self.assertEqual(prepare("q-4", "3", running_url).returncode, 0)
         for pod, founders in [("q-1", "1"), ("q-5", "3")]:
             self.assertIn("Raise replicaCount", prepare(pod, founders, running_url).stderr)
+
         (self.folder / "second/node-1").mkdir()
         self.assertEqual(
             prepare("q-1", "1", self.url()).returncode,

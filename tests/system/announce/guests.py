@@ -12,13 +12,13 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.protocol import State
 from websockets.sync.client import connect
 
-WITHIN = 60
+TIMEOUT_SECONDS = 60
 
 
 def enter():
     """A connection, and its room."""
-    guest = connect(sys.argv[1], proxy=None, open_timeout=WITHIN, ping_interval=None)
-    return guest, guest.recv(WITHIN)
+    guest = connect(sys.argv[1], proxy=None, open_timeout=TIMEOUT_SECONDS, ping_interval=None)
+    return guest, guest.recv(TIMEOUT_SECONDS)
 
 
 def fill_three_rooms():
@@ -40,7 +40,7 @@ def fill_three_rooms():
 
 def is_connected(guest):
     try:
-        return guest.ping(ack_on_close=True).wait(WITHIN) and guest.state is State.OPEN
+        return guest.ping(ack_on_close=True).wait(TIMEOUT_SECONDS) and guest.state is State.OPEN
     except ConnectionClosed:
         return False
 
@@ -53,9 +53,10 @@ for number in itertools.count(1):
     guests = [(guest, room) for guest, room in guests if is_connected(guest)]
     moved = 6 - len(guests)
     guests += [enter() for _ in range(moved)]
+
     for at, (guest, _) in enumerate(guests):
         guest.send(f"line {number} of {at}")
     for guest, room in guests:
         said = {f"line {number} of {at}" for at, (_, other) in enumerate(guests) if other == room}
-        assert {guest.recv(WITHIN) for _ in said} == said
+        assert {guest.recv(TIMEOUT_SECONDS) for _ in said} == said
     print(f"round {number}: {moved} had to reconnect")

@@ -15,6 +15,7 @@ class Handler(BaseHTTPRequestHandler):
             print("a slow request has begun")
             while not os.path.exists("finish"):
                 time.sleep(0.02)
+
         is_ready = self.path != "/ready" or os.path.exists("ready")
         body = sys.argv[1].encode()
         self.send_response(200 if is_ready else 503)

@@ -1,4 +1,7 @@
-"""One web application for WSGI and ASGI servers. Most of its pages describe the request that arrived."""
+"""One web application for WSGI and ASGI servers.
+
+Most of its pages describe the request that arrived.
+"""
 
 import gzip
 import hashlib
@@ -46,6 +49,7 @@ def respond(method, target, headers, body):
         return 206, [TEXT, ("content-range", "bytes 2-4/10"), ("content-length", "3")], [b"234"]
     if page == "broken":
         return 200, [TEXT, ("content-length", argument)] if argument else [TEXT], broken()
+
     seen = {}
     for name, value in headers:
         if name not in OWN_HEADERS | FRAMING:
@@ -84,9 +88,11 @@ async def page(scope, receive, send):
     while message.get("more_body"):
         message = await receive()
         body += message.get("body", b"")
+
     target = b"?".join(filter(None, [scope["raw_path"], scope["query_string"]])).decode("latin-1")
     headers = [(name.decode(), value.decode("latin-1")) for name, value in scope["headers"]]
     status, headers, parts = respond(scope["method"], target, headers, body)
+
     await send(
         {
             "type": "http.response.start",
@@ -104,6 +110,7 @@ async def echo(scope, receive, send):
     if scope["path"].endswith("/refused"):
         await send({"type": "websocket.close"})
         return
+
     await send({"type": "websocket.accept", "subprotocol": (scope["subprotocols"] or [None])[-1]})
     await send(
         {
@@ -111,6 +118,7 @@ async def echo(scope, receive, send):
             "text": "welcome, " + dict(scope["headers"])[b"x-forwarded-for"].decode(),
         }
     )
+
     while (message := await receive())["type"] == "websocket.receive":
         if message.get("text") == "bye":
             await send({"type": "websocket.close", "code": 4001, "reason": "as you wish"})

@@ -1,4 +1,7 @@
-"""Sends HTTP requests, valid and invalid ones, and prints what came back for each as JSON. Usage: ask_http.py PORT"""
+"""Sends HTTP requests, valid and invalid ones, and prints what came back for each as JSON.
+
+Usage: ask_http.py PORT
+"""
 
 import hashlib
 import json
@@ -36,7 +39,7 @@ def message(line, *headers, body=b"", version="1.1"):
     return "\r\n".join([f"{line} HTTP/{version}", *headers, "", ""]).encode("latin-1") + body
 
 
-def with_length(line, body, *headers):
+def message_with_length(line, body, *headers):
     return message(line, HOST, f"Content-Length: {len(body)}", *headers, body=body)
 
 
@@ -44,10 +47,12 @@ def describe(status, headers, body):
     headers = [(name.lower(), value) for name, value in headers]
     if "server" not in dict(headers):
         return f"the proxy responds with {status}"
+
     shown = {}
     for name, value in headers:
         if name not in UNCOMPARED:
             shown.setdefault(name, []).append(value)
+
     is_json = body and ("content-type", "application/json") in headers
     return {
         "status": status,
@@ -56,8 +61,11 @@ def describe(status, headers, body):
     }
 
 
-class Responses:
-    """Reads one response after the other from a socket. http.client would drop what it has read ahead."""
+class ResponseReader:
+    """Reads one response after the other from a socket.
+
+    http.client would drop what it has read ahead.
+    """
 
     def __init__(self, connection):
         self.file = connection.makefile("rb")
@@ -83,7 +91,7 @@ class Responses:
 def ask(*requests):
     with connect() as connection:
         connection.sendall(b"".join(requests))
-        responses = Responses(connection)
+        responses = ResponseReader(connection)
         answers = [responses.next(request.split()[0].decode()) for request in requests]
         return answers if len(answers) > 1 else answers[0]
 
@@ -93,10 +101,12 @@ def expect_continue():
         connection.sendall(
             message("POST /app/echo", HOST, "Content-Length: 4", "Expect: 100-continue")
         )
-        responses = Responses(connection)
+
+        responses = ResponseReader(connection)
         interim = responses.readline().split()[1].decode()
         while responses.readline().strip():
             pass
+
         connection.sendall(b"body")
         return [interim, responses.next()["body"]["body"]]
 
@@ -128,6 +138,7 @@ def ask_http2(method, path, *headers, body=b""):
     client.send_headers(1, [*pseudo, *headers], end_stream=not body)
     if body:
         client.send_data(1, body, end_stream=True)
+
     head, received = [], b""
     with connect() as connection:
         while True:
@@ -152,9 +163,9 @@ def requests():
     for method in "GET", "HEAD", "OPTIONS", "DELETE", "POST", "PROPFIND":
         yield f"{method} without a body", ask(message(f"{method} /app/echo", HOST))
     for method in "GET", "POST", "PUT", "PATCH":
-        yield f"{method} with a body", ask(with_length(f"{method} /app/echo", b"body"))
-    yield "an empty body", ask(with_length("POST /app/echo", b""))
-    yield "a large body", ask(with_length("PUT /app/echo", LARGE))
+        yield f"{method} with a body", ask(message_with_length(f"{method} /app/echo", b"body"))
+    yield "an empty body", ask(message_with_length("POST /app/echo", b""))
+    yield "a large body", ask(message_with_length("PUT /app/echo", LARGE))
     yield "a chunked body", ask(message("POST /app/echo", HOST, CHUNKED, body=CHUNKS + b"\r\n"))
     yield (
         "GET with a chunked body",
@@ -189,7 +200,9 @@ def requests():
     )
     yield (
         "pipelining",
-        ask(*(with_length(f"POST /app/echo/{number}", b"x" * number) for number in range(3))),
+        ask(
+            *(message_with_length(f"POST /app/echo/{number}", b"x" * number) for number in range(3))
+        ),
     )
     yield "HTTP/1.0", ask(message("GET /app/echo", HOST, version="1.0"))
     yield "HTTP/1.0 and a stream", ask(message("GET /app/stream", HOST, version="1.0"))
@@ -212,7 +225,7 @@ def responses():
 def invalid_requests():
     yield "no Host", ask(message("GET /app/echo"))
     yield "two hosts", get("/app/echo", "Host: other.example")
-    yield "two lengths", ask(with_length("POST /app/echo", b"body", "Content-Length: 3"))
+    yield "two lengths", ask(message_with_length("POST /app/echo", b"body", "Content-Length: 3"))
     yield (
         "a length with a sign",
         ask(message("POST /app/echo", HOST, "Content-Length: +4", body=b"body")),
@@ -246,12 +259,5 @@ def over_http2():
         yield f"HTTP/2: the page {page}", ask_http2("GET", f"/app/{page}")
 
 
-print(
-    json.dumps(
-        {
-            name: answer
-            for group in (requests, responses, invalid_requests, over_http2)
-            for name, answer in group()
-        }
-    )
-)
+GROUPS = (requests, responses, invalid_requests, over_http2)
+print(json.dumps({name: answer for group in GROUPS for name, answer in group()}))

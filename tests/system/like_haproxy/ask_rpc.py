@@ -49,24 +49,27 @@ def conversation():
     responses = channel.stream_stream("/test.Peer/Upper")(
         iter(words.get, None), timeout=TIMEOUT_SECONDS
     )
+
     heard = []
     for word in b"one", b"two", b"three":
         words.put(word)
         heard.append(next(responses).decode())
+
     words.put(None)
     return [heard, list(responses), responses.code().name]
 
 
 def cancellation():
     with tempfile.TemporaryDirectory() as folder:
-        sign = Path(folder, "ended")
-        call = channel.unary_stream("/test.Peer/Hang")(str(sign).encode())
+        marker = Path(folder, "ended")
+        call = channel.unary_stream("/test.Peer/Hang")(str(marker).encode())
         next(call)
         call.cancel()
+
         deadline = time.monotonic() + TIMEOUT_SECONDS
-        while not sign.exists() and time.monotonic() < deadline:
+        while not marker.exists() and time.monotonic() < deadline:
             time.sleep(0.01)
-        return sign.exists()
+        return marker.exists()
 
 
 def outcome(call):

@@ -19,9 +19,11 @@ async def page(scope, receive, send):
     while more:
         message = await receive()
         size, more = size + len(message.get("body", b"")), message.get("more_body")
+
     name = scope["path"].rsplit("/", 1)[-1]
     if name == "late":
         await asyncio.sleep(3600)
+
     headers = {name.decode(): value.decode() for name, value in scope["headers"]}
     body = json.dumps({"version": scope["http_version"], "size": size, **headers}).encode()
     length = [] if name == "broken" else [(b"content-length", b"%d" % len(body))]

@@ -1,4 +1,7 @@
-"""Uses the services through the balancer. Usage: clients.py WEB-ADDRESS CLIENT-ADDRESS STATS-ADDRESS"""
+"""Uses the services through the balancer.
+
+Usage: clients.py WEB-ADDRESS CLIENT-ADDRESS STATS-ADDRESS
+"""
 
 import collections
 import contextlib
@@ -25,11 +28,11 @@ def ask(path, method="GET", body=None, headers=None, address=WEB):
         return response.status, response.read()
 
 
-def socket(url):
+def open_websocket(url):
     return connect(url, proxy=None, open_timeout=TIMEOUT_SECONDS)
 
 
-def failure(call):
+def expect_rpc_error(call):
     try:
         call()
     except grpc.RpcError as error:
@@ -43,7 +46,7 @@ def metric(name):
     return sum(values) if values else None
 
 
-def until(name, value):
+def wait_for_metric(name, value):
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while (found := metric(name)) != value:
         assert time.monotonic() < deadline, (name, found)
@@ -61,17 +64,13 @@ def http1_clients_reach_an_http2_service():
         },
     )
     seen = json.loads(body)
-    assert (status, seen["version"], seen["host"], seen["x-forwarded-for"]) == (
-        200,
-        "2",
-        "shop.test",
-        "127.0.0.1",
-    ), seen
+    observed = (status, seen["version"], seen["host"], seen["x-forwarded-for"])
+    assert observed == (200, "2", "shop.test", "127.0.0.1"), seen
     assert "x-hop" not in seen, seen
-    assert [ask("/app/page", headers={"X-Long": "a" * size})[0] for size in (55_000, 65_000)] == [
-        200,
-        431,
-    ]
+
+    statuses = [ask("/app/page", headers={"X-Long": "a" * size})[0] for size in (55_000, 65_000)]
+    assert statuses == [200, 431]
+
     assert ask("/app/page", "HEAD") == (200, b"")
     for body in bytes(3_000_000), iter([bytes(1_000_000)] * 3):
         assert json.loads(ask("/app/page", "POST", body)[1])["size"] == 3_000_000
@@ -90,9 +89,8 @@ def a_response_that_breaks_off_does_not_look_complete():
 
 def the_response_timeout_applies_to_http2_but_not_to_grpc():
     assert ask("/slow/late", "POST")[0] == 504
-    assert list(
-        channel.stream_stream("/test.Rpc/Echo")(iter([b"wait"]), timeout=TIMEOUT_SECONDS)
-    ) == [b"wait"]
+    echoed = channel.stream_stream("/test.Rpc/Echo")(iter([b"wait"]), timeout=TIMEOUT_SECONDS)
+    assert list(echoed) == [b"wait"]
 
 
 def calls_of_one_connection_are_balanced_and_survive_goaway():
@@ -108,11 +106,13 @@ def paused_streams_delay_no_others():
     ]
     for stream in paused:
         next(stream)
+
     messages = [bytes([number]) * 200_000 for number in range(10)]
     assert (
         list(channel.stream_stream("/test.Rpc/Echo")(iter(messages), timeout=TIMEOUT_SECONDS))
         == messages
     )
+
     for stream in paused:
         stream.cancel()
 
@@ -124,44 +124,45 @@ def a_deadline_is_reported_as_such():
 
 
 def a_call_to_a_plain_service_is_told_the_cause():
-    error = failure(lambda: channel.unary_unary("/plain/Who")(b"", timeout=TIMEOUT_SECONDS))
-    assert error.code() == grpc.StatusCode.UNIMPLEMENTED and "protocol grpc" in error.details(), (
-        error
+    error = expect_rpc_error(
+        lambda: channel.unary_unary("/plain/Who")(b"", timeout=TIMEOUT_SECONDS)
     )
+    assert error.code() == grpc.StatusCode.UNIMPLEMENTED, error
+    assert "protocol grpc" in error.details(), error
 
 
 def websockets_count_towards_the_share_of_their_client():
     with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket(f"ws://{WEB}/app/chat")) for _ in range(32)]
+        sockets = [stack.enter_context(open_websocket(f"ws://{WEB}/app/chat")) for _ in range(32)]
         try:
-            stack.enter_context(socket(f"ws://{WEB}/app/chat"))
+            stack.enter_context(open_websocket(f"ws://{WEB}/app/chat"))
             raise AssertionError("more than half of the limit")
         except InvalidStatus as error:
             assert error.response.status_code == 503
+
         for number, chat in enumerate(sockets):
             chat.send(str(number))
             assert chat.recv(TIMEOUT_SECONDS) == str(number)
 
 
 def the_gateway_of_the_nodes_accepts_websockets():
-    with socket(f"ws://{NODES}/v3/watch") as watch:
+    with open_websocket(f"ws://{NODES}/v3/watch") as watch:
         watch.send(json.dumps({"create_request": {"key": "YQ=="}}))
         assert json.loads(watch.recv(TIMEOUT_SECONDS))["result"]["created"]
 
 
 def a_stream_whose_service_dies_ends_with_a_status():
-    error = failure(
+    error = expect_rpc_error(
         lambda: list(
             channel.stream_stream("/test.Rpc/Echo")(iter([b"die"]), timeout=TIMEOUT_SECONDS)
         )
     )
-    assert (
-        error.code() == grpc.StatusCode.UNAVAILABLE and "may have been executed" in error.details()
-    ), error
+    assert error.code() == grpc.StatusCode.UNAVAILABLE, error
+    assert "may have been executed" in error.details(), error
 
 
 # The node and five instances.
-until("backend_up", 6)
+wait_for_metric("backend_up", 6)
 for check in [
     http1_clients_reach_an_http2_service,
     no_request_is_lost_to_hypercorns_limit_of_1000_per_connection,
@@ -176,6 +177,6 @@ for check in [
 ]:
     print(check.__name__, flush=True)
     check()
-    until("backend_in_flight", 0)
+    wait_for_metric("backend_in_flight", 0)
 assert metric("ejections_total") == 0
 a_stream_whose_service_dies_ends_with_a_status()

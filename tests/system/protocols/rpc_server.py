@@ -1,4 +1,7 @@
-"""A gRPC server that allows four streams per connection, and replaces its connections every second. Usage: rpc_server.py ADDRESS"""
+"""A gRPC server that allows four streams per connection, and replaces its connections every second.
+
+Usage: rpc_server.py ADDRESS
+"""
 
 import asyncio
 import os
@@ -41,6 +44,7 @@ async def main():
     }
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("test.Rpc", methods)])
     health_pb2_grpc.add_HealthServicer_to_server(health.aio.HealthServicer(), server)
+
     server.add_insecure_port(sys.argv[1])
     await server.start()
     await server.wait_for_termination()

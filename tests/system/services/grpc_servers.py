@@ -1,4 +1,6 @@
-"""Three gRPC servers, on the given addresses: one that is serving, one that is not, and one without a health service."""
+"""Three gRPC servers, on the given addresses: one that is serving, one that is not, and one without
+a health service.
+"""
 
 import sys
 from concurrent.futures import ThreadPoolExecutor

@@ -13,7 +13,9 @@ def fetch(url):
 
 
 def operations(document):
-    """Yields the method, path and description of each operation, with the parameters of its path."""
+    """Yields the method, path and description of each operation, with the parameters of
+    its path.
+    """
     for path, item in document["paths"].items():
         for method in METHODS:
             if method in item:
@@ -35,6 +37,7 @@ def example_target(path, operation):
     for parameter in operation["parameters"]:
         if "example" in parameter:
             examples[parameter["in"]][parameter["name"]] = parameter["example"]
+
     query = "&".join(f"{name}={value}" for name, value in examples["query"].items())
     return path.format(**examples["path"]) + (f"?{query}" if query else "")
 

@@ -1,7 +1,7 @@
 """Sends the example of every operation to a new node with authentication: examples.py URL
 
-Checks that exactly those callers are refused whom `x-access` excludes, and that all responses match the document. Of a stream,
-only the first message is read.
+Checks that exactly those callers are refused whom `x-access` excludes, and that all responses match
+the document. Of a stream, only the first message is read.
 """
 
 import json
@@ -50,12 +50,13 @@ class Node:
     def enable_authentication(self):
         self.call("auth/enable")
         for name in CALLERS[1:]:
-            self.tokens[name] = self.call("auth/authenticate", name=name, password="secret")[
-                "token"
-            ]
+            login = self.call("auth/authenticate", name=name, password="secret")
+            self.tokens[name] = login["token"]
 
     def restore_data(self):
-        """Writes what the examples refer to: the lease 7, and with it the keys foo, job/7 and greeting."""
+        """Writes what the examples refer to: the lease 7, and with it the keys foo, job/7 and
+        greeting.
+        """
         if "7" not in [lease["ID"] for lease in self.call("lease/leases").get("leases", [])]:
             self.call("lease/grant", ID=7, TTL=3600)
         keys = ["Zm9v", "am9iLzc=", "Z3JlZXRpbmc="]
@@ -75,6 +76,7 @@ def check_response(document, operation, response, text):
     responses, status = operation["responses"], str(response.status_code)
     described = responses.get(status) or responses.get(f"{status[0]}XX")
     assert described, "the status is not in the document"
+
     if content := resolved(document, described).get("content"):
         kind = response.headers["Content-Type"].split(";")[0]
         assert kind in content, f"{kind} is not in the document"
@@ -88,6 +90,7 @@ def check_operation(node, document, method, path, operation):
     assert operation.get("summary"), "it has no summary"
     access = CALLERS.index(operation["x-access"])
     assert (operation.get("security") == []) == (access == 0), "`security` contradicts `x-access`"
+
     body = None if operation["operationId"] in WITHOUT_BODY else example_body(operation)
     node.restore_data()
     for rank, caller in enumerate(CALLERS[: access + 1]):
@@ -123,6 +126,7 @@ def main(url):
     check_errors_outside_operations(node, document)
     node.add_callers()
     node.enable_authentication()
+
     failures = []
     for method, path, operation in sorted(
         operations(document), key=lambda found: found[1] == "/v3/auth/disable"

@@ -15,7 +15,10 @@ from document import fetch, operations
 
 
 def tighten(document):
-    """Clients must expect new fields and rare errors. Here they mean that the document is incomplete."""
+    """Clients must expect new fields and rare errors.
+
+    Here they mean that the document is incomplete.
+    """
     for name, schema in document["components"]["schemas"].items():
         # The names of protobuf's messages contain a dot. They are also requests, in which unknown
         # fields are allowed.
@@ -28,6 +31,7 @@ def tighten(document):
 def main(configuration, url):
     document = fetch(url)
     tighten(document)
+
     cases = os.environ.get("QUORATE_OPENAPI_CASES")
     command = [
         sys.executable,
@@ -56,6 +60,7 @@ def main(configuration, url):
     ]
     # Health checks are about the speed of the generators, which depends on the machine.
     command += ["--suppress-health-check", "all", "--request-timeout", "120", "--no-color"]
+
     variables = os.environ | {"NO_PROXY": "*", "no_proxy": "*", "PYTHONHASHSEED": "0"}
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "openapi.json").write_text(json.dumps(document))

@@ -26,8 +26,11 @@ def name_of(reference):
     return reference["$ref"].split("/")[-1]
 
 
-class Part:
-    """The part of the page about one server. `prefix` keeps its headings apart from those of the other one."""
+class ServerReference:
+    """The part of the page about one server.
+
+    `prefix` keeps its headings apart from those of the other one.
+    """
 
     def __init__(self, document, address, prefix):
         self.document, self.address, self.prefix = document, address, prefix
@@ -58,6 +61,7 @@ class Part:
     def sections(self):
         yield f"## {self.document['info']['title']}"
         yield self.document["info"]["description"].strip()
+
         for tag in self.document["tags"]:
             yield f"## {self.prefix}{tag['name']}"
             yield tag["description"]
@@ -67,11 +71,14 @@ class Part:
             else:
                 for route in routes:
                     yield from self.operation(*route)
+
         if self.shared:
             yield f"## {self.prefix}Common parameters"
             yield self.parameters(self.shared)
+
         yield f"## {self.prefix}Common errors"
         yield self.responses((status, error) for (status, _), error in sorted(self.errors.items()))
+
         yield f"## {self.prefix}Objects"
         schemas = self.document["components"]["schemas"]
         # etcd's messages have a dot in their names. They are left to the document itself.
@@ -97,9 +104,15 @@ class Part:
 
     def parameters(self, parameters):
         rows = []
-        for one in parameters:
-            place = "" if one["in"] == "query" else f" ({one['in']})"
-            rows.append([f"`{one['name']}`{place}", self.type(one["schema"]), one["description"]])
+        for parameter in parameters:
+            place = "" if parameter["in"] == "query" else f" ({parameter['in']})"
+            rows.append(
+                [
+                    f"`{parameter['name']}`{place}",
+                    self.type(parameter["schema"]),
+                    parameter["description"],
+                ]
+            )
         return table(["parameter", "type", "meaning"], rows)
 
     def operation(self, method, path, operation):
@@ -107,12 +120,20 @@ class Part:
         yield f"### {self.prefix}`{method} {path}`"
         yield f"{operation['summary']}. {operation.get('description', '')}".strip()
         yield f"```sh\n{self.curl(method, path, operation)}\n```"
-        if specific := [one for one in operation["parameters"] if one not in self.shared]:
+
+        if specific := [
+            parameter for parameter in operation["parameters"] if parameter not in self.shared
+        ]:
             yield self.parameters(specific)
-        if shared := [f"`{one['name']}`" for one in operation["parameters"] if one in self.shared]:
+        if shared := [
+            f"`{parameter['name']}`"
+            for parameter in operation["parameters"]
+            if parameter in self.shared
+        ]:
             yield f"{self.link('Common parameters', 'Common parameters')}: {', '.join(shared)}."
         if body := operation.get("requestBody"):
             yield f"Request: {body.get('description') or self.body(body)}"
+
         own, common = [], []
         for status, response in operation["responses"].items():
             if "$ref" in response and list(resolved(self.document, response)["content"]) == [
@@ -165,6 +186,7 @@ class Part:
         for name, field in schema["properties"].items():
             kind = self.type(field) + (", optional" if required and name not in required else "")
             rows.append([f"`{name}`", kind, field.get("description", "")])
+
         if any(meaning for _, _, meaning in rows):
             return table(["field", "type", "meaning"], rows)
         return "Fields: " + ", ".join(f"{name} ({kind})" for name, kind, _ in rows) + "."
@@ -181,17 +203,15 @@ class Part:
             if "properties" not in schema:
                 return "object"
             fields = schema["properties"].items()
-            return (
-                "{"
-                + ", ".join(
-                    f"`{name}`: {self.type(field)}" + noted(field) for name, field in fields
-                )
-                + "}"
-            )
+            described = [
+                f"`{name}`: {self.type(field)}" + description_suffix(field)
+                for name, field in fields
+            ]
+            return "{" + ", ".join(described) + "}"
         return plain_type(schema)
 
 
-def noted(field):
+def description_suffix(field):
     return f" ({field['description'].removesuffix('.')})" if "description" in field else ""
 
 
@@ -202,16 +222,17 @@ def plain_type(schema):
         text = {"byte": "base64"}.get(schema.get("format"), schema.get("format", "string"))
     else:
         text = " or ".join(schema["type"]) if isinstance(schema["type"], list) else schema["type"]
+
     if "minimum" in schema:
-        text += f" from {schema['minimum']}" + (
-            f" to {schema['maximum']}" if "maximum" in schema else ""
-        )
+        text += f" from {schema['minimum']}"
+        if "maximum" in schema:
+            text += f" to {schema['maximum']}"
     return text + (f", by default {schema['default']}" if "default" in schema else "")
 
 
 def main(node_url, web_url):
-    node = Part(fetch(node_url), "localhost:2379", "")
-    web = Part(fetch(web_url), "localhost:8080", "Web app: ")
+    node = ServerReference(fetch(node_url), "localhost:2379", "")
+    web = ServerReference(fetch(web_url), "localhost:8080", "Web app: ")
     blocks = [
         "## Routes of a node",
         node.index(),
@@ -220,6 +241,7 @@ def main(node_url, web_url):
         *node.sections(),
         *web.sections(),
     ]
+
     anchors = [anchor(block.split(" ", 1)[1]) for block in blocks if block.startswith("#")]
     assert len(set(anchors)) == len(anchors), "two headings have the same anchor"
     sys.stdout.buffer.write(("\n\n".join(blocks) + "\n").encode())
