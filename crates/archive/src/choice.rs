@@ -42,7 +42,7 @@ impl Archive {
         cluster_id: u64,
         revision: i64,
     ) -> Result<(), ArchiveError> {
-        self.replace_ancestors(cluster_id, None, Epoch::of(revision))
+        self.replace_ancestors(cluster_id, None, Epoch::from_revision(revision))
             .await
     }
 
@@ -56,7 +56,7 @@ impl Archive {
         epoch: Epoch,
     ) -> Result<(), ArchiveError> {
         let is_restored = |own: &Lineage| {
-            !own.may_be_renamed() && !own.ancestors.first().is_some_and(|fork| fork.is_forced)
+            !own.may_have_another_id() && !own.ancestors.first().is_some_and(|fork| fork.is_forced)
         };
         if epoch == Epoch::FIRST || lineage.is_some_and(is_restored) {
             return Ok(());
@@ -186,8 +186,8 @@ fn is_handed_back(timeline: &Timeline, to: &Timeline) -> bool {
     };
     let is_renamed = |(own, theirs): (&Lineage, &Lineage)| {
         own.id != theirs.id
-            && own.may_be_renamed()
-            && (theirs.may_be_renamed() || theirs.ancestors.is_empty())
+            && own.may_have_another_id()
+            && (theirs.may_have_another_id() || theirs.ancestors.is_empty())
     };
     let follows = |source: Source| source.cluster_id == theirs.cluster_id && !source.has_diverged();
     own.lineage().zip(theirs.lineage()).is_some_and(is_renamed)
@@ -213,8 +213,12 @@ fn are_rivals(one: (&Timeline, u32), other: (&Timeline, u32)) -> bool {
         .head
         .as_ref()
         .is_some_and(|head| head.newest_seen >= later_first);
-    (has_gone_on || !of_later.may_continue(of_earlier))
-        && !is_replaced(earlier, Some(of_later), Epoch::of(of_later.since))
+    (has_gone_on || !of_later.may_descend_from(of_earlier))
+        && !is_replaced(
+            earlier,
+            Some(of_later),
+            Epoch::from_revision(of_later.since),
+        )
 }
 
 /// Whether a cluster in an epoch has replaced that of a timeline by force.
@@ -222,7 +226,7 @@ fn is_replaced(timeline: &Timeline, by: Option<&Lineage>, epoch: Epoch) -> bool 
     let is_earlier = timeline
         .head
         .as_ref()
-        .is_some_and(|head| Epoch::of(head.to.revision) < epoch);
+        .is_some_and(|head| Epoch::from_revision(head.to.revision) < epoch);
     is_earlier
         && by
             .zip(timeline.lineage())
@@ -238,7 +242,7 @@ mod tests {
 
     /// The timeline of the cluster with the same number, which has made up an ID for its history.
     fn renamed(number: u32, revision: i64, source: Option<Source>) -> Timeline {
-        let lineage = Lineage::founded(number.into(), 5).forked_from(None, 5, false);
+        let lineage = Lineage::new(number.into(), 5).forked_from(None, 5, false);
         let to = Position { revision, index: 1 };
         let head = Header {
             cluster_id: number.into(),

@@ -3,7 +3,7 @@
 use kv_backup::internals::Terms;
 use kv_core::{
     Changes, Position, State,
-    internals::{Epoch, Evidence, stamps},
+    internals::{Epoch, Evidence, revision_times},
 };
 
 use crate::{
@@ -175,7 +175,10 @@ impl Shipper {
         let header = self.header(Some(head), is_gap, &changes, cluster);
         let history = |header: &Header| header.lineage().map(|lineage| lineage.id);
         let has_forked = history(&head.header).is_some_and(|id| Some(id) != history(&header));
-        if has_forked || Epoch::of(changes.to.revision) > Epoch::of(head.header.to.revision) {
+        if has_forked
+            || Epoch::from_revision(changes.to.revision)
+                > Epoch::from_revision(head.header.to.revision)
+        {
             // A promotion by force begins another history, and so another timeline.
             self.head = None;
             return Ok(Shipped::Some);
@@ -350,7 +353,7 @@ impl Shipper {
         let mut clock = before
             .map(|before| before.clock.clone())
             .unwrap_or_default();
-        stamps(changes)
+        revision_times(changes)
             .into_iter()
             .for_each(|stamp| clock.observe(stamp));
         let seen_now = if changes.source.is_none() && changes.are_current() {
@@ -416,7 +419,7 @@ impl Shipper {
 /// the old flags may not: after a disaster, it must not become the default for a restore.
 fn may_join(cluster: &impl Cluster, own: &Header, other: &Timeline) -> bool {
     match (own.lineage(), other.lineage()) {
-        (Some(own), Some(other)) => own.may_continue(other),
+        (Some(own), Some(other)) => own.may_descend_from(other),
         (_, Some(_)) => cluster.is_descendant(),
         (_, None) => {
             cluster.is_descendant()
@@ -473,10 +476,12 @@ async fn compare(cluster: &impl Cluster, header: &Header) -> Result<Evidence, Ar
         .and_then(|changes| changes.from_ms);
     Ok(
         match (
-            Evidence::of_times(own_ms, header.to_ms),
+            Evidence::from_timestamps(own_ms, header.to_ms),
             compare_logs(cluster, header),
         ) {
-            (Evidence::Lacking, Some(by_log)) | (_, Some(by_log @ Evidence::Contradicts)) => by_log,
+            (Evidence::Inconclusive, Some(by_log)) | (_, Some(by_log @ Evidence::Contradicts)) => {
+                by_log
+            }
             (by_time, _) => by_time,
         },
     )
@@ -496,9 +501,10 @@ async fn continuity(cluster: &impl Cluster, header: &Header) -> Result<Continuit
     cluster.catch_up().await?;
     let evidence = compare(cluster, header).await?;
     let end = now(cluster).await?.to;
-    let is_same_epoch = Epoch::of(end.revision) <= Epoch::of(header.to.revision);
+    let is_same_epoch =
+        Epoch::from_revision(end.revision) <= Epoch::from_revision(header.to.revision);
     let identity = |writer: &Writer| (writer.incarnation, writer.lineage.id, writer.lineage.since);
-    planted!("compacted-counts-as-same-history" if evidence == Evidence::Lacking && is_same_epoch => return Ok(Continuity::Continues));
+    planted!("compacted-counts-as-same-history" if evidence == Evidence::Inconclusive && is_same_epoch => return Ok(Continuity::Continues));
     let continues = match (cluster.writer(), &header.writer) {
         (Some(own), Some(writer))
             if identity(&own) == identity(writer) && evidence == Evidence::Contradicts =>
@@ -507,7 +513,7 @@ async fn continuity(cluster: &impl Cluster, header: &Header) -> Result<Continuit
         }
         (own, Some(writer)) => own.is_some_and(|own| identity(&own) == identity(writer)),
         // If this cluster had written the segment, the header would name it as the writer.
-        (Some(own), None) if evidence == Evidence::Lacking => {
+        (Some(own), None) if evidence == Evidence::Inconclusive => {
             header.to.revision <= own.lineage.since
         }
         (_, None) => evidence != Evidence::Contradicts,

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use kv_core::{
     Authorship, Changes,
-    internals::{ClockSteps, Stamp, settle_times},
+    internals::{ClockSteps, RevisionTime, adjust_times},
 };
 use kv_process::time;
 
@@ -14,7 +14,7 @@ pub(crate) struct Times {
     clock: ClockSteps,
     now_ms: u64,
     /// The last revision that was taken, and the first that was left out.
-    pub(crate) neighbours: [Option<Stamp>; 2],
+    pub(crate) neighbours: [Option<RevisionTime>; 2],
 }
 
 impl Times {
@@ -29,7 +29,7 @@ impl Times {
         let mut clock = ClockSteps::default();
         if let Some(head) = &timeline.head {
             clock.clone_from(&head.clock);
-            clock.observe_reader(head.to.revision, now_ms);
+            clock.observe_reader_clock(head.to.revision, now_ms);
         }
         planted!("clock-steps-ignored" => let clock = ClockSteps::default());
         Times {
@@ -39,8 +39,8 @@ impl Times {
         }
     }
 
-    pub(crate) fn settle(&self, stamp: Stamp) -> u64 {
-        self.clock.settle(stamp, self.now_ms)
+    pub(crate) fn settle(&self, stamp: RevisionTime) -> u64 {
+        self.clock.monotonic_time_ms(stamp, self.now_ms)
     }
 
     /// [`Changes::end_at`] by settled times. The authors keep their recorded ones.
@@ -49,7 +49,7 @@ impl Times {
             return changes.end_at(revision, unix_ms);
         }
         let mut recorded = changes.authors.clone();
-        settle_times(changes, |stamp| self.settle(stamp));
+        adjust_times(changes, |stamp| self.settle(stamp));
         let is_beyond = changes.end_at(revision, unix_ms);
         let later = recorded.split_off(changes.authors.len());
         let stamp = |one: &Authorship| (one.revision, one.unix_ms);
@@ -63,7 +63,10 @@ impl Times {
 
     /// Fails if a time may mean another revision than the one that was reached.
     pub(crate) fn check(&self, unix_ms: u64, reached: i64) -> Result<(), ArchiveError> {
-        let Some(step) = self.clock.doubt(unix_ms, self.neighbours, self.now_ms) else {
+        let Some(step) = self
+            .clock
+            .find_ambiguous_step(unix_ms, self.neighbours, self.now_ms)
+        else {
             return Ok(());
         };
         Err(ArchiveError::NoPoint(format!(

@@ -93,7 +93,7 @@ impl<'a> Expiry<'a> {
         let is_old = |backup: &BackupInfo| {
             head.header
                 .clock
-                .settle((backup.position.revision, backup.unix_ms), now_ms)
+                .monotonic_time_ms((backup.position.revision, backup.unix_ms), now_ms)
                 <= before_ms
         };
         let at = own

@@ -27,7 +27,7 @@ pub fn supersedes(
         return Ok(false);
     }
 
-    let by_time = Evidence::of_times(
+    let by_time = Evidence::from_timestamps(
         written_ms(newer, older_revision)?,
         written_ms(older, older_revision)?,
     );

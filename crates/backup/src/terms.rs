@@ -61,7 +61,7 @@ impl Terms {
             .iter()
             .rfind(|term| term.first_index <= end.index)
         else {
-            return Evidence::Lacking;
+            return Evidence::Inconclusive;
         };
         if own.number != end.term.number {
             return Evidence::Contradicts;
@@ -70,7 +70,7 @@ impl Terms {
         match own.id.zip(end.term.id) {
             Some((own, theirs)) if own == theirs => Evidence::Confirms,
             Some(_) => Evidence::Contradicts,
-            None => Evidence::Lacking,
+            None => Evidence::Inconclusive,
         }
     }
 }
@@ -103,8 +103,8 @@ mod tests {
             (log(&[first], 19), Evidence::Contradicts),
             (log(&[first, (2, 20, Some(22))], 30), Evidence::Contradicts),
             (log(&[(1, 1, Some(12))], 30), Evidence::Contradicts),
-            (log(&[(1, 1, None)], 30), Evidence::Lacking),
-            (log(&[(70, 25, Some(77))], 30), Evidence::Lacking),
+            (log(&[(1, 1, None)], 30), Evidence::Inconclusive),
+            (log(&[(70, 25, Some(77))], 30), Evidence::Inconclusive),
         ] {
             assert_eq!(later.evidence_of(end), expected, "{later:?}");
         }

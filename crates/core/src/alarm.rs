@@ -12,18 +12,18 @@ use crate::{Alarm, AlarmChange, AlarmKind, Command, Effects, Error, Op, Response
 /// member ID.
 pub const ALARMS_MAX: usize = 1024;
 
-/// The raised alarms.
+/// The raised alarms by member ID and kind. The value is [`Alarm::by_itself`]: whether the member
+/// raised the alarm automatically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Alarms(BTreeMap<(u64, AlarmKind), bool>);
 
 impl Alarms {
     pub(crate) fn iter(&self) -> impl Iterator<Item = Alarm> {
-        let alarm = |(&(member_id, kind), &by_itself): (&(u64, AlarmKind), &bool)| Alarm {
+        self.0.iter().map(|(&(member_id, kind), &by_itself)| Alarm {
             member_id,
             kind,
             by_itself,
-        };
-        self.0.iter().map(alarm)
+        })
     }
 
     pub(crate) fn metadata(&self) -> impl Iterator<Item = MetadataEntry> {
@@ -38,41 +38,42 @@ impl Alarms {
 
     /// Raises or clears an alarm and returns it. Raising it again has no effect, except that an
     /// alarm raised by the member itself becomes the client's if a client raises it, too.
-    pub(crate) fn change(
+    pub(crate) fn apply(
         &mut self,
         change: &AlarmChange,
         effects: &mut Effects,
     ) -> Result<Response, Error> {
-        let Alarm {
-            member_id,
-            kind,
-            by_itself,
-        } = change.alarm;
-        let key = (member_id, kind);
-        let raised = &mut self.0;
-        if !change.raise {
-            let ended = raised.remove(&key);
-            if ended.is_some() {
-                effects.remove(&MetadataKey::Alarm(member_id, kind));
-            }
-            let alarm = ended.map(|by_itself| Alarm {
-                by_itself,
-                ..change.alarm
-            });
-            return Ok(Response::Alarm { alarm });
-        }
-        if !raised.contains_key(&key) && raised.len() >= ALARMS_MAX {
+        let alarm = if change.raise {
+            Some(self.raise(change.alarm, effects)?)
+        } else {
+            self.clear(change.alarm, effects)
+        };
+        Ok(Response::Alarm { alarm })
+    }
+
+    fn raise(&mut self, mut alarm: Alarm, effects: &mut Effects) -> Result<Alarm, Error> {
+        let key = (alarm.member_id, alarm.kind);
+        if !self.0.contains_key(&key) && self.0.len() >= ALARMS_MAX {
             return Err(Error::TooManyAlarms);
         }
-        let by_itself = by_itself && raised.get(&key).copied().unwrap_or(true);
-        let alarm = Alarm {
-            by_itself,
-            ..change.alarm
-        };
-        if raised.insert(key, by_itself) != Some(by_itself) {
-            effects.set(&MetadataEntry::Alarm(alarm));
+
+        let was_raised_by_client = self.0.get(&key) == Some(&false);
+        if was_raised_by_client {
+            alarm.by_itself = false;
         }
-        Ok(Response::Alarm { alarm: Some(alarm) })
+
+        let previous = self.0.insert(key, alarm.by_itself);
+        if previous != Some(alarm.by_itself) {
+            effects.set_metadata(&MetadataEntry::Alarm(alarm));
+        }
+        Ok(alarm)
+    }
+
+    /// Returns the cleared alarm; `None` if it was not raised.
+    fn clear(&mut self, alarm: Alarm, effects: &mut Effects) -> Option<Alarm> {
+        let by_itself = self.0.remove(&(alarm.member_id, alarm.kind))?;
+        effects.remove_metadata(&MetadataKey::Alarm(alarm.member_id, alarm.kind));
+        Some(Alarm { by_itself, ..alarm })
     }
 
     /// Rejects commands that the raised alarms forbid.
@@ -80,11 +81,12 @@ impl Alarms {
         if self.0.is_empty() {
             return Ok(());
         }
-        let any = |kind| self.0.keys().any(|(_, raised)| *raised == kind);
-        if any(AlarmKind::Corrupt) && command.changes_data() {
+
+        let is_raised = |kind| self.0.keys().any(|(_, raised)| *raised == kind);
+        if is_raised(AlarmKind::Corrupt) && command.changes_data() {
             return Err(Error::Corrupt);
         }
-        if any(AlarmKind::NoSpace) && command.grows() {
+        if is_raised(AlarmKind::NoSpace) && command.grows() {
             return Err(Error::NoSpace);
         }
         Ok(())
@@ -95,18 +97,19 @@ impl Command {
     /// Whether it can make the store larger. Deleting and compacting remain possible without free
     /// space.
     pub fn grows(&self) -> bool {
-        fn any_put(ops: &[Op]) -> bool {
+        fn contains_put(ops: &[Op]) -> bool {
             ops.iter().any(|op| match op {
                 Op::Put(_) => true,
-                Op::Txn(txn) => any_put(&txn.success) || any_put(&txn.failure),
+                Op::Txn(txn) => contains_put(&txn.success) || contains_put(&txn.failure),
                 Op::Range(_) | Op::DeleteRange(_) => false,
             })
         }
+
         match self.bare() {
             Command::Put(_) | Command::LeaseGrant(_) => true,
             // A standby that is full can still take over by force.
-            Command::Standby(StandbyChange::Copy(copied)) => !copied.is_era(),
-            Command::Txn(txn) => any_put(&txn.success) || any_put(&txn.failure),
+            Command::Standby(StandbyChange::Copy(copied)) => !copied.is_era_start(),
+            Command::Txn(txn) => contains_put(&txn.success) || contains_put(&txn.failure),
             _ => false,
         }
     }
@@ -136,9 +139,9 @@ mod tests {
     };
 
     /// A store whose values are never read.
-    struct Unread;
+    struct NoValues;
 
-    impl Values for Unread {
+    impl Values for NoValues {
         type Error = Revision;
 
         fn get(&self, at: Revision) -> Result<KeyValue, Revision> {
@@ -147,12 +150,12 @@ mod tests {
     }
 
     fn apply(state: &mut State, command: Command) -> Result<Response, Error> {
-        let outcome = state.apply(&Unread, &command, &mut Effects::default());
+        let outcome = state.apply(&NoValues, &command, &mut Effects::default());
         let Outcome { result, .. } = outcome.expect("nothing is read");
         result
     }
 
-    fn change(
+    fn change_alarm(
         state: &mut State,
         member_id: u64,
         kind: AlarmKind,
@@ -203,7 +206,8 @@ mod tests {
     fn without_space_only_growing_commands_are_rejected() {
         let mut state = State::new();
         apply(&mut state, put()).unwrap();
-        change(&mut state, 7, AlarmKind::NoSpace, false, true).unwrap();
+        change_alarm(&mut state, 7, AlarmKind::NoSpace, false, true).unwrap();
+
         let nested = Op::Txn(Txn {
             failure: vec![Op::Put(Put::default())],
             ..Txn::default()
@@ -219,6 +223,7 @@ mod tests {
         ] {
             assert_eq!(apply(&mut state, command), Err(Error::NoSpace));
         }
+
         let range = Op::Range(Range {
             key: "x".into(),
             ..Range::default()
@@ -230,7 +235,8 @@ mod tests {
         ] {
             apply(&mut state, command).unwrap();
         }
-        change(&mut state, 7, AlarmKind::NoSpace, false, false).unwrap();
+
+        change_alarm(&mut state, 7, AlarmKind::NoSpace, false, false).unwrap();
         apply(&mut state, put()).unwrap();
     }
 
@@ -238,20 +244,22 @@ mod tests {
     fn with_a_corrupt_member_data_cannot_be_changed() {
         let mut state = State::new();
         apply(&mut state, put()).unwrap();
-        change(&mut state, 7, AlarmKind::Corrupt, false, true).unwrap();
-        let delete_in = Op::DeleteRange(DeleteRange {
+        change_alarm(&mut state, 7, AlarmKind::Corrupt, false, true).unwrap();
+
+        let delete_op = Op::DeleteRange(DeleteRange {
             key: "a".into(),
             ..DeleteRange::default()
         });
         for command in [
             put(),
             delete(),
-            txn(delete_in),
+            txn(delete_op),
             Command::Compact(Compact { revision: 1 }),
             grant(1),
         ] {
             assert_eq!(apply(&mut state, command), Err(Error::Corrupt));
         }
+
         let renew = LeaseRenew {
             ids: vec![1],
             now_ms: 2,
@@ -261,20 +269,22 @@ mod tests {
     }
 
     #[test]
-    fn an_alarm_raised_by_a_client_stays_the_client_s() {
+    fn alarm_raised_by_a_client_never_becomes_automatic() {
         let mut state = State::new();
-        let raised = |state: &mut State, by_itself| {
-            change(state, 7, AlarmKind::NoSpace, by_itself, true).unwrap()
+        let raise = |state: &mut State, by_itself| {
+            change_alarm(state, 7, AlarmKind::NoSpace, by_itself, true).unwrap()
         };
-        assert!(raised(&mut state, true).by_itself);
-        assert!(!raised(&mut state, false).by_itself);
-        assert!(!raised(&mut state, true).by_itself);
+
+        assert!(raise(&mut state, true).by_itself);
+        assert!(!raise(&mut state, false).by_itself);
+        assert!(!raise(&mut state, true).by_itself);
+
         assert_eq!(
-            change(&mut state, 8, AlarmKind::NoSpace, false, false),
+            change_alarm(&mut state, 8, AlarmKind::NoSpace, false, false),
             None
         );
         assert_eq!(
-            change(&mut state, 7, AlarmKind::Corrupt, false, false),
+            change_alarm(&mut state, 7, AlarmKind::Corrupt, false, false),
             None
         );
         assert_eq!(state.alarms().count(), 1);
@@ -284,30 +294,33 @@ mod tests {
     fn the_number_of_alarms_is_limited() {
         let mut state = State::new();
         for id in 0..ALARMS_MAX as u64 {
-            change(&mut state, id, AlarmKind::NoSpace, false, true).unwrap();
+            change_alarm(&mut state, id, AlarmKind::NoSpace, false, true).unwrap();
         }
+
         let alarm = Alarm {
             member_id: u64::MAX,
             kind: AlarmKind::NoSpace,
             by_itself: false,
         };
-        let beyond = Command::Alarm(AlarmChange { alarm, raise: true });
-        assert_eq!(apply(&mut state, beyond), Err(Error::TooManyAlarms));
-        assert!(change(&mut state, 3, AlarmKind::NoSpace, false, true).is_some());
+        let over_limit = Command::Alarm(AlarmChange { alarm, raise: true });
+        assert_eq!(apply(&mut state, over_limit), Err(Error::TooManyAlarms));
+        assert!(change_alarm(&mut state, 3, AlarmKind::NoSpace, false, true).is_some());
     }
 
     #[test]
     fn alarms_are_restored_from_metadata() {
         let mut state = State::new();
-        change(&mut state, 7, AlarmKind::NoSpace, true, true);
-        change(&mut state, 7, AlarmKind::Corrupt, false, true);
-        change(&mut state, 3, AlarmKind::NoSpace, false, true);
+        change_alarm(&mut state, 7, AlarmKind::NoSpace, true, true);
+        change_alarm(&mut state, 7, AlarmKind::Corrupt, false, true);
+        change_alarm(&mut state, 3, AlarmKind::NoSpace, false, true);
+
         let mut restorer = Restorer::new();
         for entry in state.metadata() {
-            let read =
+            let decoded =
                 MetadataEntry::from_bytes(&entry.key().to_bytes(), &entry.to_bytes()).unwrap();
-            restorer.push_metadata(read).unwrap();
+            restorer.push_metadata(decoded).unwrap();
         }
+
         assert_eq!(
             restorer
                 .finish(state.revision(), state.compacted())

@@ -1,7 +1,7 @@
 //! Applies commands to the state.
 
-use crate::txn::{self, Branch};
-use crate::write::{Stop, Writer};
+use crate::txn::{self, TxnBranch};
+use crate::write::{CommandWriter, WriteError};
 use crate::{
     AuthCommand, Caller, Command, Compact, Effects, Error, MetadataEntry, MetadataKey, Outcome,
     Request, Response, State, Txn, Values,
@@ -11,76 +11,89 @@ impl State {
     /// Applies one committed command.
     ///
     /// Appends the changes to `effects`. The caller must make them durable together with the
-    /// applied index, and provide the records to the next command through `view`.
+    /// applied index, and provide the records to the next command through `values`.
     ///
     /// A command that was not validated (see [`Command::validate`]) is still applied or rejected
     /// identically on every node.
     ///
     /// # Errors
-    /// The error of `view` if a value cannot be read. Nothing has changed then, and the node must
+    /// The error of `values` if a value cannot be read. Nothing has changed then, and the node must
     /// not continue with the next command.
     pub fn apply<V: Values>(
         &mut self,
-        view: &V,
+        values: &V,
         command: &Command,
         effects: &mut Effects,
     ) -> Result<Outcome, V::Error> {
         let (caller, command) = command.split();
-        let allowed = self
+        let admission = self
             .authorize(caller, Request::Command(command))
             .and_then(|()| self.alarms.check(command))
             .and_then(|()| self.check_standby(command));
-        if let Err(refused) = allowed {
+        if let Err(error) = admission {
             return Ok(Outcome {
                 revision: self.revision,
-                result: Err(refused),
+                result: Err(error),
             });
         }
-        let answer = match command {
-            Command::Auth(change) => self.change_auth(change, effects).map_err(Stop::Refused),
+
+        let result = match command {
+            Command::Auth(change) => self
+                .apply_auth(change, effects)
+                .map_err(WriteError::Rejected),
             Command::As { .. } => unreachable!("the command was split from its caller"),
-            Command::Compact(compact) => self.compact(compact).map_err(Stop::Refused),
-            Command::Txn(txn) => self.write(view, effects, |writer| writer.txn(txn)),
-            Command::DeleteRange(delete) => {
-                self.write(view, effects, |writer| writer.delete_range(delete))
+            Command::Compact(compact) => self.compact(compact).map_err(WriteError::Rejected),
+            Command::Txn(txn) => {
+                self.write_atomically(values, effects, |writer| writer.execute_txn(txn))
             }
-            Command::Put(put) => self.write(view, effects, |writer| writer.single_put(put)),
-            Command::LeaseGrant(grant) => self.lease_grant(grant, effects).map_err(Stop::Refused),
+            Command::DeleteRange(delete) => {
+                self.write_atomically(values, effects, |writer| writer.delete_range(delete))
+            }
+            Command::Put(put) => {
+                self.write_atomically(values, effects, |writer| writer.put_outside_txn(put))
+            }
+            Command::LeaseGrant(grant) => self
+                .grant_lease(grant, effects)
+                .map_err(WriteError::Rejected),
             Command::LeaseRevoke(revoke) => self
-                .lease_revoke(view, revoke, effects)
-                .map_err(Stop::Refused),
-            Command::LeaseRenew(renew) => Ok(self.lease_renew(renew, effects)),
-            Command::LeaseExpire(expire) => Ok(self.lease_expire(view, expire, effects)),
-            Command::Alarm(change) => self.alarms.change(change, effects).map_err(Stop::Refused),
-            Command::Standby(change) => self.change_standby(change, effects).map_err(Stop::Refused),
+                .revoke_lease(values, revoke, effects)
+                .map_err(WriteError::Rejected),
+            Command::LeaseRenew(renew) => Ok(self.renew_leases(renew, effects)),
+            Command::LeaseExpire(expire) => Ok(self.expire_leases(values, expire, effects)),
+            Command::Alarm(change) => self
+                .alarms
+                .apply(change, effects)
+                .map_err(WriteError::Rejected),
+            Command::Standby(change) => self
+                .apply_standby(change, effects)
+                .map_err(WriteError::Rejected),
         };
-        match answer {
-            Ok(response) => Ok(Outcome {
-                revision: self.revision,
-                result: Ok(response),
-            }),
-            Err(Stop::Refused(error)) => Ok(Outcome {
-                revision: self.revision,
-                result: Err(error),
-            }),
-            Err(Stop::Fault(error)) => Err(error),
-        }
+
+        let result = match result {
+            Ok(response) => Ok(response),
+            Err(WriteError::Rejected(error)) => Err(error),
+            Err(WriteError::Storage(error)) => return Err(error),
+        };
+        Ok(Outcome {
+            revision: self.revision,
+            result,
+        })
     }
 
     /// Runs a write. If it fails, everything that it has written is rolled back.
-    fn write<'a, V: Values>(
+    fn write_atomically<'a, V: Values>(
         &'a mut self,
-        view: &'a V,
+        values: &'a V,
         effects: &'a mut Effects,
-        run: impl FnOnce(&mut Writer<'a, V>) -> Result<Response, Stop<V::Error>>,
-    ) -> Result<Response, Stop<V::Error>> {
-        let mut writer = Writer::new(self, view, effects);
-        let answer = run(&mut writer);
-        match &answer {
+        run: impl FnOnce(&mut CommandWriter<'a, V>) -> Result<Response, WriteError<V::Error>>,
+    ) -> Result<Response, WriteError<V::Error>> {
+        let mut writer = CommandWriter::new(self, values, effects);
+        let result = run(&mut writer);
+        match &result {
             Ok(_) => writer.commit(),
             Err(_) => writer.roll_back(),
         }
-        answer
+        result
     }
 
     fn compact(&mut self, compact: &Compact) -> Result<Response, Error> {
@@ -90,6 +103,7 @@ impl State {
         if compact.revision > self.revision {
             return Err(Error::FutureRevision);
         }
+
         self.compacted = compact.revision;
         Ok(Response::Compact)
     }
@@ -114,9 +128,10 @@ impl State {
             txn.is_read_only(),
             "a transaction that writes goes through the log"
         );
-        let branch = Branch::decide(self, values, txn)?;
+
+        let branch = TxnBranch::choose(self, values, txn)?;
         let result = match branch.check_ranges(self) {
-            Ok(()) => Ok(txn::read(self, values, &branch)?),
+            Ok(()) => Ok(txn::execute_read_only(self, values, &branch)?),
             Err(error) => Err(error),
         };
         Ok(Outcome {
@@ -126,15 +141,15 @@ impl State {
     }
 
     /// Changes users or roles, or enables or disables authentication.
-    fn change_auth(
+    fn apply_auth(
         &mut self,
         command: &AuthCommand,
         effects: &mut Effects,
     ) -> Result<Response, Error> {
-        for changed in self.auth.change(command)? {
-            match self.auth.entry(&changed) {
-                Some(entry) => effects.set(&MetadataEntry::Auth(entry)),
-                None => effects.remove(&MetadataKey::Auth(changed.key())),
+        for part in self.auth.apply(command)? {
+            match self.auth.metadata_entry(&part) {
+                Some(entry) => effects.set_metadata(&MetadataEntry::Auth(entry)),
+                None => effects.remove_metadata(&MetadataKey::Auth(part.into_key())),
             }
         }
         Ok(Response::Auth)

@@ -63,14 +63,14 @@ pub struct Authorship {
 
 /// The encoding of authorships. Each author is spelled out once.
 #[derive(Serialize, Deserialize)]
-struct Encoded<A> {
+struct EncodedGroup<A> {
     authors: Vec<A>,
     /// For each revision: how much its number and its time differ from those before, and the
     /// position of its author.
     steps: Vec<(i64, i64, usize)>,
 }
 
-fn options() -> impl Options {
+fn bincode_options() -> impl Options {
     bincode::DefaultOptions::new()
         .with_limit(ENCODED_BYTES_MAX)
         .reject_trailing_bytes()
@@ -81,47 +81,61 @@ impl Authorship {
     pub const GROUP_REVISIONS: i64 = 256;
 
     /// Encodes up to a group of authorships, in about four bytes each if their authors repeat.
-    pub fn encode(all: &[Authorship]) -> Vec<u8> {
+    pub fn encode(authorships: &[Authorship]) -> Vec<u8> {
         let mut authors = Vec::new();
-        let mut places = BTreeMap::new();
-        let mut before = (0, 0);
-        let mut steps = Vec::with_capacity(all.len());
-        for one in all {
-            let place = *places.entry(&one.author).or_insert_with(|| {
-                authors.push(&one.author);
+        let mut author_indexes = BTreeMap::new();
+        let mut previous_revision = 0;
+        let mut previous_ms = 0;
+        let mut steps = Vec::with_capacity(authorships.len());
+
+        for authorship in authorships {
+            let author_index = *author_indexes.entry(&authorship.author).or_insert_with(|| {
+                authors.push(&authorship.author);
                 authors.len() - 1
             });
-            let elapsed_ms = one.unix_ms.wrapping_sub(before.1).cast_signed();
-            steps.push((one.revision - before.0, elapsed_ms, place));
-            before = (one.revision, one.unix_ms);
+            let elapsed_ms = authorship.unix_ms.wrapping_sub(previous_ms).cast_signed();
+            steps.push((
+                authorship.revision - previous_revision,
+                elapsed_ms,
+                author_index,
+            ));
+            previous_revision = authorship.revision;
+            previous_ms = authorship.unix_ms;
         }
-        let encoded = options().serialize(&Encoded { authors, steps });
+
+        let encoded = bincode_options().serialize(&EncodedGroup { authors, steps });
         encoded.expect("a group of authors is small")
     }
 
     /// Decodes the result of [`Authorship::encode`]. `None` if it is invalid, or the revisions are
     /// not in order.
     pub fn decode(bytes: &[u8]) -> Option<Vec<Authorship>> {
-        let Encoded::<Author> { authors, steps } = decode_limited(bytes, ENCODED_BYTES_MAX).ok()?;
-        let is_short = |author: &Author| match author {
+        let EncodedGroup::<Author> { authors, steps } =
+            decode_limited(bytes, ENCODED_BYTES_MAX).ok()?;
+        let names_fit = authors.iter().all(|author| match author {
             Author::Client { user, address } => user.len().max(address.len()) <= NAME_BYTES_MAX,
             Author::Expiry { .. } | Author::Node => true,
-        };
-        if steps.len() > Authorship::GROUP_REVISIONS as usize || !authors.iter().all(is_short) {
+        });
+        if steps.len() > Authorship::GROUP_REVISIONS as usize || !names_fit {
             return None;
         }
+
         let mut revision = 0_i64;
         let mut unix_ms = 0_u64;
-        let decoded = steps.into_iter().map(|(revisions, elapsed_ms, place)| {
-            revision = revision.checked_add(revisions).filter(|_| revisions > 0)?;
+        let mut authorships = Vec::new();
+        for (revision_delta, elapsed_ms, author_index) in steps {
+            if revision_delta <= 0 {
+                return None;
+            }
+            revision = revision.checked_add(revision_delta)?;
             unix_ms = unix_ms.wrapping_add_signed(elapsed_ms);
-            Some(Authorship {
+            authorships.push(Authorship {
                 revision,
                 unix_ms,
-                author: authors.get(place)?.clone(),
-            })
-        });
-        decoded.collect()
+                author: authors.get(author_index)?.clone(),
+            });
+        }
+        Some(authorships)
     }
 
     /// The number of the group that its revision belongs to.
@@ -131,8 +145,8 @@ impl Authorship {
 }
 
 impl Command {
-    /// Like [`Command::by`]. A command that can change keys, leases or users also gets the time and
-    /// the address of its request.
+    /// Attaches the caller, like [`Command::by`]. A command that can change keys, leases or users
+    /// also gets its [`Origin`]: the time and the address of its request.
     ///
     /// The time and address travel as a second caller inside the first, with the address as the
     /// name and the time as the revision. Releases without authors ignore an inner caller, so a
@@ -142,13 +156,15 @@ impl Command {
             Command::Put(_) | Command::DeleteRange(_) | Command::Auth(_) => true,
             Command::LeaseGrant(_) | Command::LeaseRevoke(_) => true,
             Command::LeaseExpire(expire) => !expire.ids.is_empty(),
-            // Neither gRPC nor JSON can carry a transaction that is too deep.
-            Command::Txn(txn) => depth(txn) + 2 <= NESTING_MAX,
+            // The caller and the origin add a level each. Neither gRPC nor JSON can carry a
+            // transaction that is too deep for that.
+            Command::Txn(txn) => nesting_depth(txn) + 2 <= NESTING_MAX,
             _ => false,
         };
         if !can_have_origin {
             return self.by(caller);
         }
+
         let inner = Command::As {
             caller: Caller::User {
                 name: address,
@@ -193,87 +209,92 @@ impl Command {
 }
 
 /// The levels of transactions inside this one.
-fn depth(txn: &Txn) -> usize {
-    let inner = txn.success.iter().chain(&txn.failure).map(|op| match op {
-        Op::Txn(inner) => 1 + depth(inner),
+fn nesting_depth(txn: &Txn) -> usize {
+    let depths = txn.success.iter().chain(&txn.failure).map(|op| match op {
+        Op::Txn(inner) => 1 + nesting_depth(inner),
         _ => 0,
     });
-    inner.max().unwrap_or(0)
+    depths.max().unwrap_or(0)
 }
 
 /// What must be known before a command is applied, to tell the authors of its revisions afterwards.
 #[derive(Debug)]
 pub struct Attribution<'a> {
     command: &'a Command,
-    revision: i64,
+    revision_before: i64,
     /// The expiring leases that have keys, in order. A lease without keys expires without a
     /// revision.
-    leases: Vec<i64>,
+    expiring_leases: Vec<i64>,
 }
 
 impl State {
-    /// Call this right before [`State::apply`].
+    /// Captures what is needed to determine the authors of the command's revisions. Call this right
+    /// before [`State::apply`], and [`Attribution::finish`] after it.
     pub fn attribute<'a>(&self, command: &'a Command) -> Attribution<'a> {
-        let mut leases = match command.bare() {
+        let mut expiring_leases = match command.bare() {
             Command::LeaseExpire(expire) => expire.ids.clone(),
             _ => Vec::new(),
         };
-        leases.retain(|id| self.lease_keys(*id).next().is_some());
-        leases.sort_unstable();
+        expiring_leases.retain(|id| self.lease_keys(*id).next().is_some());
+        expiring_leases.sort_unstable();
+
         Attribution {
             command,
-            revision: self.revision,
-            leases,
+            revision_before: self.revision,
+            expiring_leases,
         }
     }
 }
 
 impl Attribution<'_> {
     /// Appends the authors of the revisions that the command has written.
-    pub fn finish(
-        self,
-        Origin { unix_ms, address }: Origin<'_>,
-        outcome: &Outcome,
-        out: &mut Vec<Authorship>,
-    ) {
-        let mut revisions = self.revision + 1..=outcome.revision;
-        let of = |(revision, author)| Authorship {
-            revision,
-            unix_ms,
-            author,
-        };
+    pub fn finish(self, origin: Origin<'_>, outcome: &Outcome, out: &mut Vec<Authorship>) {
+        let Origin { unix_ms, address } = origin;
+        let mut revisions = self.revision_before + 1..=outcome.revision;
+
+        // Each expired lease with keys has a revision of its own.
         if let Ok(Response::LeaseExpire { expired }) = &outcome.result {
             let with_keys = expired
                 .iter()
-                .filter(|id| self.leases.binary_search(id).is_ok());
-            return out.extend(
-                revisions
-                    .zip(with_keys.map(|&lease| Author::Expiry { lease }))
-                    .map(of),
-            );
+                .filter(|id| self.expiring_leases.binary_search(id).is_ok());
+            for (revision, &lease) in revisions.zip(with_keys) {
+                out.push(Authorship {
+                    revision,
+                    unix_ms,
+                    author: Author::Expiry { lease },
+                });
+            }
+            return;
         }
-        let client = |user: &str| Author::Client {
-            user: shortened(user),
-            address: shortened(address),
+
+        let Some(revision) = revisions.next() else {
+            return;
         };
-        out.extend(
-            revisions
-                .next()
-                .map(|revision| match self.command.split().0 {
-                    Caller::Node => of((revision, Author::Node)),
-                    Caller::Anonymous => of((revision, client(""))),
-                    Caller::User { name, .. } => of((revision, client(name))),
-                }),
-        );
+        let client_author = |user: &str| Author::Client {
+            user: truncate_name(user),
+            address: truncate_name(address),
+        };
+        let (caller, _) = self.command.split();
+        let author = match caller {
+            Caller::Node => Author::Node,
+            Caller::Anonymous => client_author(""),
+            Caller::User { name, .. } => client_author(name),
+        };
+        out.push(Authorship {
+            revision,
+            unix_ms,
+            author,
+        });
     }
 }
 
-fn shortened(text: &str) -> CompactString {
-    let fits = |end: &usize| text.is_char_boundary(*end);
-    text[..(0..=text.len().min(NAME_BYTES_MAX))
-        .rfind(fits)
-        .unwrap_or(0)]
-        .into()
+/// Truncates to at most [`NAME_BYTES_MAX`] bytes, at a character boundary.
+fn truncate_name(text: &str) -> CompactString {
+    let mut end = text.len().min(NAME_BYTES_MAX);
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    text[..end].into()
 }
 
 #[cfg(test)]
@@ -283,9 +304,9 @@ mod tests {
     use super::*;
     use crate::{Effects, KeyValue, LeaseExpire, LeaseGrant, Put, Revision, Values};
 
-    struct Nothing;
+    struct NoValues;
 
-    impl Values for Nothing {
+    impl Values for NoValues {
         type Error = Revision;
 
         fn get(&self, at: Revision) -> Result<KeyValue, Revision> {
@@ -293,17 +314,19 @@ mod tests {
         }
     }
 
-    fn authors_of(state: &mut State, command: &Command) -> Vec<(i64, u64, Author)> {
+    /// Applies the command, and returns the revision, time and author of each of its revisions.
+    fn apply_and_attribute(state: &mut State, command: &Command) -> Vec<(i64, u64, Author)> {
         let attribution = state.attribute(command);
         let mut out = Vec::new();
         let outcome = state
-            .apply(&Nothing, command, &mut Effects::default())
+            .apply(&NoValues, command, &mut Effects::default())
             .unwrap();
         if let Some(origin) = command.origin() {
             attribution.finish(origin, &outcome, &mut out);
         }
+
         out.into_iter()
-            .map(|one| (one.revision, one.unix_ms, one.author))
+            .map(|authorship| (authorship.revision, authorship.unix_ms, authorship.author))
             .collect()
     }
 
@@ -326,21 +349,24 @@ mod tests {
     fn only_a_write_with_an_origin_has_an_author() {
         let mut state = State::new();
         let mut send = |command: Command, caller| {
-            authors_of(&mut state, &command.sent(caller, 7, "10.0.0.1".into()))
+            apply_and_attribute(&mut state, &command.sent(caller, 7, "10.0.0.1".into()))
         };
         let user = |name: String| Caller::User { name, revision: 1 };
+
         assert_eq!(send(put("a", 0), Caller::Anonymous), [(2, 7, client(""))]);
         assert_eq!(
             send(put("a", 0), user("ada".into())),
             [(3, 7, client("ada"))]
         );
         assert_eq!(send(put("a", 0), Caller::Node), [(4, 7, Author::Node)]);
-        let long = send(put("a", 0), user("€".repeat(100)));
-        assert_eq!(long, [(5, 7, client(&"€".repeat(85)))]);
+
+        let long_name = send(put("a", 0), user("€".repeat(100)));
+        assert_eq!(long_name, [(5, 7, client(&"€".repeat(85)))]);
+
         assert_eq!(send(put("no such lease", 9), Caller::Anonymous), []);
         assert_eq!(send(Command::Txn(Txn::default()), Caller::Anonymous), []);
         assert_eq!(
-            authors_of(&mut state, &put("a", 0).by(user("ada".into()))),
+            apply_and_attribute(&mut state, &put("a", 0).by(user("ada".into()))),
             []
         );
     }
@@ -354,17 +380,18 @@ mod tests {
                 ttl_s,
                 now_ms: 0,
             };
-            authors_of(&mut state, &Command::LeaseGrant(grant));
+            apply_and_attribute(&mut state, &Command::LeaseGrant(grant));
         }
         for (key, lease) in [("a", 1), ("c", 3), ("d", 4)] {
-            authors_of(&mut state, &put(key, lease));
+            apply_and_attribute(&mut state, &put(key, lease));
         }
+
         let expire = Command::LeaseExpire(LeaseExpire {
             ids: vec![4, 3, 2, 1, 4],
             now_ms: 6_000,
         });
         assert_eq!(
-            authors_of(&mut state, &expire.sent(Caller::Node, 9, String::new())),
+            apply_and_attribute(&mut state, &expire.sent(Caller::Node, 9, String::new())),
             [
                 (5, 9, Author::Expiry { lease: 4 }),
                 (6, 9, Author::Expiry { lease: 1 })
@@ -373,9 +400,10 @@ mod tests {
     }
 
     #[test]
-    fn an_origin_is_no_caller() {
+    fn origin_is_not_mistaken_for_the_caller() {
         let mut command = put("a", 0).sent(Caller::Anonymous, 7, "root".into());
         command.set_time(8);
+
         assert_eq!(
             command.origin(),
             Some(Origin {
@@ -394,34 +422,38 @@ mod tests {
             Author::Node,
             client("ada"),
         ];
-        let of = |(author, step): (Author, u8)| Authorship {
-            revision: 2 + i64::from(step),
-            unix_ms: 100 - u64::from(step),
-            author,
-        };
-        let all: Vec<Authorship> = authors.into_iter().zip(0..).map(of).collect();
+        let authorships: Vec<Authorship> = authors
+            .into_iter()
+            .zip(0_u8..)
+            .map(|(author, step)| Authorship {
+                revision: 2 + i64::from(step),
+                unix_ms: 100 - u64::from(step),
+                author,
+            })
+            .collect();
         let bytes =
             b"\x03\x00\x03ada\x0810.0.0.1\x01\x0a\x02\x04\x04\xc8\x00\x02\x01\x01\x02\x01\x02\x02\x01\x00";
-        assert_eq!(Authorship::encode(&all), bytes);
-        assert_eq!(Authorship::decode(bytes), Some(all));
+
+        assert_eq!(Authorship::encode(&authorships), bytes);
+        assert_eq!(Authorship::decode(bytes), Some(authorships));
     }
 
     proptest! {
         #[test]
-        fn authors_come_back(steps in prop::collection::vec((1..1000_i64, any::<u64>(), "[ab]{0,2}"), 0..256)) {
+        fn authorships_round_trip(steps in prop::collection::vec((1..1000_i64, any::<u64>(), "[ab]{0,2}"), 0..256)) {
             let mut revision = 1;
-            let all: Vec<Authorship> = steps
+            let authorships: Vec<Authorship> = steps
                 .into_iter()
                 .map(|(step, unix_ms, user)| {
                     revision += step;
                     Authorship { revision, unix_ms, author: client(&user) }
                 })
                 .collect();
-            prop_assert_eq!(Authorship::decode(&Authorship::encode(&all)), Some(all));
+            prop_assert_eq!(Authorship::decode(&Authorship::encode(&authorships)), Some(authorships));
         }
 
         #[test]
-        fn garbage_never_panics(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_never_panics(bytes: Vec<u8>) {
             let _ = Authorship::decode(&bytes);
         }
     }

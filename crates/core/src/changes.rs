@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     AuthMetadata, Authorship, Command, Copied, LeaseTerm, MetadataChange, MetadataEntry,
-    MetadataKey, Record, Revision, Secret, Source, State, UnreadableMetadata, clock_steps::Stamp,
-    copy::UNKNOWN_TTL_S, nesting::decode_limited,
+    MetadataKey, Record, Revision, Secret, Source, State, UnreadableMetadata,
+    clock_steps::RevisionTime, copy::UNKNOWN_TTL_S, nesting::decode_limited,
 };
 
 /// Stands for the secret of tokens, which never leaves its cluster.
-const SOME_SECRET: Secret = Secret([0; 32]);
+const PLACEHOLDER_SECRET: Secret = Secret([0; 32]);
 /// The maximum size of encoded changes. One revision can delete all keys, and the quota can be
 /// raised at will, so only the memory of a node has limited what is in archives. A tighter limit
 /// could make one unreadable.
@@ -47,11 +47,11 @@ pub struct MetadataStep {
 }
 
 /// The entry as another cluster gets it; `None` if it belongs to this cluster alone.
-fn shared(mut entry: MetadataEntry) -> Option<MetadataEntry> {
+fn to_shared_entry(mut entry: MetadataEntry) -> Option<MetadataEntry> {
     match &mut entry {
         MetadataEntry::Lease { term, .. } => *term = LeaseTerm::new(term.ttl_s, 0),
         MetadataEntry::Auth(AuthMetadata::Settings(settings)) => {
-            settings.secret = settings.secret.and(Some(SOME_SECRET))
+            settings.secret = settings.secret.and(Some(PLACEHOLDER_SECRET))
         }
         MetadataEntry::Auth(_) => {}
         MetadataEntry::Clock { .. } | MetadataEntry::Alarm(_) | MetadataEntry::Source(_) => {
@@ -69,13 +69,18 @@ impl MetadataStep {
         {
             return None;
         }
+
         let entries = changes.iter().filter_map(|MetadataChange { key, value }| {
             let Some(value) = value else {
-                return (*key != MetadataKey::Source.to_bytes()).then(|| (key.clone(), None));
+                if *key == MetadataKey::Source.to_bytes() {
+                    return None;
+                }
+                return Some((key.clone(), None));
             };
-            let entry = shared(MetadataEntry::from_bytes(key, value).ok()?)?;
+            let entry = to_shared_entry(MetadataEntry::from_bytes(key, value).ok()?)?;
             Some((key.clone(), Some(entry.to_bytes())))
         });
+
         let step = MetadataStep {
             at,
             unix_ms: command.origin().map_or(0, |origin| origin.unix_ms),
@@ -87,25 +92,24 @@ impl MetadataStep {
 
     /// A step that replaces all metadata with these entries.
     pub fn complete(at: Position, entries: Vec<MetadataEntry>) -> MetadataStep {
-        let encoded = |entry: MetadataEntry| (entry.key().to_bytes(), Some(entry.to_bytes()));
         MetadataStep {
             at,
             unix_ms: 0,
             is_complete: true,
             entries: entries
                 .into_iter()
-                .filter_map(shared)
-                .map(encoded)
+                .filter_map(to_shared_entry)
+                .map(|entry| (entry.key().to_bytes(), Some(entry.to_bytes())))
                 .collect(),
         }
     }
 
     /// About how much memory it takes.
     pub fn bytes(&self) -> usize {
-        let bytes = |(key, value): &(Bytes, Option<Bytes>)| {
+        let entry_sizes = self.entries.iter().map(|(key, value)| {
             2 * size_of::<Bytes>() + key.len() + value.as_ref().map_or(0, Bytes::len)
-        };
-        size_of::<MetadataStep>() + self.entries.iter().map(bytes).sum::<usize>()
+        });
+        size_of::<MetadataStep>() + entry_sizes.sum::<usize>()
     }
 }
 
@@ -139,7 +143,7 @@ pub struct Changes {
     pub metadata: Vec<MetadataStep>,
 }
 
-fn options() -> impl Options {
+fn bincode_options() -> impl Options {
     bincode::DefaultOptions::new()
         .with_limit(CHANGES_BYTES_MAX)
         .reject_trailing_bytes()
@@ -148,7 +152,7 @@ fn options() -> impl Options {
 impl Changes {
     /// Encodes the changes. Archives keep this encoding, so it never changes.
     pub fn to_bytes(&self) -> Vec<u8> {
-        options()
+        bincode_options()
             .serialize(self)
             .expect("the limit is beyond the memory of a node")
     }
@@ -172,45 +176,57 @@ impl Changes {
     pub fn time_of(&self, revision: i64) -> Option<u64> {
         match self
             .authors
-            .binary_search_by_key(&revision, |one| one.revision)
+            .binary_search_by_key(&revision, |authorship| authorship.revision)
         {
-            Ok(at) => Some(self.authors[at].unix_ms),
-            Err(_) => self.from_ms.filter(|_| revision == self.from.revision),
+            Ok(index) => Some(self.authors[index].unix_ms),
+            Err(_) if revision == self.from.revision => self.from_ms,
+            Err(_) => None,
         }
     }
 
     /// Removes what a reader at this position already has.
-    pub fn skip_through(&mut self, known: Position) {
-        if known.revision > self.from.revision {
-            self.from_ms = self.time_of(known.revision);
-            self.from.revision = known.revision.min(self.to.revision);
+    pub fn skip_through(&mut self, position: Position) {
+        if position.revision > self.from.revision {
+            self.from_ms = self.time_of(position.revision);
+            self.from.revision = position.revision.min(self.to.revision);
         }
-        self.records.retain(|(at, _)| at.main > known.revision);
-        self.authors.retain(|one| one.revision > known.revision);
+
+        self.records.retain(|(at, _)| at.main > position.revision);
+        self.authors
+            .retain(|authorship| authorship.revision > position.revision);
         self.metadata
-            .retain(|step| step.at.index > known.index && step.at.revision >= known.revision);
+            .retain(|step| step.at.index > position.index && step.at.revision >= position.revision);
     }
 
     /// Removes what came after a revision, or after a time in milliseconds since 1970. Returns
     /// whether there was anything.
     pub fn end_at(&mut self, revision: i64, unix_ms: u64) -> bool {
         // A revision without a time may be as late as the changes themselves.
-        let is_late = |main: &i64| self.time_of(*main).unwrap_or(self.read_ms) > unix_ms;
-        let first_late = self.records.iter().map(|(at, _)| at.main).find(is_late);
-        let late_step = self.metadata.iter().position(|step| step.unix_ms > unix_ms);
-        let last = [
-            first_late.map(|late| late.saturating_sub(1)),
-            late_step.map(|at| self.metadata[at].at.revision),
-            Some(revision),
-        ];
-        let last = last.into_iter().flatten().fold(self.to.revision, i64::min);
-        let is_cut = last < self.to.revision || late_step.is_some();
-        self.to.revision = last;
-        self.records.retain(|(at, _)| at.main <= last);
-        self.authors.retain(|one| one.revision <= last);
-        self.metadata.truncate(late_step.unwrap_or(usize::MAX));
-        self.metadata.retain(|step| step.at.revision <= last);
-        is_cut
+        let first_late_revision = self
+            .records
+            .iter()
+            .map(|(at, _)| at.main)
+            .find(|&revision| self.time_of(revision).unwrap_or(self.read_ms) > unix_ms);
+        let first_late_step = self.metadata.iter().position(|step| step.unix_ms > unix_ms);
+
+        let mut last_revision = self.to.revision.min(revision);
+        if let Some(late_revision) = first_late_revision {
+            last_revision = last_revision.min(late_revision.saturating_sub(1));
+        }
+        if let Some(index) = first_late_step {
+            last_revision = last_revision.min(self.metadata[index].at.revision);
+        }
+        let is_truncated = last_revision < self.to.revision || first_late_step.is_some();
+
+        self.to.revision = last_revision;
+        self.records.retain(|(at, _)| at.main <= last_revision);
+        self.authors
+            .retain(|authorship| authorship.revision <= last_revision);
+        self.metadata
+            .truncate(first_late_step.unwrap_or(usize::MAX));
+        self.metadata
+            .retain(|step| step.at.revision <= last_revision);
+        is_truncated
     }
 
     /// The changes as a standby in this state applies them. It gets `secret` if they enable
@@ -220,51 +236,59 @@ impl Changes {
     /// If they contain invalid metadata.
     pub fn into_copy(
         self,
-        mut own: SharedMetadata,
+        mut standby_metadata: SharedMetadata,
         secret: Secret,
     ) -> Result<(Copied, Vec<Authorship>), UnreadableMetadata> {
-        let leases = own.leases();
-        let auth = own.auth(secret);
-        own.apply(&self)?;
-        let leases_after = own.leases();
+        let leases_before = standby_metadata.leases();
+        let auth_before = standby_metadata.auth(secret);
+        standby_metadata.apply(&self)?;
+        let leases_after = standby_metadata.leases();
+        let auth_after = standby_metadata.auth(secret);
+
         // A standby adds the lease of each key that it copies, even one that has begun and ended
         // within these changes.
-        let has_ended = |(_, record): &(_, Record)| matches!(record, Record::Put(kv) if kv.lease != 0 && !leases_after.contains_key(&kv.lease));
-        let needs_leases = leases_after != leases || self.records.iter().any(has_ended);
+        let needs_leases = leases_after != leases_before
+            || self.records.iter().any(|(_, record)| match record {
+                Record::Put(kv) => kv.lease != 0 && !leases_after.contains_key(&kv.lease),
+                Record::Delete { .. } => false,
+            });
+        let needs_auth = auth_after != auth_before;
+
         let copied = Copied {
             records: self.records,
             revision: self.to.revision,
             compacted: self.compacted,
             leases: needs_leases.then_some(leases_after),
-            auth: Some(own.auth(secret)).filter(|now| *now != auth),
+            auth: needs_auth.then_some(auth_after),
         };
         Ok((copied, self.authors))
     }
 }
 
 /// The known times in changes, in order. That of a lease or a user counts for the next revision.
-pub fn stamps(changes: &Changes) -> Vec<Stamp> {
+pub fn revision_times(changes: &Changes) -> Vec<RevisionTime> {
     let steps = changes.metadata.iter().filter(|step| step.unix_ms != 0);
-    let mut stamps: Vec<Stamp> = steps
+    let mut times: Vec<RevisionTime> = steps
         .map(|step| (step.at.revision.saturating_add(1), step.unix_ms))
         .collect();
-    stamps.extend(
+    times.extend(
         changes
             .authors
             .iter()
-            .map(|one| (one.revision, one.unix_ms)),
+            .map(|authorship| (authorship.revision, authorship.unix_ms)),
     );
-    stamps.sort_by_key(|(revision, _)| *revision);
-    stamps
+
+    times.sort_by_key(|(revision, _)| *revision);
+    times
 }
 
-/// Replaces each of the [`stamps`].
-pub fn settle_times(changes: &mut Changes, settle: impl Fn(Stamp) -> u64) {
+/// Replaces each of the [`revision_times`] with the result of `adjust`.
+pub fn adjust_times(changes: &mut Changes, adjust: impl Fn(RevisionTime) -> u64) {
     for step in changes.metadata.iter_mut().filter(|step| step.unix_ms != 0) {
-        step.unix_ms = settle((step.at.revision.saturating_add(1), step.unix_ms));
+        step.unix_ms = adjust((step.at.revision.saturating_add(1), step.unix_ms));
     }
-    for one in &mut changes.authors {
-        one.unix_ms = settle((one.revision, one.unix_ms));
+    for authorship in &mut changes.authors {
+        authorship.unix_ms = adjust((authorship.revision, authorship.unix_ms));
     }
 }
 
@@ -275,7 +299,7 @@ pub struct SharedMetadata(BTreeMap<Bytes, MetadataEntry>);
 impl SharedMetadata {
     /// Selects the shared entries from the metadata of a [`State`] or a backup.
     pub fn of(entries: impl IntoIterator<Item = MetadataEntry>) -> SharedMetadata {
-        let entries = entries.into_iter().filter_map(shared);
+        let entries = entries.into_iter().filter_map(to_shared_entry);
         SharedMetadata(
             entries
                 .map(|entry| (entry.key().to_bytes(), entry))
@@ -291,8 +315,9 @@ impl SharedMetadata {
         let mut steps = changes.metadata.iter().peekable();
         for (at, record) in &changes.records {
             while let Some(step) = steps.next_if(|step| step.at.revision < at.main) {
-                self.step(step)?;
+                self.apply_step(step)?;
             }
+
             if let Record::Put(kv) = record
                 && kv.lease != 0
             {
@@ -302,13 +327,15 @@ impl SharedMetadata {
                 entry.or_insert(MetadataEntry::Lease { id, term });
             }
         }
-        steps.try_for_each(|step| self.step(step))
+
+        steps.try_for_each(|step| self.apply_step(step))
     }
 
-    fn step(&mut self, step: &MetadataStep) -> Result<(), UnreadableMetadata> {
+    fn apply_step(&mut self, step: &MetadataStep) -> Result<(), UnreadableMetadata> {
         if step.is_complete {
             self.0.clear();
         }
+
         for (key, value) in &step.entries {
             match value {
                 Some(value) => self
@@ -367,15 +394,20 @@ pub struct Parts {
 
 impl Parts {
     /// The size of a part, unless its last revision is large.
-    const BYTES: usize = 1 << 20;
+    const TARGET_BYTES: usize = 1 << 20;
 
     /// Adds a record. Returns the part before it, if that is complete.
     pub fn add(&mut self, at: Revision, record: Record) -> Option<Vec<(Revision, Record)>> {
-        let is_new = self
+        let starts_revision = self
             .records
             .last()
             .is_some_and(|(last, _)| last.main < at.main);
-        let part = (is_new && self.bytes >= Parts::BYTES).then(|| std::mem::take(self).records);
+        let part = if starts_revision && self.bytes >= Parts::TARGET_BYTES {
+            Some(std::mem::take(self).records)
+        } else {
+            None
+        };
+
         self.bytes += match &record {
             Record::Put(kv) => kv.key.len() + kv.value.len(),
             Record::Delete { key } => key.len(),
@@ -397,17 +429,20 @@ mod tests {
     #[test]
     fn parts_end_between_revisions() {
         let mut parts = Parts::default();
-        let key = Bytes::from(vec![b'k'; Parts::BYTES / 2]);
+        let key = Bytes::from(vec![b'k'; Parts::TARGET_BYTES / 2]);
+
         let mut complete = Vec::new();
         for (main, sub) in [(2, 0), (3, 0), (3, 1), (3, 2), (4, 0), (5, 0)] {
             let record = Record::Delete { key: key.clone() };
             complete.extend(parts.add(Revision { main, sub }, record));
         }
         complete.push(parts.finish());
-        let revisions =
-            |part: &Vec<(Revision, Record)>| part.iter().map(|(at, _)| at.main).collect::<Vec<_>>();
-        let found: Vec<Vec<i64>> = complete.iter().map(revisions).collect();
-        assert_eq!(found, [vec![2, 3, 3, 3], vec![4, 5]]);
+
+        let actual: Vec<Vec<i64>> = complete
+            .iter()
+            .map(|part| part.iter().map(|(at, _)| at.main).collect())
+            .collect();
+        assert_eq!(actual, [vec![2, 3, 3, 3], vec![4, 5]]);
     }
 
     #[test]
@@ -431,12 +466,14 @@ mod tests {
             metadata: steps.into(),
             ..Changes::default()
         };
+
         assert!(!changes.to_bytes().windows(32).any(|bytes| bytes == [7; 32]));
+
         let (copied, _) = changes
             .into_copy(SharedMetadata::default(), Secret([9; 32]))
             .unwrap();
         assert!(
-            matches!(&copied.auth.unwrap()[..], [AuthMetadata::Settings(own)] if own.secret == Some(Secret([9; 32])))
+            matches!(&copied.auth.unwrap()[..], [AuthMetadata::Settings(settings)] if settings.secret == Some(Secret([9; 32])))
         );
     }
 }

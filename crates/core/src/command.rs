@@ -28,7 +28,7 @@ pub enum Command {
         /// The caller.
         caller: Caller,
         /// The command.
-        #[serde(deserialize_with = "nesting::one_deeper")]
+        #[serde(deserialize_with = "nesting::deserialize_nested")]
         command: Box<Command>,
     },
     /// Grants a lease.
@@ -245,7 +245,7 @@ pub enum Op {
     /// A deletion.
     DeleteRange(DeleteRange),
     /// A nested transaction. Its conditions see the state before the outermost transaction.
-    #[serde(deserialize_with = "nesting::one_deeper")]
+    #[serde(deserialize_with = "nesting::deserialize_nested")]
     Txn(Txn),
 }
 

@@ -9,7 +9,7 @@
 //! writes on to etcd would avoid the pause, but two places would then decide on a write.
 
 use crate::auth::AuthRestorer;
-use crate::history::NUMBER_MAX;
+use crate::history::REVISION_MAX;
 use crate::metadata::{MetadataEntry, MetadataKey};
 use crate::restore;
 use crate::{
@@ -49,14 +49,15 @@ impl State {
         Ok(())
     }
 
-    pub(crate) fn change_standby(
+    pub(crate) fn apply_standby(
         &mut self,
         change: &StandbyChange,
         effects: &mut Effects,
     ) -> Result<Response, Error> {
-        if let Some(to) = change.redirection() {
-            return self.redirect(to, effects);
+        if let Some(new_source) = change.redirection() {
+            return self.redirect(new_source, effects);
         }
+
         let Some(source) = self.source else {
             let StandbyChange::Begin(source) = change else {
                 return Err(StandbyError::NotStandby.into());
@@ -67,12 +68,12 @@ impl State {
             self.set_source(Some(*source), effects);
             return Ok(Response::Standby);
         };
-        let is_current = |id: &u64| *id == source.cutover;
+
         match change {
             // `Begin` is idempotent, because it is retried if its response was lost.
-            StandbyChange::Begin(again) if *again == source => {}
+            StandbyChange::Begin(repeated) if *repeated == source => {}
             StandbyChange::Begin(_) => return Err(StandbyError::NotEmpty.into()),
-            StandbyChange::Copy(copied) => self.copy(copied, effects)?,
+            StandbyChange::Copy(copied) => self.apply_copy(copied, effects)?,
             StandbyChange::Cutover { id } => {
                 let source = Source {
                     cutover: *id,
@@ -83,7 +84,7 @@ impl State {
             // `Abandon` may be retried too.
             StandbyChange::Abandon { .. } if source.cutover == 0 => {}
             StandbyChange::Abandon { id } | StandbyChange::Promote { id, .. }
-                if !is_current(id) =>
+                if *id != source.cutover =>
             {
                 return Err(StandbyError::OtherCutover.into());
             }
@@ -103,8 +104,8 @@ impl State {
     }
 
     /// See [`StandbyChange::redirect`].
-    fn redirect(&mut self, to: Source, effects: &mut Effects) -> Result<Response, Error> {
-        let stops_writes = to.awaits_successor() || to.has_diverged();
+    fn redirect(&mut self, new_source: Source, effects: &mut Effects) -> Result<Response, Error> {
+        let stops_writes = new_source.awaits_successor() || new_source.has_diverged();
         let cutover = match (self.source, stops_writes) {
             (None, true) => 0,
             (None, false) if self.is_unused() => 0,
@@ -115,86 +116,103 @@ impl State {
             }
             // Only one successor gets its confirmation, and none while this cluster is taking over
             // itself.
-            (Some(source), true) if source.cluster_id != to.cluster_id || source.cutover != 0 => {
+            (Some(source), true)
+                if source.cluster_id != new_source.cluster_id || source.cutover != 0 =>
+            {
                 return Err(StandbyError::OtherCutover.into());
             }
             (Some(source), _) => source.cutover,
         };
-        self.set_source(Some(Source { cutover, ..to }), effects);
+
+        self.set_source(
+            Some(Source {
+                cutover,
+                ..new_source
+            }),
+            effects,
+        );
         Ok(Response::Standby)
     }
 
     fn set_source(&mut self, source: Option<Source>, effects: &mut Effects) {
         match source {
-            Some(source) => effects.set(&MetadataEntry::Source(source)),
-            None => effects.remove(&MetadataKey::Source),
+            Some(source) => effects.set_metadata(&MetadataEntry::Source(source)),
+            None => effects.remove_metadata(&MetadataKey::Source),
         }
         self.source = source;
     }
 
-    fn copy(&mut self, copied: &Copied, effects: &mut Effects) -> Result<(), Error> {
-        let known = copied
+    fn apply_copy(&mut self, copied: &Copied, effects: &mut Effects) -> Result<(), Error> {
+        let already_applied = copied
             .records
             .partition_point(|(at, _)| at.main <= self.revision);
-        let records = &copied.records[known..];
-        let has_no_id = copied
+        let records = &copied.records[already_applied..];
+
+        let has_zero_lease_id = copied
             .leases
             .as_ref()
             .is_some_and(|leases| leases.contains_key(&0));
-        let mut auth = copied
+        let mut auth_entries = copied
             .auth
             .iter()
             .flatten()
             .cloned()
             .map(MetadataEntry::Auth);
-        if !is_valid(self.revision, records)
-            || copied.revision > NUMBER_MAX
-            || has_no_id
-            || !auth.all(|entry| entry.fits())
+        if !are_valid_records(self.revision, records)
+            || copied.revision > REVISION_MAX
+            || has_zero_lease_id
+            || !auth_entries.all(|entry| entry.is_within_size_limit())
         {
             return Err(StandbyError::Invalid.into());
         }
+
         for (at, record) in records {
             if let Record::Put(kv) = record
                 && kv.lease != 0
                 && !self.leases.exists(kv.lease)
             {
-                self.leases.set(kv.lease, UNKNOWN_TTL_S, effects);
+                self.leases.upsert(kv.lease, UNKNOWN_TTL_S, effects);
             }
-            let (key, point) =
-                restore::point(*at, record.head()).expect("the records were checked");
-            self.index.restore(key, point);
-            self.leases.follow(record);
+            let (key, entry) =
+                restore::history_entry(*at, record.head()).expect("the records were checked");
+            self.index.restore(key, entry);
+            self.leases.apply_record(record);
             effects.records.push((*at, record.clone()));
             self.revision = at.main;
         }
+
         self.revision = self.revision.max(copied.revision);
         if copied.compacted <= self.revision {
             self.compacted = self.compacted.max(copied.compacted);
         }
+
         if let Some(leases) = &copied.leases {
-            self.leases.replace(leases, effects);
+            self.leases.replace_all(leases, effects);
         }
-        if let Some(auth) = &copied.auth {
-            self.replace_auth(auth, effects);
+        if let Some(auth_entries) = &copied.auth {
+            self.replace_auth(auth_entries, effects);
         }
         Ok(())
     }
 
     fn replace_auth(&mut self, entries: &[AuthMetadata], effects: &mut Effects) {
-        for former in self.auth.metadata().map(MetadataEntry::Auth) {
-            effects.remove(&former.key());
+        for old_entry in self.auth.metadata().map(MetadataEntry::Auth) {
+            effects.remove_metadata(&old_entry.key());
         }
-        let restored = |entries: &mut dyn Iterator<Item = AuthMetadata>| {
+
+        let restore_auth = |entries: &mut dyn Iterator<Item = AuthMetadata>| {
             let mut restorer = AuthRestorer::default();
             entries.for_each(|entry| restorer.push(entry));
             restorer.finish()
         };
-        let given = restored(&mut entries.iter().cloned());
-        let stored: Vec<MetadataEntry> = given.metadata().map(MetadataEntry::Auth).collect();
-        stored.iter().for_each(|entry| effects.set(entry));
+        let copied_auth = restore_auth(&mut entries.iter().cloned());
+        let stored: Vec<MetadataEntry> = copied_auth.metadata().map(MetadataEntry::Auth).collect();
+        for entry in &stored {
+            effects.set_metadata(entry);
+        }
+
         // Exactly what a restarted node restores.
-        self.auth = restored(&mut stored.into_iter().filter_map(|entry| match entry {
+        self.auth = restore_auth(&mut stored.into_iter().filter_map(|entry| match entry {
             MetadataEntry::Auth(entry) => Some(entry),
             _ => None,
         }));
@@ -202,21 +220,22 @@ impl State {
 }
 
 /// Whether these records can follow a revision.
-fn is_valid(revision: i64, records: &[(Revision, Record)]) -> bool {
+fn are_valid_records(revision: i64, records: &[(Revision, Record)]) -> bool {
     let mut last = Revision {
         main: revision,
         sub: i64::MAX,
     };
+
     records.iter().all(|(at, record)| {
-        let follows = last < *at && at.main <= NUMBER_MAX;
+        let is_in_order = last < *at && at.main <= REVISION_MAX;
         last = *at;
         let is_consistent = match record {
             Record::Put(kv) => kv.mod_revision == at.main,
             Record::Delete { .. } => true,
         };
-        follows
+        is_in_order
             && is_consistent
             && !record.key().is_empty()
-            && restore::point(*at, record.head()).is_ok()
+            && restore::history_entry(*at, record.head()).is_ok()
     })
 }

@@ -17,15 +17,15 @@ pub struct Effects {
 impl Effects {
     /// Sets a metadata entry. Only call this once the command can no longer fail, because it is not
     /// rolled back.
-    pub(crate) fn set(&mut self, entry: &MetadataEntry) {
+    pub(crate) fn set_metadata(&mut self, entry: &MetadataEntry) {
         self.metadata.push(MetadataChange {
             key: entry.key().to_bytes(),
             value: Some(entry.to_bytes()),
         });
     }
 
-    /// Removes a metadata entry. This is not rolled back either, see [`Effects::set`].
-    pub(crate) fn remove(&mut self, key: &MetadataKey) {
+    /// Removes a metadata entry. This is not rolled back either, see [`Effects::set_metadata`].
+    pub(crate) fn remove_metadata(&mut self, key: &MetadataKey) {
         self.metadata.push(MetadataChange {
             key: key.to_bytes(),
             value: None,

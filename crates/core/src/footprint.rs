@@ -5,7 +5,7 @@
 //! grown, half-empty B-trees, and keys without a common prefix. They include the allocator's
 //! overhead.
 
-use crate::history::History;
+use crate::history::KeyHistory;
 use crate::key::Key;
 
 /// A put or a deletion: 32 bytes in a list that grows by half.
@@ -15,6 +15,12 @@ const WRITE_BYTES: u64 = 48;
 pub(crate) const LEASE_BYTES: u64 = 224;
 /// The first node of a lease's set of keys.
 pub(crate) const LEASE_SET_BYTES: u64 = 288;
+/// A key in the index, apart from its bytes and its writes.
+const INDEX_ENTRY_BYTES: u64 = 24;
+/// The two entries of an attached key: in the set of its lease, and in the map from keys to leases.
+const ATTACHMENT_ENTRIES_BYTES: u64 = 112;
+/// The allocation of a key that is too long to be stored inline, apart from its bytes.
+const KEY_ALLOCATION_BYTES: usize = 32;
 
 /// A key in the index, with its writes. Pages have spare capacity, and inner pages repeat some
 /// keys.
@@ -22,32 +28,34 @@ pub(crate) const LEASE_SET_BYTES: u64 = 288;
 /// A key of which only the deletion is left counts half. A compaction keeps the deletions of its
 /// own revision, and a full store makes no later revision: otherwise, deleting all keys and
 /// compacting would leave it full forever.
-pub(crate) fn of_key(key_bytes: usize, history: &History) -> u64 {
-    let bytes = 24 + key_bytes as u64 * 6 / 5 + history.len() as u64 * WRITE_BYTES;
-    let is_gone = history.len() == 1 && history.live().is_none();
-    if is_gone { bytes / 2 } else { bytes }
+pub(crate) fn indexed_key_bytes(key_bytes: usize, history: &KeyHistory) -> u64 {
+    let page_bytes = key_bytes as u64 * 6 / 5;
+    let bytes = INDEX_ENTRY_BYTES + page_bytes + history.len() as u64 * WRITE_BYTES;
+
+    let is_only_deletion = history.len() == 1 && history.current_put().is_none();
+    if is_only_deletion { bytes / 2 } else { bytes }
 }
 
-/// Changes the history of a key, and keeps the total of [`of_key`] current.
-pub(crate) fn track<T>(
-    total: &mut u64,
+/// Changes the history of a key, and keeps the total of [`indexed_key_bytes`] current.
+pub(crate) fn update_history<T>(
+    total_bytes: &mut u64,
     key_bytes: usize,
-    history: &mut History,
-    change: impl FnOnce(&mut History) -> T,
+    history: &mut KeyHistory,
+    update: impl FnOnce(&mut KeyHistory) -> T,
 ) -> T {
-    *total -= of_key(key_bytes, history);
-    let result = change(history);
-    *total += of_key(key_bytes, history);
+    *total_bytes -= indexed_key_bytes(key_bytes, history);
+    let result = update(history);
+    *total_bytes += indexed_key_bytes(key_bytes, history);
     result
 }
 
 /// What a key takes in addition while it is attached to a lease: two entries, which share a copy of
 /// a long key.
-pub(crate) fn of_attachment(key: &[u8]) -> u64 {
-    let copy = if key.len() > Key::INLINE_BYTES {
-        32 + key.len()
+pub(crate) fn attached_key_bytes(key: &[u8]) -> u64 {
+    let copy_bytes = if key.len() > Key::INLINE_BYTES {
+        KEY_ALLOCATION_BYTES + key.len()
     } else {
         0
     };
-    112 + copy as u64
+    ATTACHMENT_ENTRIES_BYTES + copy_bytes as u64
 }

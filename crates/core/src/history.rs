@@ -12,57 +12,62 @@ use crate::Revision;
 
 /// The largest revision and version that is accepted. No cluster ever reaches it, and counting up
 /// from it cannot overflow.
-pub(crate) const NUMBER_MAX: i64 = i64::MAX / 2;
+pub(crate) const REVISION_MAX: i64 = i64::MAX / 2;
 
 /// One write of a key, in 32 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Point {
-    main: i64,
+pub(crate) struct HistoryEntry {
+    main_revision: i64,
     /// The revision at which the key was created; 0 for a deletion.
-    pub(crate) create: i64,
+    pub(crate) create_revision: i64,
     /// The number of writes since the creation, including this one; 0 for a deletion.
     pub(crate) version: i64,
-    sub: u32,
+    sub_revision: u32,
     /// Size of key and value, for the total size of the store.
     bytes: u32,
 }
 
-impl Point {
+impl HistoryEntry {
     /// A put. `bytes` is the length of key and value together.
-    pub(crate) fn put(at: Revision, create: i64, version: i64, bytes: usize) -> Point {
+    pub(crate) fn put(
+        at: Revision,
+        create_revision: i64,
+        version: i64,
+        bytes: usize,
+    ) -> HistoryEntry {
         assert!(
-            version > 0 && create > 0 && create <= at.main,
-            "version {version} created at {create}, {at:?}"
+            version > 0 && create_revision > 0 && create_revision <= at.main,
+            "version {version} created at {create_revision}, {at:?}"
         );
-        Point {
-            main: at.main,
-            create,
+        HistoryEntry {
+            main_revision: at.main,
+            create_revision,
             version,
-            sub: narrow_sub(at),
-            bytes: narrow_bytes(bytes),
+            sub_revision: sub_revision_to_u32(at),
+            bytes: size_to_u32(bytes),
         }
     }
 
     /// A deletion. `bytes` is the length of the key.
-    pub(crate) fn deletion(at: Revision, bytes: usize) -> Point {
-        Point {
-            main: at.main,
-            create: 0,
+    pub(crate) fn deletion(at: Revision, bytes: usize) -> HistoryEntry {
+        HistoryEntry {
+            main_revision: at.main,
+            create_revision: 0,
             version: 0,
-            sub: narrow_sub(at),
-            bytes: narrow_bytes(bytes),
+            sub_revision: sub_revision_to_u32(at),
+            bytes: size_to_u32(bytes),
         }
     }
 
     pub(crate) fn revision(&self) -> Revision {
         Revision {
-            main: self.main,
-            sub: i64::from(self.sub),
+            main: self.main_revision,
+            sub: i64::from(self.sub_revision),
         }
     }
 
-    pub(crate) fn main(&self) -> i64 {
-        self.main
+    pub(crate) fn main_revision(&self) -> i64 {
+        self.main_revision
     }
 
     pub(crate) fn is_deletion(&self) -> bool {
@@ -73,42 +78,42 @@ impl Point {
         u64::from(self.bytes)
     }
 
-    /// The point itself, unless it is a deletion.
-    fn alive(&self) -> Option<&Point> {
+    /// The entry itself, unless it is a deletion.
+    fn as_put(&self) -> Option<&HistoryEntry> {
         (!self.is_deletion()).then_some(self)
     }
 }
 
-fn narrow_sub(at: Revision) -> u32 {
+fn sub_revision_to_u32(at: Revision) -> u32 {
     u32::try_from(at.sub)
         .expect("a transaction of 2^32 writes does not fit into memory; restore checks its input")
 }
 
 /// Requests are far smaller than 4 GiB. The size is only used for accounting, so it can saturate.
-fn narrow_bytes(bytes: usize) -> u32 {
+fn size_to_u32(bytes: usize) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
 /// All unswept writes of one key; never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct History {
-    latest: Point,
+pub(crate) struct KeyHistory {
+    latest: HistoryEntry,
     /// The writes before it. Takes 8 bytes if there are none.
-    older: ThinVec<Point>,
+    older: ThinVec<HistoryEntry>,
 }
 
-impl History {
-    pub(crate) fn new(first: Point) -> History {
-        History {
+impl KeyHistory {
+    pub(crate) fn new(first: HistoryEntry) -> KeyHistory {
+        KeyHistory {
             latest: first,
             older: ThinVec::new(),
         }
     }
 
     /// The history of these writes, which must be in order; `None` if there are none.
-    pub(crate) fn of(points: &[Point]) -> Option<History> {
-        let (&latest, older) = points.split_last()?;
-        let mut history = History::new(latest);
+    pub(crate) fn from_entries(entries: &[HistoryEntry]) -> Option<KeyHistory> {
+        let (&latest, older) = entries.split_last()?;
+        let mut history = KeyHistory::new(latest);
         if !older.is_empty() {
             history.older.reserve_exact(older.len());
             history.older.extend_from_slice(older);
@@ -117,7 +122,7 @@ impl History {
     }
 
     /// The writes, oldest first.
-    pub(crate) fn points(&self) -> impl Iterator<Item = &Point> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &HistoryEntry> {
         self.older.iter().chain([&self.latest])
     }
 
@@ -127,19 +132,21 @@ impl History {
     }
 
     /// A compaction below this revision leaves nothing to sweep.
-    pub(crate) fn garbage_from(&self) -> i64 {
+    pub(crate) fn first_garbage_revision(&self) -> i64 {
         let first = self.older.first().unwrap_or(&self.latest);
         if first.is_deletion() {
-            return first.main;
+            return first.main_revision;
         }
-        self.point(1).map_or(i64::MAX, Point::main)
+        // A put becomes garbage once the write that supersedes it is compacted.
+        self.get(1).map_or(i64::MAX, HistoryEntry::main_revision)
     }
 
     pub(crate) fn len(&self) -> usize {
         self.older.len() + 1
     }
 
-    pub(crate) fn point(&self, i: usize) -> Option<&Point> {
+    /// The write at this position, counted from the oldest.
+    pub(crate) fn get(&self, i: usize) -> Option<&HistoryEntry> {
         match i.cmp(&self.older.len()) {
             std::cmp::Ordering::Less => self.older.get(i),
             std::cmp::Ordering::Equal => Some(&self.latest),
@@ -147,77 +154,86 @@ impl History {
         }
     }
 
-    pub(crate) fn latest(&self) -> &Point {
+    pub(crate) fn latest(&self) -> &HistoryEntry {
         &self.latest
     }
 
     /// The latest write, unless it is a deletion.
-    pub(crate) fn live(&self) -> Option<&Point> {
-        self.latest.alive()
+    pub(crate) fn current_put(&self) -> Option<&HistoryEntry> {
+        self.latest.as_put()
     }
 
-    pub(crate) fn push(&mut self, point: Point) {
+    pub(crate) fn push(&mut self, entry: HistoryEntry) {
         assert!(
-            point.revision() > self.latest.revision(),
-            "{point:?} after {:?}",
+            entry.revision() > self.latest.revision(),
+            "{entry:?} after {:?}",
             self.latest
         );
+
         if self.older.len() == self.older.capacity() {
             // In small steps, because most keys have only a few writes between compactions.
             self.older.reserve_exact(1 + self.older.len() / 2);
         }
         self.older.push(self.latest);
-        self.latest = point;
+        self.latest = entry;
     }
 
     /// Removes the latest write. If it is the only one, keeps it and returns false.
     pub(crate) fn pop(&mut self) -> bool {
-        let previous = self.older.pop();
-        self.latest = previous.unwrap_or(self.latest);
-        previous.is_some()
+        let Some(previous) = self.older.pop() else {
+            return false;
+        };
+        self.latest = previous;
+        true
     }
 
-    /// The number of writes for whose revision `before` holds. These must be the first ones.
-    fn count_while(&self, before: impl Fn(Revision) -> bool) -> usize {
-        if before(self.latest.revision()) {
+    /// The number of writes for whose revision `predicate` holds. These must be the first ones.
+    fn count_while(&self, predicate: impl Fn(Revision) -> bool) -> usize {
+        if predicate(self.latest.revision()) {
             return self.len();
         }
-        self.older.partition_point(|point| before(point.revision()))
+        self.older
+            .partition_point(|entry| predicate(entry.revision()))
     }
 
     /// The write that a read at `main` sees.
-    pub(crate) fn at(&self, main: i64) -> Option<&Point> {
-        if self.latest.main <= main {
-            return self.latest.alive();
+    pub(crate) fn visible_at(&self, main: i64) -> Option<&HistoryEntry> {
+        if self.latest.main_revision <= main {
+            return self.latest.as_put();
         }
-        self.point(self.len_through(main).checked_sub(1)?)?.alive()
+        let index = self.len_through(main).checked_sub(1)?;
+        self.get(index)?.as_put()
     }
 
     /// The write that a read just before `revision` sees.
-    pub(crate) fn before(&self, revision: Revision) -> Option<&Point> {
-        self.point(self.count_while(|at| at < revision).checked_sub(1)?)?
-            .alive()
+    pub(crate) fn visible_before(&self, revision: Revision) -> Option<&HistoryEntry> {
+        let index = self.count_while(|at| at < revision).checked_sub(1)?;
+        self.get(index)?.as_put()
     }
 
-    /// Whether the write at `revision` exists and is still needed, see [`History::sweep`].
-    pub(crate) fn keeps(&self, revision: Revision, compacted: i64) -> bool {
+    /// Whether the write at `revision` exists and is still needed, see [`KeyHistory::sweep`].
+    pub(crate) fn is_retained(&self, revision: Revision, compacted: i64) -> bool {
         let i = self.count_while(|at| at < revision);
-        self.point(i)
-            .is_some_and(|point| point.revision() == revision)
-            && i >= self.first_kept(compacted)
+        self.get(i)
+            .is_some_and(|entry| entry.revision() == revision)
+            && i >= self.first_retained_index(compacted)
     }
 
     /// The needed writes at or below the revision `main`, newest first, each with the needed put
     /// that it replaced.
-    pub(crate) fn kept_through(
+    pub(crate) fn retained_writes_through(
         &self,
         main: i64,
         compacted: i64,
-    ) -> impl Iterator<Item = (&Point, Option<&Point>)> {
-        let first = self.first_kept(compacted);
+    ) -> impl Iterator<Item = (&HistoryEntry, Option<&HistoryEntry>)> {
+        let first = self.first_retained_index(compacted);
         (first..self.len_through(main)).rev().filter_map(move |i| {
-            let before = (i > first).then(|| self.point(i - 1)?.alive()).flatten();
-            Some((self.point(i)?, before))
+            let replaced = if i > first {
+                self.get(i - 1).and_then(HistoryEntry::as_put)
+            } else {
+                None
+            };
+            Some((self.get(i)?, replaced))
         })
     }
 
@@ -225,30 +241,32 @@ impl History {
     ///
     /// All writes from the compacted revision on are needed, because a watch can start there, and
     /// so is the write that a read at the compacted revision sees.
-    fn first_kept(&self, compacted: i64) -> usize {
-        let from = self.count_while(|at| at.main < compacted);
+    fn first_retained_index(&self, compacted: i64) -> usize {
+        let first_uncompacted = self.count_while(|at| at.main < compacted);
+
         // A read at the compacted revision sees the last write below it, unless there is one at
         // that revision.
-        let superseded = self
-            .point(from)
-            .is_some_and(|point| point.main == compacted);
-        match from.checked_sub(1) {
+        let is_superseded = self
+            .get(first_uncompacted)
+            .is_some_and(|entry| entry.main_revision == compacted);
+        match first_uncompacted.checked_sub(1) {
             Some(last)
-                if !superseded && self.point(last).is_some_and(|point| !point.is_deletion()) =>
+                if !is_superseded && self.get(last).is_some_and(|entry| !entry.is_deletion()) =>
             {
                 last
             }
-            _ => from,
+            _ => first_uncompacted,
         }
     }
 
-    /// Removes writes that are no longer needed and passes them to `dropped`, oldest first. Returns
+    /// Removes writes that are no longer needed and passes them to `on_drop`, oldest first. Returns
     /// false if none are left: the caller must then remove the key.
-    pub(crate) fn sweep(&mut self, compacted: i64, mut dropped: impl FnMut(&Point)) -> bool {
-        let first = self.first_kept(compacted);
+    pub(crate) fn sweep(&mut self, compacted: i64, mut on_drop: impl FnMut(&HistoryEntry)) -> bool {
+        let first = self.first_retained_index(compacted);
         (0..first)
-            .filter_map(|i| self.point(i))
-            .for_each(&mut dropped);
+            .filter_map(|i| self.get(i))
+            .for_each(&mut on_drop);
+
         if first == self.len() {
             return false;
         }
@@ -269,69 +287,77 @@ mod tests {
     }
 
     /// put 3, put 5, delete 7, and at 9: put, delete, put.
-    fn history() -> History {
-        let mut history = History::new(Point::put(at(3, 0), 3, 1, 2));
-        history.push(Point::put(at(5, 1), 3, 2, 2));
-        history.push(Point::deletion(at(7, 0), 1));
-        history.push(Point::put(at(9, 0), 9, 1, 2));
-        history.push(Point::deletion(at(9, 1), 1));
-        history.push(Point::put(at(9, 2), 9, 1, 2));
+    fn sample_history() -> KeyHistory {
+        let mut history = KeyHistory::new(HistoryEntry::put(at(3, 0), 3, 1, 2));
+        history.push(HistoryEntry::put(at(5, 1), 3, 2, 2));
+        history.push(HistoryEntry::deletion(at(7, 0), 1));
+        history.push(HistoryEntry::put(at(9, 0), 9, 1, 2));
+        history.push(HistoryEntry::deletion(at(9, 1), 1));
+        history.push(HistoryEntry::put(at(9, 2), 9, 1, 2));
         history
     }
 
     #[test]
-    fn a_key_is_small() {
-        assert_eq!(size_of::<Point>(), 32);
-        assert_eq!(size_of::<History>(), 40);
+    fn entry_and_history_stay_small() {
+        assert_eq!(size_of::<HistoryEntry>(), 32);
+        assert_eq!(size_of::<KeyHistory>(), 40);
     }
 
     #[test]
-    fn at_sees_the_last_write_of_a_revision() {
-        let history = history();
-        let seen = |main| history.at(main).map(Point::revision);
-        assert_eq!(seen(2), None);
-        assert_eq!(seen(3), Some(at(3, 0)));
-        assert_eq!(seen(4), Some(at(3, 0)));
-        assert_eq!(seen(6), Some(at(5, 1)));
-        assert_eq!(seen(7), None);
-        assert_eq!(seen(8), None);
-        assert_eq!(seen(9), Some(at(9, 2)));
-        assert_eq!(seen(i64::MAX), Some(at(9, 2)));
+    fn visible_at_returns_the_last_write_of_a_revision() {
+        let history = sample_history();
+        let visible = |main| history.visible_at(main).map(HistoryEntry::revision);
+
+        assert_eq!(visible(2), None);
+        assert_eq!(visible(3), Some(at(3, 0)));
+        assert_eq!(visible(4), Some(at(3, 0)));
+        assert_eq!(visible(6), Some(at(5, 1)));
+        assert_eq!(visible(7), None);
+        assert_eq!(visible(8), None);
+        assert_eq!(visible(9), Some(at(9, 2)));
+        assert_eq!(visible(i64::MAX), Some(at(9, 2)));
     }
 
     #[test]
-    fn before_sees_the_previous_write() {
-        let history = history();
-        let seen = |main, sub| history.before(at(main, sub)).map(Point::revision);
-        assert_eq!(seen(3, 0), None);
-        assert_eq!(seen(5, 1), Some(at(3, 0)));
-        assert_eq!(seen(7, 0), Some(at(5, 1)));
-        assert_eq!(seen(9, 0), None);
-        assert_eq!(seen(9, 1), Some(at(9, 0)));
-        assert_eq!(seen(9, 2), None);
-        assert_eq!(seen(10, 0), Some(at(9, 2)));
+    fn visible_before_returns_the_previous_write() {
+        let history = sample_history();
+        let visible = |main, sub| {
+            history
+                .visible_before(at(main, sub))
+                .map(HistoryEntry::revision)
+        };
+
+        assert_eq!(visible(3, 0), None);
+        assert_eq!(visible(5, 1), Some(at(3, 0)));
+        assert_eq!(visible(7, 0), Some(at(5, 1)));
+        assert_eq!(visible(9, 0), None);
+        assert_eq!(visible(9, 1), Some(at(9, 0)));
+        assert_eq!(visible(9, 2), None);
+        assert_eq!(visible(10, 0), Some(at(9, 2)));
     }
 
     #[test]
-    fn sweep_drops_what_keeps_denies() {
+    fn sweep_drops_exactly_the_writes_that_are_not_retained() {
         for compacted in -1..12 {
-            let before = history();
+            let before = sample_history();
             let mut after = before.clone();
             let mut dropped = Vec::new();
-            let left = after.sweep(compacted, |point| dropped.push(point.revision()));
-            assert!(left);
+            let has_writes = after.sweep(compacted, |entry| dropped.push(entry.revision()));
+            assert!(has_writes);
+
             for i in 0..before.len() {
-                let revision = before.point(i).unwrap().revision();
+                let revision = before.get(i).unwrap().revision();
                 assert_ne!(
-                    before.keeps(revision, compacted),
+                    before.is_retained(revision, compacted),
                     dropped.contains(&revision),
                     "{revision:?} at {compacted}"
                 );
             }
+
             for main in compacted.max(0)..12 {
                 assert_eq!(
-                    before.at(main),
-                    after.at(main),
+                    before.visible_at(main),
+                    after.visible_at(main),
                     "read at {main} after compaction at {compacted}"
                 );
             }
@@ -339,24 +365,33 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_goes_only_below_the_compacted_revision() {
-        let mut history = History::new(Point::put(at(3, 0), 3, 1, 2));
-        history.push(Point::deletion(at(4, 0), 1));
-        assert!(history.sweep(4, |point| assert_eq!(point.main(), 3)));
-        assert_eq!(history, History::new(Point::deletion(at(4, 0), 1)));
+    fn deletion_is_swept_only_below_the_compacted_revision() {
+        let mut history = KeyHistory::new(HistoryEntry::put(at(3, 0), 3, 1, 2));
+        history.push(HistoryEntry::deletion(at(4, 0), 1));
+
+        assert!(history.sweep(4, |entry| assert_eq!(entry.main_revision(), 3)));
+        assert_eq!(
+            history,
+            KeyHistory::new(HistoryEntry::deletion(at(4, 0), 1))
+        );
+
         let mut dropped = 0;
         assert!(!history.sweep(5, |_| dropped += 1));
         assert_eq!(dropped, 1);
     }
 
     #[test]
-    fn pop_takes_back_push() {
-        let mut history = history();
+    fn pop_undoes_push() {
+        let mut history = sample_history();
         for len in (1..6).rev() {
             assert!(history.pop());
             assert_eq!(history.len(), len);
         }
+
         assert!(!history.pop());
-        assert_eq!(history, History::new(Point::put(at(3, 0), 3, 1, 2)));
+        assert_eq!(
+            history,
+            KeyHistory::new(HistoryEntry::put(at(3, 0), 3, 1, 2))
+        );
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::history::History;
+use crate::history::KeyHistory;
 use crate::{KeyRange, Revision, State};
 
 /// A put or a deletion of a key.
@@ -29,11 +29,11 @@ impl State {
         mut visit: impl FnMut(&[u8], KeyWrite) -> bool,
     ) -> Option<Bytes> {
         self.visit_slice(keys, max_keys, |key, history| {
-            for (point, before) in history.kept_through(through, self.compacted) {
+            for (entry, replaced) in history.retained_writes_through(through, self.compacted) {
                 let write = KeyWrite {
-                    at: point.revision(),
-                    version: point.version,
-                    previous: before.map(|before| before.revision()),
+                    at: entry.revision(),
+                    version: entry.version,
+                    previous: replaced.map(|replaced| replaced.revision()),
                 };
                 if !visit(key, write) {
                     break;
@@ -51,8 +51,8 @@ impl State {
         mut visit: impl FnMut(&[u8], u64),
     ) -> Option<Bytes> {
         self.visit_slice(KeyRange::From(from), max_keys, |key, history| {
-            if let Some(point) = history.live() {
-                visit(key, point.bytes());
+            if let Some(entry) = history.current_put() {
+                visit(key, entry.bytes());
             }
         })
     }
@@ -61,13 +61,14 @@ impl State {
         &self,
         keys: KeyRange<'_>,
         mut max_keys: usize,
-        mut visit: impl FnMut(&[u8], &History),
+        mut visit: impl FnMut(&[u8], &KeyHistory),
     ) -> Option<Bytes> {
         let (KeyRange::One(first) | KeyRange::From(first) | KeyRange::Span(first, _)) = keys else {
             return None;
         };
+
         let mut key = Vec::new();
-        let mut next = None;
+        let mut next_key = None;
         self.index.visit_all(first, |parts, history| {
             key.clear();
             parts.append_to(&mut key);
@@ -75,20 +76,21 @@ impl State {
                 return false;
             }
             if max_keys == 0 {
-                next = Some(Bytes::copy_from_slice(&key));
+                next_key = Some(Bytes::copy_from_slice(&key));
                 return false;
             }
+
             max_keys -= 1;
             visit(&key, history);
             true
         });
-        next
+        next_key
     }
 }
 
 /// Where a value is, and the size of key and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stored {
+pub struct ValueLocation {
     /// The revision of the put.
     pub at: Revision,
     /// The bytes of key and value.
@@ -97,12 +99,12 @@ pub struct Stored {
 
 /// The writes of one key, as far as they are not swept.
 #[derive(Clone, Copy, Debug)]
-pub struct Trail<'a>(Option<&'a History>);
+pub struct KeyWrites<'a>(Option<&'a KeyHistory>);
 
-impl<'a> Trail<'a> {
+impl<'a> KeyWrites<'a> {
     /// The writes of `key`; empty if the key is unknown.
-    pub fn of(state: &'a State, key: &[u8]) -> Trail<'a> {
-        Trail(state.index.get(key))
+    pub fn new(state: &'a State, key: &[u8]) -> KeyWrites<'a> {
+        KeyWrites(state.index.get(key))
     }
 
     /// Calls `visit` with up to `max_keys` keys of a range, including deleted ones. Returns the key
@@ -111,31 +113,34 @@ impl<'a> Trail<'a> {
         state: &State,
         keys: KeyRange<'_>,
         max_keys: usize,
-        mut visit: impl FnMut(&[u8], Trail<'_>),
+        mut visit: impl FnMut(&[u8], KeyWrites<'_>),
     ) -> Option<Bytes> {
         state.visit_slice(keys, max_keys, |key, history| {
-            visit(key, Trail(Some(history)))
+            visit(key, KeyWrites(Some(history)))
         })
     }
 
     /// What a read at this revision sees.
-    pub fn at(self, revision: i64) -> Option<Stored> {
-        self.0?.at(revision).map(|point| Stored {
-            at: point.revision(),
-            bytes: point.bytes() as usize,
+    pub fn value_at(self, revision: i64) -> Option<ValueLocation> {
+        self.0?.visible_at(revision).map(|entry| ValueLocation {
+            at: entry.revision(),
+            bytes: entry.bytes() as usize,
         })
     }
 
     /// The number of writes up to this revision.
-    pub fn writes_through(self, revision: i64) -> usize {
+    pub fn count_through(self, revision: i64) -> usize {
         self.0.map_or(0, |history| history.len_through(revision))
     }
 
     /// The revision of the last write up to this one; 0 if there is none.
     pub fn last_write_through(self, revision: i64) -> i64 {
-        let last = self
-            .0
-            .and_then(|history| history.point(history.len_through(revision).checked_sub(1)?));
-        last.map_or(0, |point| point.main())
+        let Some(history) = self.0 else {
+            return 0;
+        };
+        let Some(index) = history.len_through(revision).checked_sub(1) else {
+            return 0;
+        };
+        history.get(index).map_or(0, |entry| entry.main_revision())
     }
 }

@@ -10,13 +10,13 @@ use crate::DeleteRange;
 /// Deletions of all keys from a given one on are ignored, because etcd's check ignores them, and
 /// rejecting what etcd accepts would break its clients. Empty ranges are ignored as well.
 #[derive(Debug, Default)]
-pub(crate) struct Intervals<'a> {
+pub(crate) struct DeletedKeys<'a> {
     keys: BTreeSet<&'a [u8]>,
     /// From start (inclusive) to end (exclusive). Spans neither overlap nor touch.
     spans: BTreeMap<&'a [u8], &'a [u8]>,
 }
 
-impl<'a> Intervals<'a> {
+impl<'a> DeletedKeys<'a> {
     pub(crate) fn insert(&mut self, delete: &'a DeleteRange) {
         if delete.range_end.is_empty() {
             self.keys.insert(&delete.key);
@@ -26,7 +26,7 @@ impl<'a> Intervals<'a> {
     }
 
     /// Adds another set.
-    pub(crate) fn extend(&mut self, other: Intervals<'a>) {
+    pub(crate) fn extend(&mut self, other: DeletedKeys<'a>) {
         self.keys.extend(other.keys);
         for (start, end) in other.spans {
             self.insert_span(start, end);
@@ -36,13 +36,13 @@ impl<'a> Intervals<'a> {
     fn insert_span(&mut self, mut start: &'a [u8], mut end: &'a [u8]) {
         // Spans are disjoint, so those that touch the new one are the last few that start at or
         // before its end.
-        while let Some((&from, &to)) = self.spans.range(..=end).next_back() {
-            if to < start {
+        while let Some((&span_start, &span_end)) = self.spans.range(..=end).next_back() {
+            if span_end < start {
                 break;
             }
-            self.spans.remove(from);
-            start = start.min(from);
-            end = end.max(to);
+            self.spans.remove(span_start);
+            start = start.min(span_start);
+            end = end.max(span_end);
         }
         self.spans.insert(start, end);
     }
@@ -66,7 +66,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn contains_what_a_list_contains(
+        fn contains_agrees_with_a_linear_search(
             deletes in prop::collection::vec((0u8..30, 0u8..31), 0..12),
             others in prop::collection::vec((0u8..30, 0u8..31), 0..4),
         ) {
@@ -77,17 +77,19 @@ mod tests {
             };
             let deletes: Vec<_> = deletes.iter().map(delete).collect();
             let others: Vec<_> = others.iter().map(delete).collect();
-            let mut set = Intervals::default();
-            let mut more = Intervals::default();
+
+            let mut set = DeletedKeys::default();
+            let mut other_set = DeletedKeys::default();
             deletes.iter().for_each(|delete| set.insert(delete));
-            others.iter().for_each(|delete| more.insert(delete));
-            set.extend(more);
+            others.iter().for_each(|delete| other_set.insert(delete));
+            set.extend(other_set);
+
             for key in (0..30u8).flat_map(|letter| [vec![b'a' + letter], vec![b'a' + letter, 0]]) {
-                let listed = deletes.iter().chain(&others).any(|delete| {
+                let expected = deletes.iter().chain(&others).any(|delete| {
                     let within = key >= delete.key && key < delete.range_end;
                     key == delete.key && delete.range_end.is_empty() || within
                 });
-                prop_assert_eq!(set.contains(&key), listed, "{:?}", key);
+                prop_assert_eq!(set.contains(&key), expected, "{:?}", key);
             }
         }
     }

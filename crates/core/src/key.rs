@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn is_small() {
+    fn key_takes_24_bytes() {
         assert_eq!(size_of::<Key>(), 24);
     }
 

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn range_end_decides() {
+    fn range_end_determines_the_kind_of_range() {
         assert_eq!(KeyRange::new(b"a", b""), KeyRange::One(b"a"));
         assert_eq!(KeyRange::new(b"a", b"\0"), KeyRange::From(b"a"));
         assert_eq!(KeyRange::new(b"a", b"c"), KeyRange::Span(b"a", b"c"));

@@ -7,8 +7,9 @@ use std::{collections::VecDeque, ops::RangeInclusive};
 
 use bytes::Bytes;
 
-use crate::index::Index;
-use crate::lease_table::Leases;
+use crate::history::HistoryEntry;
+use crate::index::KeyIndex;
+use crate::lease_table::LeaseTable;
 use crate::{KeyRange, KeyValue, Range, Revision};
 
 /// Limits of the keys that are looked up at a time, while the state is locked.
@@ -18,10 +19,10 @@ const SLICE_BYTES: usize = 64 << 10;
 /// How far a read has got in the index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeyCursor {
-    /// The rest of the range; `None` once the index is of no more use.
-    rest: Option<(Bytes, Bytes)>,
+    /// `key` and `range_end` of the rest of the range; `None` once the index is of no more use.
+    remaining_range: Option<(Bytes, Bytes)>,
     /// The next pairs; `None` for those that must be fetched.
-    slice: VecDeque<Option<KeyValue>>,
+    buffered: VecDeque<Option<KeyValue>>,
 }
 
 /// A request for the next keys of a read, for [`crate::State::look_up`].
@@ -29,93 +30,109 @@ pub(crate) struct KeyCursor {
 pub struct KeyLookup<'a> {
     cursor: &'a mut KeyCursor,
     /// The revision that the read sees.
-    at: i64,
+    revision: i64,
     /// The writes that it has yet to return, in the order of their keys.
-    wanted: &'a [Revision],
+    pending: &'a [Revision],
+}
+
+/// A key that a lookup has found in the index.
+struct FoundKey {
+    /// Where the key is in the buffer that all keys of the lookup share.
+    key_span: std::ops::Range<usize>,
+    entry: HistoryEntry,
+    /// `None` if the lease is unknown, so that the record must be fetched.
+    lease: Option<i64>,
 }
 
 impl KeyCursor {
     pub(crate) fn new(range: &Range) -> KeyCursor {
         KeyCursor {
-            rest: Some((range.key.clone(), range.range_end.clone())),
-            slice: VecDeque::new(),
+            remaining_range: Some((range.key.clone(), range.range_end.clone())),
+            buffered: VecDeque::new(),
         }
     }
 
-    /// The pair of the first write of `wanted`; `None` if it must be fetched.
-    pub(crate) fn next(
+    /// The pair of the first write of `pending`; `None` if it must be fetched.
+    pub(crate) fn next_pair(
         &mut self,
         look_up: impl Fn(&mut KeyLookup<'_>),
-        at: i64,
-        wanted: &[Revision],
+        revision: i64,
+        pending: &[Revision],
     ) -> Option<KeyValue> {
-        if self.slice.is_empty() && self.rest.is_some() {
+        if self.buffered.is_empty() && self.remaining_range.is_some() {
             look_up(&mut KeyLookup {
                 cursor: self,
-                at,
-                wanted,
+                revision,
+                pending,
             });
         }
-        let kv = self.slice.pop_front();
-        if kv.is_none() {
-            self.rest = None;
-        }
-        kv?
+
+        let Some(kv) = self.buffered.pop_front() else {
+            self.remaining_range = None;
+            return None;
+        };
+        kv
     }
 }
 
 impl KeyLookup<'_> {
-    /// Fills the slice of the cursor. `committed` goes from the compacted revision to the current
+    /// Fills the buffer of the cursor. `committed` goes from the compacted revision to the current
     /// one.
-    pub(crate) fn run(&mut self, index: &Index, leases: &Leases, committed: RangeInclusive<i64>) {
-        let Some((first, end)) = self
-            .cursor
-            .rest
-            .take()
-            .filter(|_| self.at >= *committed.start())
-        else {
+    pub(crate) fn fill_cursor(
+        &mut self,
+        index: &KeyIndex,
+        leases: &LeaseTable,
+        committed: RangeInclusive<i64>,
+    ) {
+        let Some((first, end)) = self.cursor.remaining_range.take() else {
             return;
         };
-        let wanted = &self.wanted[..self.wanted.len().min(SLICE_KEYS)];
-        let mut keys = Vec::new();
-        let mut found = Vec::with_capacity(wanted.len());
+        if self.revision < *committed.start() {
+            return;
+        }
+
+        let pending = &self.pending[..self.pending.len().min(SLICE_KEYS)];
+        let mut key_buffer = Vec::new();
+        let mut found: Vec<FoundKey> = Vec::with_capacity(pending.len());
         index.visit(
             KeyRange::new(&first, &end),
-            self.at,
-            |key, point, is_latest| {
+            self.revision,
+            |key, entry, is_latest| {
                 // The others did not pass the filters.
-                if point.revision() == wanted[found.len()] {
-                    let start = keys.len();
-                    key.append_to(&mut keys);
+                if entry.revision() == pending[found.len()] {
+                    let start = key_buffer.len();
+                    key.append_to(&mut key_buffer);
                     // Leases follow the writes of a transaction only when it ends.
-                    let is_lease_known = is_latest && point.main() <= *committed.end();
-                    found.push((
-                        start..keys.len(),
-                        *point,
-                        is_lease_known.then(|| leases.of(&keys[start..])),
-                    ));
+                    let is_lease_known = is_latest && entry.main_revision() <= *committed.end();
+                    found.push(FoundKey {
+                        key_span: start..key_buffer.len(),
+                        entry: *entry,
+                        lease: is_lease_known.then(|| leases.lease_of_key(&key_buffer[start..])),
+                    });
                 }
-                found.len() < wanted.len() && keys.len() < SLICE_BYTES
+                found.len() < pending.len() && key_buffer.len() < SLICE_BYTES
             },
         );
-        if found.len() < self.wanted.len() {
-            let next = |(last, ..): &(std::ops::Range<usize>, _, _)| {
-                [&keys[last.clone()], &[0]].concat().into()
-            };
-            self.cursor.rest = found.last().map(next).map(|next| (next, end));
+
+        // The next lookup continues right after the last key.
+        if found.len() < self.pending.len()
+            && let Some(last) = found.last()
+        {
+            let next_key = [&key_buffer[last.key_span.clone()], &[0]].concat();
+            self.cursor.remaining_range = Some((next_key.into(), end));
         }
-        let keys = Bytes::from(keys);
-        self.cursor
-            .slice
-            .extend(found.into_iter().map(|(key, point, lease)| {
-                Some(KeyValue {
-                    lease: lease?,
-                    key: keys.slice(key),
-                    value: Bytes::new(),
-                    create_revision: point.create,
-                    mod_revision: point.main(),
-                    version: point.version,
-                })
-            }));
+
+        let key_buffer = Bytes::from(key_buffer);
+        let pairs = found.into_iter().map(|found_key| {
+            Some(KeyValue {
+                lease: found_key.lease?,
+                key: key_buffer.slice(found_key.key_span),
+                value: Bytes::new(),
+                create_revision: found_key.entry.create_revision,
+                mod_revision: found_key.entry.main_revision(),
+                version: found_key.entry.version,
+            })
+        });
+        self.cursor.buffered.extend(pairs);
     }
 }

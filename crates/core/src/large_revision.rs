@@ -14,21 +14,23 @@ use crate::{Copied, KeyRange, Record, Revision, State};
 pub struct LargeRevision {
     /// The revision of the state whose keys it counts.
     after: i64,
+    /// The revision of the records.
     main: i64,
-    /// Each with the number of its first record within the revision.
-    pieces: Vec<(i64, Piece)>,
+    /// The encoded records, each entry with the sub-revision of its first record.
+    pieces: Vec<(i64, PackedRecords)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Piece {
+enum PackedRecords {
     Record(Record),
-    /// From this key on, so many keys are deleted, so many stay, so many are deleted, and so on.
+    /// Run-length encoded deletions: the first key, and the lengths of alternating runs of deleted
+    /// and retained keys, starting with deleted ones.
     Deletions(Bytes, Vec<u64>),
 }
 
-/// Rather than pass so many keys, a new piece begins. So the work grows with the records, and not
-/// with the store.
-const PASSED_MAX: u64 = 250;
+/// The longest run of retained keys. After a longer one, a new piece begins, so that the work grows
+/// with the number of records, and not with the size of the store.
+const SKIPPED_KEYS_MAX: u64 = 250;
 
 impl LargeRevision {
     /// Packs the records of a revision, for the state before it. The deletion of a key that the
@@ -40,14 +42,15 @@ impl LargeRevision {
         let mut pieces = Vec::new();
         let mut rest = records;
         while let [(at, record), ..] = rest {
-            let (count, runs) = runs_of(state, rest);
+            let (count, runs) = encode_deletions(state, rest);
             let piece = match count {
-                0 | 1 => Piece::Record(record.clone()),
-                _ => Piece::Deletions(Bytes::copy_from_slice(record.key()), runs),
+                0 | 1 => PackedRecords::Record(record.clone()),
+                _ => PackedRecords::Deletions(Bytes::copy_from_slice(record.key()), runs),
             };
             pieces.push((at.sub, piece));
             rest = &rest[count.max(1)..];
         }
+
         LargeRevision {
             after: state.revision(),
             main: records[0].0.main,
@@ -59,18 +62,19 @@ impl LargeRevision {
     /// and changes nothing.
     pub fn unpack(&self, state: &State) -> Copied {
         let mut records = Vec::new();
-        for (first, piece) in &self.pieces {
-            let places = (*first..i64::MAX).map(|sub| Revision {
+        for (first_sub, piece) in &self.pieces {
+            let revisions = (*first_sub..i64::MAX).map(|sub| Revision {
                 main: self.main,
                 sub,
             });
             match piece {
-                Piece::Record(record) => records.extend(places.zip([record.clone()])),
-                Piece::Deletions(from, runs) => {
-                    records.extend(places.zip(deletions(state, from, runs)))
+                PackedRecords::Record(record) => records.extend(revisions.zip([record.clone()])),
+                PackedRecords::Deletions(from, runs) => {
+                    records.extend(revisions.zip(decode_deletions(state, from, runs)))
                 }
             }
         }
+
         Copied {
             records,
             revision: if state.revision() == self.after {
@@ -84,11 +88,12 @@ impl LargeRevision {
 }
 
 /// How many records from the first on delete existing keys in order, and their runs.
-fn runs_of(state: &State, records: &[(Revision, Record)]) -> (usize, Vec<u64>) {
+fn encode_deletions(state: &State, records: &[(Revision, Record)]) -> (usize, Vec<u64>) {
     let (first_at, first) = &records[0];
     let mut count = 0;
-    let mut passed = 0;
+    let mut skipped_keys = 0;
     let mut runs = vec![0];
+
     state.index.visit(
         KeyRange::From(first.key()),
         state.revision(),
@@ -99,12 +104,16 @@ fn runs_of(state: &State, records: &[(Revision, Record)]) -> (usize, Vec<u64>) {
             if at.sub != first_at.sub + count as i64 {
                 return false;
             }
+
             if parts.to_vec() != *key {
-                passed += 1;
-                return count > 0 && passed <= PASSED_MAX;
+                skipped_keys += 1;
+                return count > 0 && skipped_keys <= SKIPPED_KEYS_MAX;
             }
-            if passed > 0 {
-                runs.extend([std::mem::take(&mut passed), 0]);
+
+            if skipped_keys > 0 {
+                // End the run of retained keys, and begin a run of deleted ones.
+                runs.extend([skipped_keys, 0]);
+                skipped_keys = 0;
             }
             *runs.last_mut().expect("it begins with one") += 1;
             count += 1;
@@ -114,16 +123,18 @@ fn runs_of(state: &State, records: &[(Revision, Record)]) -> (usize, Vec<u64>) {
     (count, runs)
 }
 
-fn deletions(state: &State, from: &[u8], runs: &[u64]) -> Vec<Record> {
-    let mut is_deleted = runs
+/// Expands the runs of [`PackedRecords::Deletions`] into one record for each deleted key.
+fn decode_deletions(state: &State, from: &[u8], runs: &[u64]) -> Vec<Record> {
+    let mut deletion_flags = runs
         .iter()
         .zip([true, false].into_iter().cycle())
-        .flat_map(|(count, is_deleted)| (0..*count).map(move |_| is_deleted));
+        .flat_map(|(count, flag)| (0..*count).map(move |_| flag));
+
     let mut records = Vec::new();
     state
         .index
         .visit(KeyRange::From(from), state.revision(), |parts, _, _| {
-            let next = is_deleted.next();
+            let next = deletion_flags.next();
             if next == Some(true) {
                 records.push(Record::Delete {
                     key: parts.to_vec().into(),
@@ -141,9 +152,9 @@ mod tests {
     use super::*;
     use crate::{Command, Effects, KeyValue, Put, Values};
 
-    struct Nothing;
+    struct NoValues;
 
-    impl Values for Nothing {
+    impl Values for NoValues {
         type Error = Revision;
 
         fn get(&self, at: Revision) -> Result<KeyValue, Revision> {
@@ -155,7 +166,7 @@ mod tests {
         format!("some/long/key/{number:06}").into()
     }
 
-    fn state_with(numbers: impl IntoIterator<Item = u32>) -> State {
+    fn state_with_keys(numbers: impl IntoIterator<Item = u32>) -> State {
         let mut state = State::new();
         for key in numbers.into_iter().map(key) {
             let put = Command::Put(Put {
@@ -163,38 +174,48 @@ mod tests {
                 ..Put::default()
             });
             state
-                .apply(&Nothing, &put, &mut Effects::default())
+                .apply(&NoValues, &put, &mut Effects::default())
                 .unwrap();
         }
         state
     }
 
-    fn deleting(state: &State, numbers: impl IntoIterator<Item = u32>) -> Vec<(Revision, Record)> {
+    fn deletion_records(
+        state: &State,
+        numbers: impl IntoIterator<Item = u32>,
+    ) -> Vec<(Revision, Record)> {
         let main = state.revision() + 1;
-        let record = |(number, sub)| (Revision { main, sub }, Record::Delete { key: key(number) });
-        numbers.into_iter().zip(0..).map(record).collect()
+        numbers
+            .into_iter()
+            .zip(0..)
+            .map(|(number, sub)| (Revision { main, sub }, Record::Delete { key: key(number) }))
+            .collect()
     }
 
     proptest! {
         #[test]
-        fn any_deletions_come_back(
+        fn deletions_round_trip(
             existing in prop::collection::btree_set(0..600_u32, 0..500),
             runs in prop::collection::vec(prop::collection::btree_set(0..600_u32, 1..60), 1..4),
             left_out: prop::sample::Index,
         ) {
-            let state = state_with(existing);
-            let mut records = deleting(&state, runs.into_iter().flatten().chain([0]));
+            let state = state_with_keys(existing);
+            let mut records = deletion_records(&state, runs.into_iter().flatten().chain([0]));
             records.remove(left_out.index(records.len()));
+
             let copied = LargeRevision::pack(&state, &records).unpack(&state);
             prop_assert_eq!((copied.revision, copied.records), (state.revision() + 1, records));
         }
     }
 
     #[test]
-    fn a_range_is_one_number_and_other_states_refuse_it() {
-        let state = state_with(0..5000);
-        let packed = LargeRevision::pack(&state, &deleting(&state, 100..4000));
-        assert_eq!(packed.pieces, [(0, Piece::Deletions(key(100), vec![3900]))]);
-        assert!(packed.unpack(&state_with(0..4999)).revision > crate::history::NUMBER_MAX);
+    fn deleted_range_packs_into_one_run_that_is_invalid_in_another_state() {
+        let state = state_with_keys(0..5000);
+        let packed = LargeRevision::pack(&state, &deletion_records(&state, 100..4000));
+        assert_eq!(
+            packed.pieces,
+            [(0, PackedRecords::Deletions(key(100), vec![3900]))]
+        );
+        assert!(packed.unpack(&state_with_keys(0..4999)).revision > crate::history::REVISION_MAX);
     }
 }

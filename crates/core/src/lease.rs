@@ -7,7 +7,7 @@
 
 use crate::key::Key;
 use crate::metadata::MetadataEntry;
-use crate::write::Writer;
+use crate::write::CommandWriter;
 use crate::{
     Effects, Error, LeaseExpire, LeaseGrant, LeaseKeys, LeaseRenew, LeaseRevoke, LeaseTerm,
     Response, State, Values,
@@ -38,12 +38,12 @@ impl State {
     /// The expiry of each lease, on the cluster clock in milliseconds, and its ID. The next one to
     /// expire comes first.
     pub fn lease_ends(&self) -> impl Iterator<Item = (u64, i64)> {
-        self.leases.ends()
+        self.leases.expiries()
     }
 
     /// etcd checks the TTL before it checks whether the ID is taken. [`crate::Command::validate`]
     /// has already checked the TTL.
-    pub(crate) fn lease_grant(
+    pub(crate) fn grant_lease(
         &mut self,
         grant: &LeaseGrant,
         effects: &mut Effects,
@@ -51,44 +51,47 @@ impl State {
         if self.leases.exists(grant.id) {
             return Err(Error::LeaseExists);
         }
-        self.leases.tick(grant.now_ms, effects);
+
+        self.leases.advance_clock(grant.now_ms, effects);
         let term = LeaseTerm::new(grant.ttl_s, self.leases.clock_ms());
         self.leases.insert(grant.id, term);
-        effects.set(&MetadataEntry::Lease { id: grant.id, term });
+        effects.set_metadata(&MetadataEntry::Lease { id: grant.id, term });
+
         Ok(Response::LeaseGrant {
             id: grant.id,
             ttl_s: term.ttl_s,
         })
     }
 
-    pub(crate) fn lease_renew(&mut self, renew: &LeaseRenew, effects: &mut Effects) -> Response {
-        self.leases.tick(renew.now_ms, effects);
+    pub(crate) fn renew_leases(&mut self, renew: &LeaseRenew, effects: &mut Effects) -> Response {
+        self.leases.advance_clock(renew.now_ms, effects);
         let ttls_s = renew.ids.iter().map(|&id| self.leases.renew(id, effects));
         Response::LeaseRenew {
             ttls_s: ttls_s.collect(),
         }
     }
 
-    pub(crate) fn lease_revoke<V: Values>(
+    pub(crate) fn revoke_lease<V: Values>(
         &mut self,
-        view: &V,
+        values: &V,
         revoke: &LeaseRevoke,
         effects: &mut Effects,
     ) -> Result<Response, Error> {
         if !self.leases.exists(revoke.id) {
             return Err(Error::LeaseNotFound);
         }
-        self.end_lease(view, revoke.id, effects);
+        self.delete_lease(values, revoke.id, effects);
         Ok(Response::LeaseRevoke)
     }
 
-    pub(crate) fn lease_expire<V: Values>(
+    pub(crate) fn expire_leases<V: Values>(
         &mut self,
-        view: &V,
+        values: &V,
         expire: &LeaseExpire,
         effects: &mut Effects,
     ) -> Response {
-        self.leases.tick(expire.now_ms, effects);
+        self.leases.advance_clock(expire.now_ms, effects);
+
         let mut expired = Vec::new();
         for &id in &expire.ids {
             let lease = self.lease(id);
@@ -96,7 +99,7 @@ impl State {
                 lease.is_some_and(|lease| lease.expires_at_ms <= self.leases.clock_ms());
             planted!("lease-ended-by-stale-list" => let has_expired = lease.is_some());
             if has_expired {
-                self.end_lease(view, id, effects);
+                self.delete_lease(values, id, effects);
                 expired.push(id);
             }
         }
@@ -104,9 +107,9 @@ impl State {
     }
 
     /// Deletes the lease and its keys, in key order and at one revision.
-    fn end_lease<V: Values>(&mut self, view: &V, id: i64, effects: &mut Effects) {
+    fn delete_lease<V: Values>(&mut self, values: &V, id: i64, effects: &mut Effects) {
         let keys: Vec<Key> = self.leases.keys(id).cloned().collect();
-        let mut writer = Writer::new(self, view, effects);
+        let mut writer = CommandWriter::new(self, values, effects);
         writer.delete_keys(&keys);
         writer.commit();
         self.leases.remove(id, effects);

@@ -19,7 +19,7 @@ struct Lease {
 impl Lease {
     /// Adds a key, and returns the memory that this takes.
     fn attach(&mut self, key: Key) -> u64 {
-        let bytes = self.bytes_for(&key);
+        let bytes = self.additional_bytes(&key);
         self.keys.insert(key);
         bytes
     }
@@ -31,33 +31,34 @@ impl Lease {
             // A set keeps its last node.
             self.keys = BTreeSet::new();
         }
-        self.bytes_for(key)
+        self.additional_bytes(key)
     }
 
-    fn bytes_for(&self, further: &Key) -> u64 {
-        let set = if self.keys.is_empty() {
+    /// The memory that a key takes in addition to those that are attached now.
+    fn additional_bytes(&self, key: &Key) -> u64 {
+        let set_bytes = if self.keys.is_empty() {
             LEASE_SET_BYTES
         } else {
             0
         };
-        set + footprint::of_attachment(further.as_slice())
+        set_bytes + footprint::attached_key_bytes(key.as_slice())
     }
 }
 
 /// All leases, and the cluster clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Leases {
+pub(crate) struct LeaseTable {
     clock_ms: u64,
     by_id: BTreeMap<i64, Lease>,
     /// Ordered by expiry, the next one first.
-    by_end: BTreeSet<(u64, i64)>,
+    by_expiry: BTreeSet<(u64, i64)>,
     /// The lease of each attached key.
     attached: BTreeMap<Key, i64>,
     /// The memory that attached keys take here.
     attached_bytes: u64,
 }
 
-impl Leases {
+impl LeaseTable {
     /// See [`footprint`].
     pub(crate) fn memory_bytes(&self) -> u64 {
         self.by_id.len() as u64 * LEASE_BYTES + self.attached_bytes
@@ -71,6 +72,7 @@ impl Leases {
         self.clock_ms
     }
 
+    /// The TTL and expiry of a lease, if it exists.
     pub(crate) fn term(&self, id: i64) -> Option<LeaseTerm> {
         self.by_id.get(&id).map(|lease| lease.term)
     }
@@ -83,7 +85,7 @@ impl Leases {
     }
 
     /// The lease of a key; 0 for none.
-    pub(crate) fn of(&self, key: &[u8]) -> i64 {
+    pub(crate) fn lease_of_key(&self, key: &[u8]) -> i64 {
         self.attached.get(key).copied().unwrap_or(0)
     }
 
@@ -102,15 +104,16 @@ impl Leases {
         self.by_id.keys().copied()
     }
 
-    pub(crate) fn ends(&self) -> impl Iterator<Item = (u64, i64)> {
-        self.by_end.iter().copied()
+    /// The expiry in milliseconds and the ID of each lease, the next one to expire first.
+    pub(crate) fn expiries(&self) -> impl Iterator<Item = (u64, i64)> {
+        self.by_expiry.iter().copied()
     }
 
     /// Advances the clock to a timestamp, unless the clock is already past it.
-    pub(crate) fn tick(&mut self, now_ms: u64, effects: &mut Effects) {
+    pub(crate) fn advance_clock(&mut self, now_ms: u64, effects: &mut Effects) {
         if now_ms > self.clock_ms {
             self.clock_ms = now_ms;
-            effects.set(&MetadataEntry::Clock { ms: now_ms });
+            effects.set_metadata(&MetadataEntry::Clock { ms: now_ms });
         }
     }
 
@@ -120,7 +123,7 @@ impl Leases {
             self.by_id.insert(id, Lease { term, keys }).is_none(),
             "lease {id} already exists"
         );
-        self.by_end.insert((term.expires_at_ms, id));
+        self.by_expiry.insert((term.expires_at_ms, id));
     }
 
     pub(crate) fn remove(&mut self, id: i64, effects: &mut Effects) {
@@ -129,46 +132,48 @@ impl Leases {
             .remove(&id)
             .expect("only existing leases are removed");
         assert!(lease.keys.is_empty(), "lease {id} still has keys");
-        self.by_end.remove(&(lease.term.expires_at_ms, id));
-        effects.remove(&MetadataKey::Lease(id));
+
+        self.by_expiry.remove(&(lease.term.expires_at_ms, id));
+        effects.remove_metadata(&MetadataKey::Lease(id));
     }
 
     /// Creates a lease, or changes its TTL. Its time begins now.
-    pub(crate) fn set(&mut self, id: i64, ttl_s: i64, effects: &mut Effects) {
+    pub(crate) fn upsert(&mut self, id: i64, ttl_s: i64, effects: &mut Effects) {
         let term = LeaseTerm::new(ttl_s, self.clock_ms);
         match self.by_id.get_mut(&id) {
             Some(lease) => {
-                self.by_end.remove(&(lease.term.expires_at_ms, id));
-                self.by_end.insert((term.expires_at_ms, id));
+                self.by_expiry.remove(&(lease.term.expires_at_ms, id));
+                self.by_expiry.insert((term.expires_at_ms, id));
                 lease.term = term;
             }
             None => self.insert(id, term),
         }
-        effects.set(&MetadataEntry::Lease { id, term });
+        effects.set_metadata(&MetadataEntry::Lease { id, term });
     }
 
     /// Sets the TTLs of these leases, and removes all others without keys. Some bugs of etcd have
     /// left keys behind whose lease is gone, which it then keeps forever. So their lease must not
     /// end here, either.
-    pub(crate) fn replace(&mut self, ttls_s: &BTreeMap<i64, i64>, effects: &mut Effects) {
-        let others = self.by_id.iter().filter(|(id, _)| !ttls_s.contains_key(id));
-        let others: Vec<(i64, bool)> = others
+    pub(crate) fn replace_all(&mut self, ttls_s: &BTreeMap<i64, i64>, effects: &mut Effects) {
+        let unlisted = self.by_id.iter().filter(|(id, _)| !ttls_s.contains_key(id));
+        let unlisted: Vec<(i64, bool)> = unlisted
             .map(|(id, lease)| (*id, lease.keys.is_empty()))
             .collect();
-        for (id, is_over) in others {
-            if is_over {
+        for (id, has_no_keys) in unlisted {
+            if has_no_keys {
                 self.remove(id, effects);
             } else {
-                self.set(id, LeaseTerm::TTL_S_MAX, effects);
+                self.upsert(id, LeaseTerm::TTL_S_MAX, effects);
             }
         }
+
         for (&id, &ttl_s) in ttls_s {
             if self
                 .by_id
                 .get(&id)
                 .is_none_or(|lease| lease.term.ttl_s != ttl_s)
             {
-                self.set(id, ttl_s, effects);
+                self.upsert(id, ttl_s, effects);
             }
         }
     }
@@ -178,18 +183,19 @@ impl Leases {
         let Some(lease) = self.by_id.get_mut(&id) else {
             return 0;
         };
+
         let term = LeaseTerm::new(lease.term.ttl_s, self.clock_ms);
         if term != lease.term {
-            self.by_end.remove(&(lease.term.expires_at_ms, id));
-            self.by_end.insert((term.expires_at_ms, id));
+            self.by_expiry.remove(&(lease.term.expires_at_ms, id));
+            self.by_expiry.insert((term.expires_at_ms, id));
             lease.term = term;
-            effects.set(&MetadataEntry::Lease { id, term });
+            effects.set_metadata(&MetadataEntry::Lease { id, term });
         }
         term.ttl_s
     }
 
     /// Updates the lease of a key after a write.
-    pub(crate) fn follow(&mut self, record: &Record) {
+    pub(crate) fn apply_record(&mut self, record: &Record) {
         match record {
             Record::Put(kv) => self.attach(&kv.key, kv.lease),
             Record::Delete { key } => self.attach(key, 0),
@@ -198,16 +204,19 @@ impl Leases {
 
     /// Attaches the key to this lease instead of any other; 0 for none.
     fn attach(&mut self, key: &[u8], lease: i64) {
-        if self.of(key) == lease {
+        if self.lease_of_key(key) == lease {
             return;
         }
-        let former = self.attached.remove_entry(key).map(|(key, former)| {
-            let former = self.by_id.get_mut(&former);
-            self.attached_bytes -= former.expect("a key's lease exists").detach(&key);
-            key
-        });
+
+        let mut detached_key = None;
+        if let Some((key, old_id)) = self.attached.remove_entry(key) {
+            let old_lease = self.by_id.get_mut(&old_id).expect("a key's lease exists");
+            self.attached_bytes -= old_lease.detach(&key);
+            detached_key = Some(key);
+        }
+
         if lease != 0 {
-            let key = former.unwrap_or_else(|| key.into());
+            let key = detached_key.unwrap_or_else(|| key.into());
             self.attached.insert(key.clone(), lease);
             let lease = self.by_id.get_mut(&lease);
             self.attached_bytes += lease.expect("a put names a lease that exists").attach(key);

@@ -50,6 +50,7 @@ impl State {
         if request.revision < self.compacted() {
             return Err(Error::Compacted);
         }
+
         let mut level = Level::default();
         let mut start = Some(Bytes::copy_from_slice(request.start));
         while let Some(from) = start.take() {
@@ -60,13 +61,18 @@ impl State {
                 level.next = Some(from);
                 break;
             }
+
             let rest = &key[request.prefix.len()..];
             let mut parts = rest.windows(request.delimiter.len());
             let entry = match parts.position(|part| part == request.delimiter) {
-                Some(at) => {
-                    let end = request.prefix.len() + at + request.delimiter.len();
+                Some(offset) => {
+                    let end = request.prefix.len() + offset + request.delimiter.len();
                     let group = Bytes::copy_from_slice(&key[..end]);
-                    start = Some(prefix_end(&group)).filter(|end| **end != [0]);
+                    // Skip all keys of the group. A zero byte means that no key can follow them.
+                    let group_end = prefix_end(&group);
+                    if *group_end != [0] {
+                        start = Some(group_end);
+                    }
                     LevelEntry::Group(group)
                 }
                 None => {
@@ -101,9 +107,9 @@ mod tests {
     use super::*;
     use crate::{Command, DeleteRange, Effects, KeyValue, Put, Revision, Values};
 
-    struct Nothing;
+    struct NoValues;
 
-    impl Values for Nothing {
+    impl Values for NoValues {
         type Error = Revision;
 
         fn get(&self, at: Revision) -> Result<KeyValue, Revision> {
@@ -112,21 +118,22 @@ mod tests {
     }
 
     /// A state with keys, some of which are deleted again.
-    fn state(keys: &BTreeMap<Vec<u8>, bool>) -> State {
+    fn state_with_keys(keys: &BTreeMap<Vec<u8>, bool>) -> State {
         let mut state = State::new();
-        let mut run = |command| {
+        let mut apply = |command| {
             state
-                .apply(&Nothing, &command, &mut Effects::default())
+                .apply(&NoValues, &command, &mut Effects::default())
                 .unwrap()
         };
+
         for key in keys.keys() {
-            run(Command::Put(Put {
+            apply(Command::Put(Put {
                 key: key.clone().into(),
                 ..Put::default()
             }));
         }
         for (key, _) in keys.iter().filter(|(_, exists)| !**exists) {
-            run(Command::DeleteRange(DeleteRange {
+            apply(Command::DeleteRange(DeleteRange {
                 key: key.clone().into(),
                 ..DeleteRange::default()
             }));
@@ -135,7 +142,7 @@ mod tests {
     }
 
     /// The whole level, read in parts.
-    fn listed(state: &State, prefix: &[u8], limit: usize) -> Vec<LevelEntry> {
+    fn list_level(state: &State, prefix: &[u8], limit: usize) -> Vec<LevelEntry> {
         let mut entries = Vec::new();
         let mut start = Some(Bytes::copy_from_slice(prefix));
         while let Some(from) = start {
@@ -162,14 +169,15 @@ mod tests {
             limit in 1..5_usize,
         ) {
             let prefix = prefix.as_bytes();
-            let below = keys.iter().filter(|(key, exists)| **exists && key.starts_with(prefix));
-            let expected: BTreeSet<Vec<u8>> = below
+            let matching = keys.iter().filter(|(key, exists)| **exists && key.starts_with(prefix));
+            let expected: BTreeSet<Vec<u8>> = matching
                 .map(|(key, _)| match key[prefix.len()..].iter().position(|byte| *byte == b'/') {
                     Some(at) => key[..=prefix.len() + at].to_vec(),
                     None => key.clone(),
                 })
                 .collect();
-            let found = listed(&state(&keys), prefix, limit);
+
+            let found = list_level(&state_with_keys(&keys), prefix, limit);
             let names: Vec<Vec<u8>> = found
                 .iter()
                 .map(|entry| match entry {

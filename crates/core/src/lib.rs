@@ -51,7 +51,6 @@ mod alarm;
 mod apply;
 mod auth;
 mod author;
-mod census;
 mod changes;
 mod clock_steps;
 mod command;
@@ -86,6 +85,7 @@ mod saved_keys;
 mod selector;
 mod standby;
 mod state;
+mod subtree_stats;
 mod sweep;
 mod txn;
 mod unswept;
@@ -131,15 +131,15 @@ pub use values::Values;
 /// For the other crates of Quorate. It changes without notice.
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::changes::{settle_times, stamps};
-    pub use crate::clock_steps::{ClockStep, ClockSteps, Stamp};
-    pub use crate::index_scan::{Stored, Trail};
+    pub use crate::changes::{adjust_times, revision_times};
+    pub use crate::clock_steps::{ClockStep, ClockSteps, RevisionTime};
+    pub use crate::index_scan::{KeyWrites, ValueLocation};
     pub use crate::large_revision::LargeRevision;
     pub use crate::lineage::{Evidence, Fork, Lineage, PrimaryTerm};
     pub use crate::log_command::{Amendment, LogCommand};
     pub use crate::role::{Epoch, Promotion, Role, role};
-    pub use crate::selector::{Selector, separator};
-    pub use crate::unswept::Unswept;
+    pub use crate::selector::{KeySelector, shortest_separator};
+    pub use crate::unswept::UnsweptWrite;
 
     /// Whether the secret for tokens may have been derived from a backup. Every import sets
     /// [`crate::Settings::valid_from`]. So does disabling authentication, and the two cannot be

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// Every segment of an archive repeats the ancestors, so older ones are forgotten.
 const ANCESTORS_MAX: usize = 16;
 /// Stands for an ancestor whose ID is not known, such as that of a backup file.
-const UNKNOWN: u64 = 0;
+const UNKNOWN_ID: u64 = 0;
 
 /// The identity of a history. It is stored as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,25 +57,25 @@ pub enum Evidence {
     /// The clusters have different writes at the same revision.
     Contradicts,
     /// There is nothing to compare, for example after a compaction.
-    Lacking,
+    Inconclusive,
 }
 
 impl Evidence {
     /// Compares the timestamps that two clusters have for the same revision.
-    pub fn of_times(own_ms: Option<u64>, their_ms: Option<u64>) -> Evidence {
-        match own_ms.zip(their_ms) {
-            Some((own, theirs)) if own == theirs => Evidence::Confirms,
-            Some(_) => Evidence::Contradicts,
-            None => Evidence::Lacking,
+    pub fn from_timestamps(local_ms: Option<u64>, remote_ms: Option<u64>) -> Evidence {
+        match (local_ms, remote_ms) {
+            (Some(local), Some(remote)) if local == remote => Evidence::Confirms,
+            (Some(_), Some(_)) => Evidence::Contradicts,
+            _ => Evidence::Inconclusive,
         }
     }
 }
 
 impl Lineage {
     /// A new history without ancestors.
-    pub fn founded(random: u64, since: i64) -> Lineage {
+    pub fn new(random_id: u64, since: i64) -> Lineage {
         Lineage {
-            id: random.max(1),
+            id: random_id.max(1),
             since,
             ..Lineage::default()
         }
@@ -91,7 +91,7 @@ impl Lineage {
         is_forced: bool,
     ) -> Lineage {
         let fork = Fork {
-            id: parent.map_or(UNKNOWN, |parent| parent.id),
+            id: parent.map_or(UNKNOWN_ID, |parent| parent.id),
             revision,
             is_forced,
         };
@@ -102,6 +102,7 @@ impl Lineage {
                 revision: earlier.revision.min(revision),
                 ..*earlier
             });
+
         self.ancestors = std::iter::once(fork)
             .chain(earlier)
             .take(ANCESTORS_MAX)
@@ -119,28 +120,29 @@ impl Lineage {
 
     /// The last revision that it has in common with another history, if that is itself or an
     /// ancestor.
-    pub fn shares_through(&self, id: u64) -> Option<i64> {
-        let fork = self.ancestors.iter().find(|fork| fork.id == id);
-        (id == self.id)
-            .then_some(i64::MAX)
-            .or(fork.map(|fork| fork.revision))
+    pub fn last_shared_revision(&self, id: u64) -> Option<i64> {
+        if id == self.id {
+            return Some(i64::MAX);
+        }
+        let fork = self.ancestors.iter().find(|fork| fork.id == id)?;
+        Some(fork.revision)
     }
 
     /// Whether it may descend from the other, or from an ancestor of that. A history that was
-    /// founded empty descends from none.
-    pub fn may_continue(&self, other: &Lineage) -> bool {
-        meet(&self.ids(|_| true), &other.ids(|_| true))
+    /// created empty descends from none.
+    pub fn may_descend_from(&self, other: &Lineage) -> bool {
+        may_intersect(&self.ancestry_ids(|_| true), &other.ancestry_ids(|_| true))
     }
 
     /// Whether it began with a forced promotion that was meant to replace the other, or a common
     /// ancestor. A restore replaces nothing.
     pub fn replaces(&self, other: &Lineage) -> bool {
-        let own = self.ids(|fork| fork.is_forced);
-        own.len() > 1 && meet(&own, &other.ids(|fork| fork.is_forced))
+        let ids = self.ancestry_ids(|fork| fork.is_forced);
+        ids.len() > 1 && may_intersect(&ids, &other.ancestry_ids(|fork| fork.is_forced))
     }
 
     /// The IDs of this history and of its ancestors, up to the first fork that fails `condition`.
-    fn ids(&self, condition: impl Fn(&Fork) -> bool) -> Vec<u64> {
+    fn ancestry_ids(&self, condition: impl Fn(&Fork) -> bool) -> Vec<u64> {
         let forks = self.ancestors.iter().take_while(|fork| condition(fork));
         std::iter::once(self.id)
             .chain(forks.map(|fork| fork.id))
@@ -149,11 +151,11 @@ impl Lineage {
 
     /// Whether it got its ID when it already had data from elsewhere, such as a standby that was
     /// promoted while it ran 0.1.2. Other clusters may then know the same history by another ID.
-    pub fn may_be_renamed(&self) -> bool {
+    pub fn may_have_another_id(&self) -> bool {
         matches!(
             self.ancestors[..],
             [Fork {
-                id: UNKNOWN,
+                id: UNKNOWN_ID,
                 is_forced: false,
                 ..
             }]
@@ -161,8 +163,10 @@ impl Lineage {
     }
 }
 
-fn meet(own: &[u64], other: &[u64]) -> bool {
-    own.iter().any(|id| *id == UNKNOWN || other.contains(id))
+/// Whether the lists may have an ID in common. An unknown ID in `ids` may be any other one.
+fn may_intersect(ids: &[u64], other_ids: &[u64]) -> bool {
+    ids.iter()
+        .any(|id| *id == UNKNOWN_ID || other_ids.contains(id))
 }
 
 #[cfg(test)]
@@ -170,44 +174,48 @@ mod tests {
     use super::*;
 
     fn fork(id: u64, parent: &Lineage, revision: i64, is_forced: bool) -> Lineage {
-        Lineage::founded(id, revision).forked_from(Some(parent), revision, is_forced)
+        Lineage::new(id, revision).forked_from(Some(parent), revision, is_forced)
     }
 
     #[test]
-    fn a_forced_promotion_replaces_its_family_and_a_restore_nothing() {
-        let east = Lineage::founded(1, 1);
-        let [west, rescued] = [2, 3].map(|id| fork(id, &east, 50, true));
-        let practice = fork(4, &west, 70, false);
-        assert!(west.replaces(&east) && rescued.replaces(&west));
-        assert!(!east.replaces(&west) && !practice.replaces(&east) && !practice.replaces(&west));
-        assert!(!rescued.replaces(&practice) && rescued.may_continue(&practice));
-        let from_file = Lineage::founded(7, 9).forked_from(None, 9, false);
-        let empty = Lineage::founded(5, 1);
+    fn forced_promotion_replaces_related_histories_but_a_restore_does_not() {
+        let original = Lineage::new(1, 1);
+        let [promoted, rival] = [2, 3].map(|id| fork(id, &original, 50, true));
+        let restored = fork(4, &promoted, 70, false);
+
+        assert!(promoted.replaces(&original) && rival.replaces(&promoted));
         assert!(
-            !empty.may_continue(&practice)
-                && !empty.may_continue(&from_file)
-                && from_file.may_continue(&empty)
+            !original.replaces(&promoted)
+                && !restored.replaces(&original)
+                && !restored.replaces(&promoted)
+        );
+        assert!(!rival.replaces(&restored) && rival.may_descend_from(&restored));
+
+        let from_file = Lineage::new(7, 9).forked_from(None, 9, false);
+        let empty = Lineage::new(5, 1);
+        assert!(
+            !empty.may_descend_from(&restored)
+                && !empty.may_descend_from(&from_file)
+                && from_file.may_descend_from(&empty)
         );
         assert!(
-            Lineage::founded(6, 9)
+            Lineage::new(6, 9)
                 .forked_from(None, 9, true)
-                .replaces(&east)
+                .replaces(&original)
         );
     }
 
     #[test]
     fn a_restore_to_an_earlier_revision_shares_less_with_every_ancestor() {
-        let first = Lineage::founded(1, 1);
+        let first = Lineage::new(1, 1);
         let third = fork(3, &fork(2, &first, 50, false), 40, false);
-        let shared = [1, 2, 3, 4].map(|id| third.shares_through(id));
+        let shared = [1, 2, 3, 4].map(|id| third.last_shared_revision(id));
         assert_eq!(shared, [Some(40), Some(40), Some(i64::MAX), None]);
     }
 
     #[test]
     fn only_the_nearest_ancestors_are_kept() {
-        let last = (2..100).fold(Lineage::founded(1, 1), |parent, id| {
-            fork(id, &parent, 1, false)
-        });
+        let last = (2..100).fold(Lineage::new(1, 1), |parent, id| fork(id, &parent, 1, false));
         assert_eq!(
             (last.ancestors.len(), last.ancestors[0].id),
             (ANCESTORS_MAX, 98)

@@ -64,11 +64,11 @@ impl LogCommand<'_> {
         }
     }
 
-    /// The [`Command`] that it means in a state.
+    /// The [`Command`] to apply to this state. A large revision is unpacked for that.
     ///
     /// # Panics
     /// For an amendment, which the node has to decide first.
-    pub fn command_in(&self, state: &State) -> Cow<'_, Command> {
+    pub fn resolve_command(&self, state: &State) -> Cow<'_, Command> {
         match self {
             Self::Plain(command) | Self::Write { command, .. } | Self::Copy { command, .. } => {
                 Cow::Borrowed(command)
@@ -89,10 +89,11 @@ impl LogCommand<'_> {
     }
 
     /// Whether it changes a standby.
-    pub fn is_of_standby(&self) -> bool {
-        let is_change = |command: &Command| matches!(command.bare(), Command::Standby(_));
-        self.command()
-            .map_or(matches!(self, Self::CopyLarge { .. }), is_change)
+    pub fn is_standby_change(&self) -> bool {
+        match self.command() {
+            Some(command) => matches!(command.bare(), Command::Standby(_)),
+            None => matches!(self, Self::CopyLarge { .. }),
+        }
     }
 
     /// When it was sent, and from where.

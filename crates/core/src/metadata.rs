@@ -33,32 +33,32 @@ pub enum MetadataKey {
     Source,
 }
 
-const CLOCK: u8 = 1;
-const LEASE: u8 = 2;
-const AUTH: u8 = 3;
-const ALARM: u8 = 4;
-const SOURCE: u8 = 5;
+const CLOCK_TAG: u8 = 1;
+const LEASE_TAG: u8 = 2;
+const AUTH_TAG: u8 = 3;
+const ALARM_TAG: u8 = 4;
+const SOURCE_TAG: u8 = 5;
 /// The sign bit, which is inverted so that negative numbers come first.
-const SIGN: u64 = 1 << 63;
+const SIGN_BIT: u64 = 1 << 63;
 
 impl MetadataKey {
     /// Encodes the key, preserving the order.
     pub fn to_bytes(&self) -> Bytes {
         match self {
-            MetadataKey::Clock => Bytes::from_static(&[CLOCK]),
+            MetadataKey::Clock => Bytes::from_static(&[CLOCK_TAG]),
             MetadataKey::Lease(id) => {
-                let mut bytes = [LEASE; 9];
-                bytes[1..].copy_from_slice(&(id.cast_unsigned() ^ SIGN).to_be_bytes());
+                let mut bytes = [LEASE_TAG; 9];
+                bytes[1..].copy_from_slice(&(id.cast_unsigned() ^ SIGN_BIT).to_be_bytes());
                 Bytes::copy_from_slice(&bytes)
             }
-            MetadataKey::Auth(key) => [&[AUTH], &key.to_bytes()[..]].concat().into(),
+            MetadataKey::Auth(key) => [&[AUTH_TAG], &key.to_bytes()[..]].concat().into(),
             MetadataKey::Alarm(member_id, kind) => {
-                let mut bytes = [ALARM; 10];
+                let mut bytes = [ALARM_TAG; 10];
                 bytes[1..9].copy_from_slice(&member_id.to_be_bytes());
                 bytes[9] = *kind as u8;
                 Bytes::copy_from_slice(&bytes)
             }
-            MetadataKey::Source => Bytes::from_static(&[SOURCE]),
+            MetadataKey::Source => Bytes::from_static(&[SOURCE_TAG]),
         }
     }
 }
@@ -116,7 +116,7 @@ impl LeaseTerm {
 #[error("a stored metadata entry cannot be read")]
 pub struct UnreadableMetadata;
 
-fn options() -> impl Options {
+fn bincode_options() -> impl Options {
     bincode::DefaultOptions::new()
         .with_limit(METADATA_BYTES_MAX)
         .reject_trailing_bytes()
@@ -135,13 +135,13 @@ impl MetadataEntry {
     }
 
     /// Whether the entry is not too long to be stored.
-    pub(crate) fn fits(&self) -> bool {
-        options().serialized_size(self).is_ok()
+    pub(crate) fn is_within_size_limit(&self) -> bool {
+        bincode_options().serialized_size(self).is_ok()
     }
 
     /// Encodes the entry, identically on every node.
     pub fn to_bytes(&self) -> Bytes {
-        let bytes = options().serialize(self);
+        let bytes = bincode_options().serialize(self);
         bytes
             .expect("commands that would make an entry too long are rejected")
             .into()
@@ -190,10 +190,11 @@ mod tests {
             name: "r".repeat(METADATA_BYTES_MAX as usize),
             permissions: Vec::new(),
         });
-        let value = options()
+        let value = bincode_options()
             .with_limit(2 * METADATA_BYTES_MAX)
             .serialize(&entry)
             .unwrap();
+
         assert!(MetadataEntry::from_bytes(&entry.key().to_bytes(), &value).is_err());
     }
 
@@ -209,12 +210,13 @@ mod tests {
             MetadataKey::Alarm(1, AlarmKind::Corrupt),
             MetadataKey::Alarm(u64::MAX, AlarmKind::NoSpace),
         ];
+
         assert!(keys.is_sorted());
         assert!(keys.iter().map(MetadataKey::to_bytes).is_sorted());
     }
 
     #[test]
-    fn metadata_comes_back_and_only_under_its_key() {
+    fn entry_round_trips_and_is_rejected_if_damaged_or_under_another_key() {
         for entry in [MetadataEntry::Clock { ms: 1 << 50 }, lease(7), lease(-7)] {
             let key = entry.key().to_bytes();
             let value = entry.to_bytes();

@@ -3,7 +3,7 @@
 //!
 //! serde decodes nested values recursively. Without a limit, a few megabytes of a damaged log or of
 //! a message from a peer could overflow the stack, which aborts the process. So all fields that can
-//! nest are decoded with [`one_deeper`], which returns an error at the limit.
+//! nest are decoded with [`deserialize_nested`], which returns an error at the limit.
 
 use std::cell::Cell;
 
@@ -25,12 +25,12 @@ struct DepthGuard;
 
 impl DepthGuard {
     fn enter() -> Option<DepthGuard> {
-        DEPTH.with(|depth| {
-            (depth.get() < NESTING_MAX).then(|| {
-                depth.set(depth.get() + 1);
-                DepthGuard
-            })
-        })
+        let depth = DEPTH.get();
+        if depth >= NESTING_MAX {
+            return None;
+        }
+        DEPTH.set(depth + 1);
+        Some(DepthGuard)
     }
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn decode_limited<'de, T: Deserialize<'de>>(
 }
 
 /// Decodes a nested value. For `#[serde(deserialize_with)]`.
-pub(crate) fn one_deeper<'de, T, D>(deserializer: D) -> Result<T, D::Error>
+pub(crate) fn deserialize_nested<'de, T, D>(deserializer: D) -> Result<T, D::Error>
 where
     T: Deserialize<'de>,
     D: Deserializer<'de>,
@@ -84,36 +84,37 @@ mod tests {
     const STACK_BYTES: usize = 2 << 20;
     const FRAME_BYTES: u64 = 64 << 20;
 
-    fn options() -> impl Options {
+    fn bincode_options() -> impl Options {
         bincode::DefaultOptions::new().with_limit(FRAME_BYTES)
     }
 
     /// Decodes on a thread with the smallest stack that a node uses. Returns the text of the error,
     /// if any.
-    fn decoded<T: DeserializeOwned + Send + 'static>(bytes: Vec<u8>) -> Result<T, String> {
-        let decode = move || decode_limited(&bytes, FRAME_BYTES).map_err(|error| error.to_string());
+    fn decode_on_small_stack<T: DeserializeOwned + Send + 'static>(
+        bytes: Vec<u8>,
+    ) -> Result<T, String> {
         let thread = std::thread::Builder::new()
             .stack_size(STACK_BYTES)
-            .spawn(decode);
+            .spawn(move || decode_limited(&bytes, FRAME_BYTES).map_err(|error| error.to_string()));
         thread.unwrap().join().expect("no panic")
     }
 
-    /// Repeats `before`, the bytes that precede a nested value, `levels` times, then adds the
+    /// Repeats `prefix`, the bytes that precede a nested value, `levels` times, then adds the
     /// innermost value.
-    fn nested(before: &[u8], levels: usize, innermost: &[u8]) -> Vec<u8> {
-        [&before.repeat(levels)[..], innermost].concat()
+    fn encode_nested(prefix: &[u8], levels: usize, innermost: &[u8]) -> Vec<u8> {
+        [&prefix.repeat(levels)[..], innermost].concat()
     }
 
     /// The bytes of `outer` that precede `inner`, which must be at its end.
-    fn before(outer: &impl serde::Serialize, inner: &impl serde::Serialize) -> Vec<u8> {
-        let mut outer = options().serialize(outer).unwrap();
-        let inner = options().serialize(inner).unwrap();
+    fn nesting_prefix(outer: &impl serde::Serialize, inner: &impl serde::Serialize) -> Vec<u8> {
+        let mut outer = bincode_options().serialize(outer).unwrap();
+        let inner = bincode_options().serialize(inner).unwrap();
         assert!(outer.ends_with(&inner));
         outer.truncate(outer.len() - inner.len());
         outer
     }
 
-    fn inside(failure: Vec<Op>) -> Op {
+    fn wrap_in_txn(failure: Vec<Op>) -> Op {
         Op::Txn(Txn {
             failure,
             ..Txn::default()
@@ -121,10 +122,10 @@ mod tests {
     }
 
     #[test]
-    fn just_what_a_limit_lets_be_written_can_be_read() {
-        let bytes = options().serialize("text").unwrap();
+    fn decoding_and_encoding_have_the_same_size_limit() {
+        let bytes = bincode_options().serialize("text").unwrap();
         for limit in 0..10 {
-            let written = options().with_limit(limit).serialize("text");
+            let written = bincode_options().with_limit(limit).serialize("text");
             assert_eq!(
                 decode_limited::<String>(&bytes, limit).is_ok(),
                 written.is_ok()
@@ -133,19 +134,21 @@ mod tests {
     }
 
     #[test]
-    fn a_claimed_length_is_not_allocated() {
-        let claim = options().serialize(&(1_u64 << 60)).unwrap();
-        assert!(decoded::<bytes::Bytes>(claim.clone()).is_err());
-        assert!(decoded::<String>(claim.clone()).is_err());
-        assert!(decoded::<Vec<Op>>(claim).is_err());
+    fn huge_length_prefix_is_rejected_without_allocating() {
+        let huge_length = bincode_options().serialize(&(1_u64 << 60)).unwrap();
+        assert!(decode_on_small_stack::<bytes::Bytes>(huge_length.clone()).is_err());
+        assert!(decode_on_small_stack::<String>(huge_length.clone()).is_err());
+        assert!(decode_on_small_stack::<Vec<Op>>(huge_length).is_err());
     }
 
     #[test]
     fn operations_nest_up_to_the_bound() {
-        let leaf = inside(Vec::new());
-        let leaf_bytes = options().serialize(&leaf).unwrap();
-        let before = before(&inside(vec![leaf.clone()]), &leaf);
-        let mut op: Op = decoded(nested(&before, NESTING_MAX - 1, &leaf_bytes)).unwrap();
+        let leaf = wrap_in_txn(Vec::new());
+        let leaf_bytes = bincode_options().serialize(&leaf).unwrap();
+        let prefix = nesting_prefix(&wrap_in_txn(vec![leaf.clone()]), &leaf);
+
+        let mut op: Op =
+            decode_on_small_stack(encode_nested(&prefix, NESTING_MAX - 1, &leaf_bytes)).unwrap();
         let mut levels = 1;
         while let Op::Txn(Txn { mut failure, .. }) = op {
             let Some(inner) = failure.pop() else { break };
@@ -153,57 +156,72 @@ mod tests {
             levels += 1;
         }
         assert_eq!(levels, NESTING_MAX);
+
         for levels in [NESTING_MAX, 1 << 20] {
-            let error = decoded::<Op>(nested(&before, levels, &leaf_bytes)).unwrap_err();
+            let error = decode_on_small_stack::<Op>(encode_nested(&prefix, levels, &leaf_bytes))
+                .unwrap_err();
             assert_eq!(error, "nested deeper than 64 levels");
         }
+
         // The depth is reset after an error.
-        assert!(decoded::<Op>(nested(&before, NESTING_MAX - 1, &leaf_bytes)).is_ok());
+        assert!(
+            decode_on_small_stack::<Op>(encode_nested(&prefix, NESTING_MAX - 1, &leaf_bytes))
+                .is_ok()
+        );
     }
 
     #[test]
     fn the_caller_counts_as_a_level() {
-        let as_anonymous = |command: Command| Command::As {
-            caller: Caller::Anonymous,
-            command: Box::new(command),
-        };
         let leaf = Command::Txn(Txn::default());
-        let leaf_bytes = options().serialize(&leaf).unwrap();
-        let before = before(&as_anonymous(leaf.clone()), &leaf);
-        assert!(decoded::<Command>(nested(&before, NESTING_MAX, &leaf_bytes)).is_ok());
+        let outer = Command::As {
+            caller: Caller::Anonymous,
+            command: Box::new(leaf.clone()),
+        };
+        let leaf_bytes = bincode_options().serialize(&leaf).unwrap();
+        let prefix = nesting_prefix(&outer, &leaf);
+
+        assert!(
+            decode_on_small_stack::<Command>(encode_nested(&prefix, NESTING_MAX, &leaf_bytes))
+                .is_ok()
+        );
         for levels in [NESTING_MAX + 1, 1 << 20] {
-            assert!(decoded::<Command>(nested(&before, levels, &leaf_bytes)).is_err());
+            assert!(
+                decode_on_small_stack::<Command>(encode_nested(&prefix, levels, &leaf_bytes))
+                    .is_err()
+            );
         }
     }
 
     #[test]
-    fn answers_nest_up_to_the_bound() {
-        let txn = |responses| Response::Txn {
-            succeeded: true,
-            responses,
-        };
+    fn responses_nest_up_to_the_bound() {
         let leaf = (0_i64, Response::Compact);
-        let leaf_bytes = options().serialize(&leaf).unwrap();
-        let before = before(&(0_i64, txn(vec![leaf.clone()])), &leaf);
-        let outcome = options().serialize(&Outcome {
+        let outer = Response::Txn {
+            succeeded: true,
+            responses: vec![leaf.clone()],
+        };
+        let leaf_bytes = bincode_options().serialize(&leaf).unwrap();
+        let prefix = nesting_prefix(&(0_i64, outer), &leaf);
+
+        let outcome = bincode_options().serialize(&Outcome {
             revision: 0,
             result: Ok(Response::Compact),
         });
         let head = &outcome.unwrap()[..1];
-        let of = |levels| {
+        let encode_outcome = |levels| {
             // The response of an outcome has no revision for its header.
-            let answer = nested(&before, levels, &leaf_bytes);
-            [head, &[0], &answer[1..]].concat()
+            let response = encode_nested(&prefix, levels, &leaf_bytes);
+            [head, &[0], &response[1..]].concat()
         };
-        assert!(decoded::<Outcome>(of(NESTING_MAX)).is_ok());
+
+        assert!(decode_on_small_stack::<Outcome>(encode_outcome(NESTING_MAX)).is_ok());
         for levels in [NESTING_MAX + 1, 1 << 20] {
-            assert!(decoded::<Outcome>(of(levels)).is_err());
+            assert!(decode_on_small_stack::<Outcome>(encode_outcome(levels)).is_err());
         }
     }
 
     #[test]
-    fn what_is_validated_can_be_decoded() {
-        let nested = |levels| {
+    fn deepest_valid_transaction_can_be_decoded() {
+        let nested_txn = |levels| {
             let txn = (0..levels).fold(Txn::default(), |txn, _| Txn {
                 failure: vec![Op::Txn(txn)],
                 ..Txn::default()
@@ -211,16 +229,19 @@ mod tests {
             Command::Txn(txn)
         };
         let limits = crate::Limits { max_txn_ops: 1_000 };
-        let deepest = nested(NESTING_MAX - 1);
+
+        let deepest = nested_txn(NESTING_MAX - 1);
         assert_eq!(deepest.validate(&limits), Ok(()));
-        let asked = deepest.by(Caller::User {
+
+        let with_caller = deepest.by(Caller::User {
             name: "alice".into(),
             revision: 1,
         });
-        let bytes = options().serialize(&asked).unwrap();
-        assert_eq!(decoded(bytes), Ok(asked));
+        let bytes = bincode_options().serialize(&with_caller).unwrap();
+        assert_eq!(decode_on_small_stack(bytes), Ok(with_caller));
+
         assert_eq!(
-            nested(NESTING_MAX).validate(&limits),
+            nested_txn(NESTING_MAX).validate(&limits),
             Err(crate::Error::NestedTooDeep)
         );
     }

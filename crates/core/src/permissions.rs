@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use crate::auth::Access;
+use crate::auth::UserAccess;
 use crate::{Auth, AuthError, Caller, Command, DeleteRange, KeyRange, Op, Put, Txn};
 
 /// A request, as far as permissions depend on it.
@@ -59,6 +59,7 @@ impl Auth {
         if !self.is_enabled() {
             return Ok(());
         }
+
         let (name, revision) = match caller {
             Caller::Node => return Ok(()),
             Caller::Anonymous => return Err(AuthError::UserEmpty),
@@ -67,53 +68,60 @@ impl Auth {
         let (Some(user), Some(access)) = (self.user(name), self.access(name)) else {
             return Err(AuthError::PermissionDenied);
         };
-        if revision < self.known_from(user) {
+        if revision < self.min_login_revision(user) {
             return Err(AuthError::OldRevision);
         }
-        let allowed = access.root
+
+        let is_allowed = access.root
             || match request {
-                Request::UserGet(asked) => asked == name,
-                Request::RoleGet(asked) => user.roles.contains(asked),
-                request => Check {
-                    access,
-                    leases,
-                    writable: RefCell::default(),
+                Request::UserGet(requested) => requested == name,
+                Request::RoleGet(requested) => user.roles.contains(requested),
+                request => {
+                    let checker = PermissionChecker {
+                        access,
+                        leases,
+                        writable_leases: RefCell::default(),
+                    };
+                    checker.allows_request(request)
                 }
-                .request(request),
             };
-        allowed.then_some(()).ok_or(AuthError::PermissionDenied)
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(AuthError::PermissionDenied)
+        }
     }
 }
 
 /// Checks one request recursively.
-struct Check<'a, L> {
-    access: &'a Access,
+struct PermissionChecker<'a, L> {
+    access: &'a UserAccess,
     leases: &'a L,
     /// The leases whose keys have been checked. A transaction can attach very many keys to the same
     /// one.
-    writable: RefCell<BTreeSet<i64>>,
+    writable_leases: RefCell<BTreeSet<i64>>,
 }
 
-impl<L: LeaseKeys> Check<'_, L> {
-    fn request(&self, request: Request<'_>) -> bool {
+impl<L: LeaseKeys> PermissionChecker<'_, L> {
+    fn allows_request(&self, request: Request<'_>) -> bool {
         match request {
-            Request::Command(command) => self.command(command),
-            Request::Txn(txn) => self.txn(txn),
+            Request::Command(command) => self.allows_command(command),
+            Request::Txn(txn) => self.allows_txn(txn),
             Request::Read(keys) => self.access.read.covers(keys),
-            Request::LeaseRenew(lease) => self.writes_lease(lease),
-            Request::LeaseKeys(lease) => self.reads_lease(lease),
+            Request::LeaseRenew(lease) => self.can_write_lease_keys(lease),
+            Request::LeaseKeys(lease) => self.can_read_lease_keys(lease),
             Request::User => true,
             Request::Admin | Request::UserGet(_) | Request::RoleGet(_) => false,
         }
     }
 
-    fn command(&self, command: &Command) -> bool {
+    fn allows_command(&self, command: &Command) -> bool {
         match command {
-            Command::Put(put) => self.put(put),
-            Command::DeleteRange(delete) => self.delete_range(delete),
-            Command::Txn(txn) => self.txn(txn),
-            Command::LeaseRevoke(revoke) => self.writes_lease(revoke.id),
-            Command::LeaseRenew(renew) => renew.ids.iter().all(|&id| self.writes_lease(id)),
+            Command::Put(put) => self.allows_put(put),
+            Command::DeleteRange(delete) => self.allows_delete_range(delete),
+            Command::Txn(txn) => self.allows_txn(txn),
+            Command::LeaseRevoke(revoke) => self.can_write_lease_keys(revoke.id),
+            Command::LeaseRenew(renew) => renew.ids.iter().all(|&id| self.can_write_lease_keys(id)),
             // Compacting requires the role `root` as well, but the node that receives the request
             // checks that. A log from an earlier release can contain compactions by other users,
             // and all nodes must apply them alike.
@@ -122,53 +130,62 @@ impl<L: LeaseKeys> Check<'_, L> {
             | Command::Auth(_)
             | Command::Alarm(_)
             | Command::Standby(_) => false,
-            Command::As { .. } => self.command(command.bare()),
+            Command::As { .. } => self.allows_command(command.bare()),
         }
     }
 
-    fn put(&self, put: &Put) -> bool {
+    fn allows_put(&self, put: &Put) -> bool {
         let key = KeyRange::One(&put.key);
         self.access.write.covers(key)
             && (!put.prev_kv || self.access.read.covers(key))
-            && (put.lease == 0 || self.writes_lease(put.lease))
+            && (put.lease == 0 || self.can_write_lease_keys(put.lease))
     }
 
-    fn delete_range(&self, delete: &DeleteRange) -> bool {
+    fn allows_delete_range(&self, delete: &DeleteRange) -> bool {
         let keys = KeyRange::new(&delete.key, &delete.range_end);
         self.access.write.covers(keys) && (!delete.prev_kv || self.access.read.covers(keys))
     }
 
-    fn txn(&self, txn: &Txn) -> bool {
-        let compares = txn.compare.iter().all(|compare| {
+    fn allows_txn(&self, txn: &Txn) -> bool {
+        let can_compare = txn.compare.iter().all(|compare| {
             self.access
                 .read
                 .covers(KeyRange::new(&compare.key, &compare.range_end))
         });
-        compares && txn.success.iter().chain(&txn.failure).all(|op| self.op(op))
+        can_compare
+            && txn
+                .success
+                .iter()
+                .chain(&txn.failure)
+                .all(|op| self.allows_op(op))
     }
 
-    fn op(&self, op: &Op) -> bool {
+    fn allows_op(&self, op: &Op) -> bool {
         match op {
             Op::Range(range) => self
                 .access
                 .read
                 .covers(KeyRange::new(&range.key, &range.range_end)),
-            Op::Put(put) => self.put(put),
-            Op::DeleteRange(delete) => self.delete_range(delete),
-            Op::Txn(inner) => self.txn(inner),
+            Op::Put(put) => self.allows_put(put),
+            Op::DeleteRange(delete) => self.allows_delete_range(delete),
+            Op::Txn(inner) => self.allows_txn(inner),
         }
     }
 
-    fn writes_lease(&self, lease: i64) -> bool {
-        if self.writable.borrow().contains(&lease) {
+    fn can_write_lease_keys(&self, lease: i64) -> bool {
+        if self.writable_leases.borrow().contains(&lease) {
             return true;
         }
+
         let mut keys = self.leases.keys_of(lease);
-        keys.all(|key| self.access.write.covers(KeyRange::One(key)))
-            && self.writable.borrow_mut().insert(lease)
+        let is_writable = keys.all(|key| self.access.write.covers(KeyRange::One(key)));
+        if is_writable {
+            self.writable_leases.borrow_mut().insert(lease);
+        }
+        is_writable
     }
 
-    fn reads_lease(&self, lease: i64) -> bool {
+    fn can_read_lease_keys(&self, lease: i64) -> bool {
         self.leases
             .keys_of(lease)
             .all(|key| self.access.read.covers(KeyRange::One(key)))

@@ -12,8 +12,8 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 
-use crate::history::Point;
-use crate::index::Index;
+use crate::history::HistoryEntry;
+use crate::index::KeyIndex;
 use crate::keys_only::{KeyCursor, KeyLookup};
 use crate::{KeyRange, KeyValue, Range, RangeResult, Revision, SortOrder, SortTarget, Values};
 
@@ -32,68 +32,80 @@ pub struct Plan {
     keys_only: bool,
     /// Present if the index can take the place of the values.
     cursor: Option<Box<KeyCursor>>,
-    by_value: Option<ByValue>,
+    value_sort: Option<ValueSort>,
 }
 
 /// Sorting by value, which is only possible once the values are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct ByValue {
+struct ValueSort {
     descending: bool,
     limit: usize,
 }
 
 impl Plan {
-    /// Plans a read at the revision `at`.
-    pub(crate) fn new(index: &Index, range: &Range, at: i64, header_revision: i64) -> Plan {
+    /// Plans a read at `revision`.
+    pub(crate) fn new(
+        index: &KeyIndex,
+        range: &Range,
+        revision: i64,
+        header_revision: i64,
+    ) -> Plan {
         let keys = KeyRange::new(&range.key, &range.range_end);
-        let limit = usize::try_from(range.limit)
-            .ok()
-            .filter(|&limit| limit > 0)
-            .unwrap_or(usize::MAX);
-        let fetch = if range.count_only {
+        let limit = match usize::try_from(range.limit) {
+            Ok(limit) if limit > 0 => limit,
+            _ => usize::MAX,
+        };
+        let entries_max = if range.count_only {
             0
         } else {
-            fetch_bound(range, limit)
+            scan_limit(range, limit)
         };
-        let mut found: Vec<Point> = Vec::new();
+
+        let mut entries: Vec<HistoryEntry> = Vec::new();
         let mut count = 0;
         let mut key_bytes = 0;
-        if fetch > 0 {
-            index.visit(keys, at, |key, point, _| {
+        if entries_max > 0 {
+            index.visit(keys, revision, |key, entry, _| {
                 count += 1;
-                if passes(range, point) {
-                    key_bytes += if found.len() < limit { key.len() } else { 0 };
-                    found.push(*point);
+                if passes_filters(range, entry) {
+                    if entries.len() < limit {
+                        key_bytes += key.len();
+                    }
+                    entries.push(*entry);
                 }
-                found.len() < fetch
+                entries.len() < entries_max
             });
         }
-        if found.len() == fetch {
-            count = index.count(keys, at);
+        if entries.len() == entries_max {
+            // The scan has stopped early, so it has not counted the whole range.
+            count = index.count(keys, revision);
         }
-        let by_value = sort(range, limit, &mut found);
-        let more = found.len() > limit;
-        if by_value.is_none() {
-            found.truncate(limit);
+
+        let value_sort = sort_entries(range, limit, &mut entries);
+        let more = entries.len() > limit;
+        if value_sort.is_none() {
+            entries.truncate(limit);
         }
+
         let cursor =
             (range.keys_only && is_in_key_order(range)).then(|| Box::new(KeyCursor::new(range)));
         let bytes = match cursor {
             Some(_) => key_bytes as u64,
-            None => found.iter().map(Point::bytes).sum(),
+            None => entries.iter().map(HistoryEntry::bytes).sum(),
         };
-        let bytes = bytes + (found.len() * size_of::<KeyValue>()) as u64;
+        let bytes = bytes + (entries.len() * size_of::<KeyValue>()) as u64;
+
         Plan {
             header_revision,
             memory_bytes: usize::try_from(bytes).unwrap_or(usize::MAX),
-            revision: at,
+            revision,
             fetched: 0,
-            revisions: found.iter().map(Point::revision).collect(),
+            revisions: entries.iter().map(HistoryEntry::revision).collect(),
             count: i64::try_from(count).expect("a length fits into an i64"),
             more,
             keys_only: range.keys_only,
             cursor,
-            by_value,
+            value_sort,
         }
     }
 
@@ -164,35 +176,37 @@ impl Plan {
         bytes_max: usize,
     ) -> Result<Vec<KeyValue>, V::Error> {
         assert!(
-            self.by_value.is_none(),
+            self.value_sort.is_none(),
             "sorting by value needs all values at once"
         );
+
         let mut kvs = Vec::new();
         let mut bytes = 0;
         while bytes < bytes_max && !self.is_fetched() {
-            let kv = self.next(&look_up, values)?;
+            let kv = self.fetch_next(&look_up, values)?;
             bytes += kv.key.len() + kv.value.len();
             kvs.push(kv);
         }
         Ok(kvs)
     }
 
-    fn next<V: Values>(
+    fn fetch_next<V: Values>(
         &mut self,
         look_up: &impl Fn(&mut KeyLookup<'_>),
         values: &V,
     ) -> Result<KeyValue, V::Error> {
-        let left = &self.revisions[self.fetched..];
+        let pending = &self.revisions[self.fetched..];
         let cursor = self.cursor.as_mut();
-        let kv = match cursor.and_then(|cursor| cursor.next(look_up, self.revision, left)) {
+        let kv = match cursor.and_then(|cursor| cursor.next_pair(look_up, self.revision, pending)) {
             Some(kv) => kv,
             None => {
                 // The cursor has already moved on.
-                let kv = values.get(left[0]).inspect_err(|_| self.cursor = None)?;
-                let needs_value = !self.keys_only || self.by_value.is_some();
+                let kv = values.get(pending[0]).inspect_err(|_| self.cursor = None)?;
+                let needs_value = !self.keys_only || self.value_sort.is_some();
                 if needs_value { kv } else { without_value(kv) }
             }
         };
+
         self.fetched += 1;
         Ok(kv)
     }
@@ -220,14 +234,18 @@ impl Plan {
         look_up: impl Fn(&mut KeyLookup<'_>),
         values: &V,
     ) -> Result<RangeResult, V::Error> {
-        if std::mem::take(&mut self.fetched) > 0 {
+        // Start over if pieces were fetched already. The cursor cannot be rewound.
+        if self.fetched > 0 {
+            self.fetched = 0;
             self.cursor = None;
         }
+
         let mut kvs = Vec::with_capacity(self.revisions.len());
         while !self.is_fetched() {
-            kvs.push(self.next(&look_up, values)?);
+            kvs.push(self.fetch_next(&look_up, values)?);
         }
-        if let Some(ByValue { descending, limit }) = self.by_value {
+
+        if let Some(ValueSort { descending, limit }) = self.value_sort {
             if descending {
                 kvs.sort_by(|a, b| b.value.cmp(&a.value));
             } else {
@@ -238,6 +256,7 @@ impl Plan {
                 kvs = kvs.into_iter().map(without_value).collect();
             }
         }
+
         Ok(RangeResult {
             kvs,
             more: self.more,
@@ -264,9 +283,9 @@ fn is_in_key_order(range: &Range) -> bool {
 ///
 /// Like etcd, this also applies the limit before sorting if there is a sort target without an
 /// order, and no filter.
-fn fetch_bound(range: &Range, limit: usize) -> usize {
-    let cut_first = range.sort_order == SortOrder::None && !has_filter(range);
-    if is_in_key_order(range) || cut_first {
+fn scan_limit(range: &Range, limit: usize) -> usize {
+    let limits_before_sorting = range.sort_order == SortOrder::None && !has_filter(range);
+    if is_in_key_order(range) || limits_before_sorting {
         limit.saturating_add(1)
     } else {
         usize::MAX
@@ -280,36 +299,42 @@ fn has_filter(range: &Range) -> bool {
         || range.max_create_revision != 0
 }
 
-fn passes(range: &Range, point: &Point) -> bool {
-    let within = |revision: i64, min: i64, max: i64| {
+fn passes_filters(range: &Range, entry: &HistoryEntry) -> bool {
+    let is_within = |revision: i64, min: i64, max: i64| {
         (min == 0 || revision >= min) && (max == 0 || revision <= max)
     };
-    within(point.main(), range.min_mod_revision, range.max_mod_revision)
-        && within(
-            point.create,
-            range.min_create_revision,
-            range.max_create_revision,
-        )
+    is_within(
+        entry.main_revision(),
+        range.min_mod_revision,
+        range.max_mod_revision,
+    ) && is_within(
+        entry.create_revision,
+        range.min_create_revision,
+        range.max_create_revision,
+    )
 }
 
 /// Sorts keys as requested. They must be in key order. Keys with the same attribute stay in key
 /// order, in both directions; etcd leaves their order undefined.
-fn sort(range: &Range, limit: usize, found: &mut [Point]) -> Option<ByValue> {
+///
+/// The index has no values, so a sort by value is returned instead, to be done later.
+fn sort_entries(range: &Range, limit: usize, entries: &mut [HistoryEntry]) -> Option<ValueSort> {
     let descending = range.sort_order == SortOrder::Descend;
-    let by = |found: &mut [Point], attribute: fn(&Point) -> i64| {
+    let sort_by = |entries: &mut [HistoryEntry], attribute: fn(&HistoryEntry) -> i64| {
         if descending {
-            found.sort_by_key(|point| Reverse(attribute(point)));
+            entries.sort_by_key(|entry| Reverse(attribute(entry)));
         } else {
-            found.sort_by_key(attribute);
+            entries.sort_by_key(attribute);
         }
     };
+
     match range.sort_target {
-        SortTarget::Key if descending => found.reverse(),
+        SortTarget::Key if descending => entries.reverse(),
         SortTarget::Key => {}
-        SortTarget::Version => by(found, |point| point.version),
-        SortTarget::Create => by(found, |point| point.create),
-        SortTarget::Mod => by(found, Point::main),
-        SortTarget::Value => return Some(ByValue { descending, limit }),
+        SortTarget::Version => sort_by(entries, |entry| entry.version),
+        SortTarget::Create => sort_by(entries, |entry| entry.create_revision),
+        SortTarget::Mod => sort_by(entries, HistoryEntry::main_revision),
+        SortTarget::Value => return Some(ValueSort { descending, limit }),
     }
     None
 }

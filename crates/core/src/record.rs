@@ -26,6 +26,7 @@ impl Revision {
             self.main >= 0 && self.sub >= 0,
             "negative revision {self:?} cannot be encoded"
         );
+
         let mut bytes = [0; Self::BYTES];
         bytes[..8].copy_from_slice(&self.main.to_be_bytes());
         bytes[8..].copy_from_slice(&self.sub.to_be_bytes());

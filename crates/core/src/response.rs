@@ -36,7 +36,7 @@ pub enum Response {
         succeeded: bool,
         /// One response for each operation of the branch taken, with the revision for its header.
         /// That is 0 for nested transactions, because etcd omits it there.
-        #[serde(deserialize_with = "nesting::one_deeper")]
+        #[serde(deserialize_with = "nesting::deserialize_nested")]
         responses: Vec<(i64, Response)>,
     },
     /// To a compaction.

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use crate::alarm::Alarms;
 use crate::auth::AuthRestorer;
-use crate::history::{History, NUMBER_MAX, Point};
-use crate::index::{Index, IndexBuilder};
+use crate::history::{HistoryEntry, KeyHistory, REVISION_MAX};
+use crate::index::{IndexBuilder, KeyIndex};
 use crate::key::Key;
-use crate::lease_table::Leases;
+use crate::lease_table::LeaseTable;
 use crate::metadata::{MetadataEntry, MetadataKey};
-use crate::saved_keys::Decoder;
+use crate::saved_keys::SavedKeysDecoder;
 use crate::{RecordHead, RestoreError, Revision, SavedKeysError, Source, State};
 
 /// Builds a [`State`] from records, in the order of their revisions, and metadata entries, in the
@@ -22,14 +22,15 @@ use crate::{RecordHead, RestoreError, Revision, SavedKeysError, Source, State};
 #[derive(Debug)]
 pub struct Restorer {
     /// The saved keys so far, until the first record moves them to `index`.
-    saved: Option<(Decoder, IndexBuilder)>,
-    index: Index,
-    last: Revision,
-    last_metadata: Option<MetadataKey>,
+    saved_keys: Option<(SavedKeysDecoder, IndexBuilder)>,
+    index: KeyIndex,
+    last_revision: Revision,
+    last_metadata_key: Option<MetadataKey>,
     auth: AuthRestorer,
-    leases: Leases,
+    leases: LeaseTable,
     alarms: Alarms,
     source: Option<Source>,
+    /// The lease of each key that has one.
     attached: BTreeMap<Key, i64>,
 }
 
@@ -43,15 +44,15 @@ impl Restorer {
     /// Starts with an empty state.
     pub fn new() -> Restorer {
         Restorer {
-            saved: Some(Default::default()),
-            index: Index::default(),
-            last: Revision {
+            saved_keys: Some(Default::default()),
+            index: KeyIndex::default(),
+            last_revision: Revision {
                 main: State::FIRST_REVISION,
                 sub: i64::MAX,
             },
-            last_metadata: None,
+            last_metadata_key: None,
             auth: AuthRestorer::default(),
-            leases: Leases::default(),
+            leases: LeaseTable::default(),
             alarms: Alarms::default(),
             source: None,
             attached: BTreeMap::new(),
@@ -61,26 +62,27 @@ impl Restorer {
     /// Adds the next slice of [`State::save_keys`]. All slices come before the records, which must
     /// then be all those above the revision through which the keys were saved.
     ///
-    /// Calls `keep` once for every write, and leaves out those for which it returns false: the ones
-    /// that were swept since.
+    /// Calls `should_keep` once for every write, and leaves out those for which it returns false:
+    /// the ones that were swept since.
     ///
     /// # Errors
     /// If the slice is invalid or out of order. Some of its keys may have been added.
     pub fn push_saved(
         &mut self,
         mut bytes: &[u8],
-        mut keep: impl FnMut(Revision) -> bool,
+        mut should_keep: impl FnMut(Revision) -> bool,
     ) -> Result<(), SavedKeysError> {
-        let (decoder, index) = self.saved.as_mut().ok_or(SavedKeysError::OutOfOrder)?;
+        let (decoder, index) = self.saved_keys.as_mut().ok_or(SavedKeysError::OutOfOrder)?;
         while !bytes.is_empty() {
-            let saved = decoder.next(&mut bytes, &mut keep)?;
-            let Some(history) = History::of(saved.points) else {
+            let saved = decoder.decode_key(&mut bytes, &mut should_keep)?;
+            let Some(history) = KeyHistory::from_entries(saved.entries) else {
                 continue;
             };
-            self.last = self.last.max(history.latest().revision());
+
+            self.last_revision = self.last_revision.max(history.latest().revision());
             // A deleted key has a lease if it was written again before its slice was saved. That
             // record follows.
-            if saved.lease != 0 && history.live().is_some() {
+            if saved.lease != 0 && history.current_put().is_some() {
                 self.attached.insert(saved.key.into(), saved.lease);
             }
             index.push(saved.key, history);
@@ -88,8 +90,8 @@ impl Restorer {
         Ok(())
     }
 
-    fn end_saved(&mut self) {
-        if let Some((_, index)) = self.saved.take() {
+    fn finish_saved_keys(&mut self) {
+        if let Some((_, index)) = self.saved_keys.take() {
             self.index = index.finish();
         }
     }
@@ -99,25 +101,27 @@ impl Restorer {
     /// # Errors
     /// If the record is out of order or invalid.
     pub fn push(&mut self, at: Revision, head: RecordHead<'_>) -> Result<(), RestoreError> {
-        if at <= self.last {
+        if at <= self.last_revision {
             return Err(RestoreError::OutOfOrder {
-                last: self.last,
+                last: self.last_revision,
                 at,
             });
         }
+
         let lease = match head {
             RecordHead::Put { lease, .. } => lease,
             RecordHead::Delete { .. } => 0,
         };
-        let (key, point) = point(at, head)?;
-        self.end_saved();
-        self.attach(key, lease);
-        self.index.restore(key, point);
-        self.last = at;
+        let (key, entry) = history_entry(at, head)?;
+
+        self.finish_saved_keys();
+        self.set_lease(key, lease);
+        self.index.restore(key, entry);
+        self.last_revision = at;
         Ok(())
     }
 
-    fn attach(&mut self, key: &[u8], lease: i64) {
+    fn set_lease(&mut self, key: &[u8], lease: i64) {
         if lease != 0 {
             self.attached.insert(key.into(), lease);
         } else if !self.attached.is_empty() {
@@ -132,10 +136,15 @@ impl Restorer {
     /// If the metadata entry is out of order.
     pub fn push_metadata(&mut self, entry: MetadataEntry) -> Result<(), RestoreError> {
         let key = entry.key();
-        if self.last_metadata.as_ref().is_some_and(|last| *last >= key) {
+        if self
+            .last_metadata_key
+            .as_ref()
+            .is_some_and(|last| *last >= key)
+        {
             return Err(RestoreError::MetadataOutOfOrder { at: key });
         }
-        self.last_metadata = Some(key);
+        self.last_metadata_key = Some(key);
+
         match entry {
             MetadataEntry::Clock { ms } => self.leases.restore_clock(ms),
             MetadataEntry::Lease { id, term } => self.leases.restore(id, term),
@@ -152,21 +161,22 @@ impl Restorer {
     /// # Errors
     /// If these contradict each other or the records, or if a key is attached to a missing lease.
     pub fn finish(mut self, revision: i64, compacted: i64) -> Result<State, RestoreError> {
-        let possible = (State::FIRST_REVISION..=NUMBER_MAX).contains(&revision)
+        let is_valid = (State::FIRST_REVISION..=REVISION_MAX).contains(&revision)
             && (State::NEVER_COMPACTED..=revision).contains(&compacted);
-        if !possible {
+        if !is_valid {
             return Err(RestoreError::ImpossibleNumbers {
                 revision,
                 compacted,
             });
         }
-        if self.last.main > revision {
+        if self.last_revision.main > revision {
             return Err(RestoreError::AboveRevision {
-                at: self.last,
+                at: self.last_revision,
                 revision,
             });
         }
-        self.end_saved();
+
+        self.finish_saved_keys();
         self.leases.restore_attached(self.attached)?;
         Ok(State {
             index: self.index,
@@ -180,11 +190,14 @@ impl Restorer {
     }
 }
 
-/// The key of a record, and the record's place in the key's history.
+/// The key of a record, and the record's entry in the key's history.
 ///
 /// # Errors
 /// If no command can have written such a record.
-pub(crate) fn point(at: Revision, head: RecordHead<'_>) -> Result<(&[u8], Point), RestoreError> {
+pub(crate) fn history_entry(
+    at: Revision,
+    head: RecordHead<'_>,
+) -> Result<(&[u8], HistoryEntry), RestoreError> {
     match head {
         RecordHead::Put {
             key,
@@ -193,20 +206,23 @@ pub(crate) fn point(at: Revision, head: RecordHead<'_>) -> Result<(&[u8], Point)
             value_bytes,
             ..
         } => {
-            let possible = create_revision > State::FIRST_REVISION
+            let is_valid = create_revision > State::FIRST_REVISION
                 && create_revision <= at.main
-                && (1..=NUMBER_MAX).contains(&version);
-            if !possible || !is_sub(at.sub) {
+                && (1..=REVISION_MAX).contains(&version);
+            if !is_valid || !is_valid_sub_revision(at.sub) {
                 return Err(RestoreError::Impossible {
                     at,
                     create_revision,
                     version,
                 });
             }
+
             let bytes = key.len().saturating_add(value_bytes);
-            Ok((key, Point::put(at, create_revision, version, bytes)))
+            Ok((key, HistoryEntry::put(at, create_revision, version, bytes)))
         }
-        RecordHead::Delete { key } if is_sub(at.sub) => Ok((key, Point::deletion(at, key.len()))),
+        RecordHead::Delete { key } if is_valid_sub_revision(at.sub) => {
+            Ok((key, HistoryEntry::deletion(at, key.len())))
+        }
         RecordHead::Delete { .. } => Err(RestoreError::Impossible {
             at,
             create_revision: 0,
@@ -216,7 +232,7 @@ pub(crate) fn point(at: Revision, head: RecordHead<'_>) -> Result<(&[u8], Point)
 }
 
 /// Whether a sub-revision is in the possible range.
-fn is_sub(sub: i64) -> bool {
+fn is_valid_sub_revision(sub: i64) -> bool {
     u32::try_from(sub).is_ok()
 }
 
@@ -263,43 +279,58 @@ mod tests {
             State::restore(revision, compacted, records.iter().copied())
         };
         assert!(restore(3, -1, &[(at(2, 0), put(2, 1)), (at(3, 0), put(2, 2))]).is_ok());
-        let again = restore(3, -1, &[(at(2, 0), put(2, 1)), (at(2, 0), put(2, 1))]);
+
+        let duplicate = restore(3, -1, &[(at(2, 0), put(2, 1)), (at(2, 0), put(2, 1))]);
         assert_eq!(
-            again,
+            duplicate,
             Err(RestoreError::OutOfOrder {
                 last: at(2, 0),
                 at: at(2, 0)
             })
         );
-        let first = restore(3, -1, &[(at(1, 0), put(1, 1))]);
-        assert!(matches!(first, Err(RestoreError::OutOfOrder { .. })));
-        let unborn = restore(3, -1, &[(at(2, 0), put(3, 1))]);
+
+        let at_initial_revision = restore(3, -1, &[(at(1, 0), put(1, 1))]);
+        assert!(matches!(
+            at_initial_revision,
+            Err(RestoreError::OutOfOrder { .. })
+        ));
+
+        let created_in_future = restore(3, -1, &[(at(2, 0), put(3, 1))]);
         assert_eq!(
-            unborn,
+            created_in_future,
             Err(RestoreError::Impossible {
                 at: at(2, 0),
                 create_revision: 3,
                 version: 1
             })
         );
-        let unversioned = restore(3, -1, &[(at(2, 0), put(2, 0))]);
-        assert!(matches!(unversioned, Err(RestoreError::Impossible { .. })));
-        let countless = restore(3, -1, &[(at(2, 0), put(2, i64::MAX))]);
-        assert!(matches!(countless, Err(RestoreError::Impossible { .. })));
-        let sub = restore(3, -1, &[(at(2, 1 << 32), RecordHead::Delete { key: b"a" })]);
-        assert!(matches!(sub, Err(RestoreError::Impossible { .. })));
-        let above = restore(2, -1, &[(at(3, 0), put(3, 1))]);
+
+        let zero_version = restore(3, -1, &[(at(2, 0), put(2, 0))]);
+        assert!(matches!(zero_version, Err(RestoreError::Impossible { .. })));
+
+        let huge_version = restore(3, -1, &[(at(2, 0), put(2, i64::MAX))]);
+        assert!(matches!(huge_version, Err(RestoreError::Impossible { .. })));
+
+        let huge_sub_revision =
+            restore(3, -1, &[(at(2, 1 << 32), RecordHead::Delete { key: b"a" })]);
+        assert!(matches!(
+            huge_sub_revision,
+            Err(RestoreError::Impossible { .. })
+        ));
+
+        let above_revision = restore(2, -1, &[(at(3, 0), put(3, 1))]);
         assert_eq!(
-            above,
+            above_revision,
             Err(RestoreError::AboveRevision {
                 at: at(3, 0),
                 revision: 2
             })
         );
+
         for (revision, compacted) in [(0, -1), (1, 2), (1, -2), (i64::MAX, -1)] {
-            let numbers = restore(revision, compacted, &[]);
+            let result = restore(revision, compacted, &[]);
             assert_eq!(
-                numbers,
+                result,
                 Err(RestoreError::ImpossibleNumbers {
                     revision,
                     compacted

@@ -12,7 +12,7 @@ impl Epoch {
     pub const FIRST: Epoch = Epoch(0);
 
     /// The epoch of a revision.
-    pub fn of(revision: i64) -> Epoch {
+    pub fn from_revision(revision: i64) -> Epoch {
         Epoch(revision / ERA_REVISIONS)
     }
 
@@ -35,14 +35,14 @@ pub enum Role {
         /// The ID of the source.
         of: u64,
         /// The revision of the backup.
-        until: i64,
+        backup_revision: i64,
     },
     /// The standby applies the changes of its source.
     Following {
         /// The ID of the source.
         of: u64,
         /// The revision of the last backup that it has copied; 0 for none.
-        seeded: i64,
+        backup_revision: i64,
     },
     /// A primary that has stopped its writes for a successor, which may still lack some.
     Fenced {
@@ -66,37 +66,55 @@ pub enum Role {
 
 impl Role {
     /// Decodes the source of a cluster at a revision.
-    pub fn of(source: Option<Source>, revision: i64) -> Role {
+    pub fn from_source(source: Option<Source>, revision: i64) -> Role {
         let Some(source) = source else {
             return Role::Primary;
         };
-        let of = source.cluster_id;
-        let by = source.cluster_id;
-        match source.backup_revision {
-            _ if source.has_diverged() => Role::Diverged { by },
-            encoded if source.awaits_successor() => Role::Fenced {
-                by,
-                token: (Source::fenced(by, 0).backup_revision - encoded) as u32,
-            },
-            ..0 => Role::Succeeded { by },
-            _ if of == 0 => Role::Unidentified,
-            until if revision < until => Role::Seeding { of, until },
-            seeded => Role::Following { of, seeded },
+
+        let id = source.cluster_id;
+        let backup_revision = source.backup_revision;
+        if source.has_diverged() {
+            Role::Diverged { by: id }
+        } else if source.awaits_successor() {
+            // The encodings of tokens count down from that of token 0.
+            let token = (Source::fenced(id, 0).backup_revision - backup_revision) as u32;
+            Role::Fenced { by: id, token }
+        } else if backup_revision < 0 {
+            Role::Succeeded { by: id }
+        } else if id == 0 {
+            Role::Unidentified
+        } else if revision < backup_revision {
+            Role::Seeding {
+                of: id,
+                backup_revision,
+            }
+        } else {
+            Role::Following {
+                of: id,
+                backup_revision,
+            }
         }
     }
 
     /// The stored form, without a promotion.
-    pub fn source(self) -> Option<Source> {
+    pub fn to_source(self) -> Option<Source> {
         let standby = |cluster_id, backup_revision| Source {
             cluster_id,
             backup_revision,
             cutover: 0,
         };
+
         match self {
             Role::Primary => None,
             Role::Unidentified => Some(standby(0, 0)),
-            Role::Seeding { of, until } => Some(standby(of, until)),
-            Role::Following { of, seeded } => Some(standby(of, seeded)),
+            Role::Seeding {
+                of,
+                backup_revision,
+            } => Some(standby(of, backup_revision)),
+            Role::Following {
+                of,
+                backup_revision,
+            } => Some(standby(of, backup_revision)),
             Role::Fenced { by, token } => Some(Source::fenced(by, token)),
             Role::Succeeded { by } => Some(Source::succeeded(by)),
             Role::Diverged { by } => Some(Source::diverged(by)),
@@ -104,8 +122,8 @@ impl Role {
     }
 
     /// The ID of the cluster that it follows, or that has taken over from it.
-    pub fn other(self) -> Option<u64> {
-        self.source()
+    pub fn remote_cluster_id(self) -> Option<u64> {
+        self.to_source()
             .map(|source| source.cluster_id)
             .filter(|id| *id != 0)
     }
@@ -122,7 +140,7 @@ pub enum Promotion {
 
 impl Promotion {
     /// The promotion that is in progress.
-    pub fn of(source: Option<Source>) -> Option<Promotion> {
+    pub fn from_source(source: Option<Source>) -> Option<Promotion> {
         match source?.cutover {
             0 => None,
             Source::FORCED => Some(Promotion::Forced),
@@ -141,7 +159,7 @@ impl Promotion {
 
 /// The role of the cluster that has this state.
 pub fn role(state: &State) -> Role {
-    Role::of(state.source().copied(), state.revision())
+    Role::from_source(state.source().copied(), state.revision())
 }
 
 #[cfg(test)]
@@ -154,13 +172,19 @@ mod tests {
 
     fn roles() -> impl Strategy<Value = Role> {
         let token = prop_oneof![Just(0), Just(u32::MAX), any::<u32>()];
-        (1..=u64::MAX, token, 0..=REVISION).prop_flat_map(|(id, token, seeded)| {
-            let until = REVISION + 1 + seeded;
+        (1..=u64::MAX, token, 0..=REVISION).prop_flat_map(|(id, token, past_revision)| {
+            let future_revision = REVISION + 1 + past_revision;
             prop::sample::select(vec![
                 Role::Primary,
                 Role::Unidentified,
-                Role::Seeding { of: id, until },
-                Role::Following { of: id, seeded },
+                Role::Seeding {
+                    of: id,
+                    backup_revision: future_revision,
+                },
+                Role::Following {
+                    of: id,
+                    backup_revision: past_revision,
+                },
                 Role::Fenced { by: id, token },
                 Role::Succeeded { by: id },
                 Role::Diverged { by: id },
@@ -170,12 +194,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_role_and_its_promotion_come_back(role in roles(), id in 1..Source::FORCED) {
+        fn role_and_promotion_round_trip_through_the_source(role in roles(), id in 1..Source::FORCED) {
             for promotion in [None, Some(Promotion::Planned(id)), Some(Promotion::Forced)] {
                 let cutover = promotion.map_or(0, Promotion::id);
-                let source = role.source().map(|source| Source { cutover, ..source });
-                prop_assert_eq!(Role::of(source, REVISION), role);
-                prop_assert_eq!(Promotion::of(source), promotion.filter(|_| role != Role::Primary));
+                let source = role.to_source().map(|source| Source { cutover, ..source });
+                prop_assert_eq!(Role::from_source(source, REVISION), role);
+                prop_assert_eq!(Promotion::from_source(source), promotion.filter(|_| role != Role::Primary));
             }
         }
     }

@@ -21,14 +21,18 @@
 
 use bytes::Bytes;
 
-use crate::history::{NUMBER_MAX, Point};
-use crate::key_map::shared;
+use crate::history::{HistoryEntry, REVISION_MAX};
+use crate::key_map::common_prefix_len;
 use crate::{Revision, State};
 
 /// A slice ends with the key that makes it this large.
 const SLICE_BYTES: usize = 256 << 10;
 /// No request has room for a longer key, and the pages of the index count on that.
 const KEY_BYTES_MAX: usize = 32 << 20;
+/// The typical size of an encoded key, for the initial capacity of a slice.
+const ENCODED_KEY_BYTES_ESTIMATE: usize = 32;
+/// Nine groups of seven bits hold any non-negative `i64`.
+const VARINT_BYTES_MAX: usize = 9;
 
 /// A slice of the index, for [`crate::Restorer::push_saved`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,34 +69,38 @@ impl State {
     /// If `max_keys` is 0.
     pub fn save_keys(&self, cursor: Option<Bytes>, through: i64, max_keys: usize) -> SavedKeys {
         assert!(max_keys > 0, "a slice must visit at least one key");
+
         let first = cursor.unwrap_or_default();
         let mut attached = self.leases.attached_from(&first).peekable();
         let mut bytes = Vec::with_capacity(
             max_keys
                 .min(self.keys())
-                .saturating_mul(32)
+                .saturating_mul(ENCODED_KEY_BYTES_ESTIMATE)
                 .min(SLICE_BYTES + 1024),
         );
         let mut key = Vec::new();
         let mut previous = Vec::new();
         let mut visited = 0;
         let mut next = None;
+
         self.index.visit_all(&first, |parts, history| {
             if visited == max_keys || bytes.len() >= SLICE_BYTES {
                 next = Some(parts.to_vec().into());
                 return false;
             }
             visited += 1;
+
             key.clear();
             parts.append_to(&mut key);
             // Every attached key is in the index, so the two advance together.
             let lease = attached
                 .next_if(|(attached, _)| *attached == key)
                 .map(|(_, lease)| lease);
-            let writes = history.len_through(through);
-            if writes > 0 {
-                put_key(&mut bytes, &previous, &key, writes, lease);
-                put_writes(&mut bytes, key.len(), history.points().take(writes));
+
+            let write_count = history.len_through(through);
+            if write_count > 0 {
+                encode_key(&mut bytes, &previous, &key, write_count, lease);
+                encode_writes(&mut bytes, key.len(), history.iter().take(write_count));
                 std::mem::swap(&mut key, &mut previous);
             }
             true
@@ -101,33 +109,45 @@ impl State {
     }
 }
 
-fn put_key(out: &mut Vec<u8>, previous: &[u8], key: &[u8], writes: usize, lease: Option<i64>) {
-    let (same, rest) = key.split_at(shared(previous, key));
-    put_number(out, same.len() as u64);
-    put_number(out, rest.len() as u64);
-    out.extend_from_slice(rest);
-    put_number(out, 2 * writes as u64 + u64::from(lease.is_some()));
+fn encode_key(
+    out: &mut Vec<u8>,
+    previous: &[u8],
+    key: &[u8],
+    write_count: usize,
+    lease: Option<i64>,
+) {
+    let (prefix, suffix) = key.split_at(common_prefix_len(previous, key));
+    encode_varint(out, prefix.len() as u64);
+    encode_varint(out, suffix.len() as u64);
+    out.extend_from_slice(suffix);
+
+    // The lowest bit tells whether a lease follows.
+    encode_varint(out, 2 * write_count as u64 + u64::from(lease.is_some()));
     if let Some(lease) = lease {
         out.extend_from_slice(&lease.to_le_bytes());
     }
 }
 
-fn put_writes<'a>(out: &mut Vec<u8>, key_bytes: usize, points: impl Iterator<Item = &'a Point>) {
+fn encode_writes<'a>(
+    out: &mut Vec<u8>,
+    key_bytes: usize,
+    entries: impl Iterator<Item = &'a HistoryEntry>,
+) {
     let mut previous = 0;
-    for point in points {
-        let Revision { main, sub } = point.revision();
-        put_number(out, main.abs_diff(previous));
-        put_number(out, sub.unsigned_abs());
-        put_number(out, point.version.unsigned_abs());
-        if !point.is_deletion() {
-            put_number(out, main.abs_diff(point.create));
-            put_number(out, point.bytes() - key_bytes as u64);
+    for entry in entries {
+        let Revision { main, sub } = entry.revision();
+        encode_varint(out, main.abs_diff(previous));
+        encode_varint(out, sub.unsigned_abs());
+        encode_varint(out, entry.version.unsigned_abs());
+        if !entry.is_deletion() {
+            encode_varint(out, main.abs_diff(entry.create_revision));
+            encode_varint(out, entry.bytes() - key_bytes as u64);
         }
         previous = main;
     }
 }
 
-fn put_number(out: &mut Vec<u8>, mut number: u64) {
+fn encode_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -137,10 +157,10 @@ fn put_number(out: &mut Vec<u8>, mut number: u64) {
 
 /// Decodes and checks the keys of consecutive slices.
 #[derive(Debug, Default)]
-pub(crate) struct Decoder {
+pub(crate) struct SavedKeysDecoder {
     /// The previous key.
     key: Option<Vec<u8>>,
-    points: Vec<Point>,
+    entries: Vec<HistoryEntry>,
 }
 
 /// A decoded key.
@@ -148,60 +168,75 @@ pub(crate) struct SavedKey<'a> {
     pub(crate) key: &'a [u8],
     pub(crate) lease: i64,
     /// The writes that are kept, in order.
-    pub(crate) points: &'a [Point],
+    pub(crate) entries: &'a [HistoryEntry],
 }
 
-impl Decoder {
+impl SavedKeysDecoder {
     /// Takes a key from the front of `bytes`.
-    pub(crate) fn next(
+    pub(crate) fn decode_key(
         &mut self,
         bytes: &mut &[u8],
-        mut keep: impl FnMut(Revision) -> bool,
+        mut should_keep: impl FnMut(Revision) -> bool,
     ) -> Result<SavedKey<'_>, SavedKeysError> {
-        let same = length(bytes)?;
-        let more = length(bytes)?;
-        let rest = bytes.split_off(..more).ok_or(SavedKeysError::Malformed)?;
-        let replaced = self.key.as_deref().unwrap_or_default().get(same..);
-        let replaced = replaced
-            .filter(|_| same + more <= KEY_BYTES_MAX)
+        let prefix_len = decode_length(bytes)?;
+        let suffix_len = decode_length(bytes)?;
+        let suffix = bytes
+            .split_off(..suffix_len)
             .ok_or(SavedKeysError::Malformed)?;
-        if self.key.is_some() && rest <= replaced {
+
+        let previous_key = self.key.as_deref().unwrap_or_default();
+        let previous_suffix = previous_key
+            .get(prefix_len..)
+            .ok_or(SavedKeysError::Malformed)?;
+        if prefix_len + suffix_len > KEY_BYTES_MAX {
+            return Err(SavedKeysError::Malformed);
+        }
+        if self.key.is_some() && suffix <= previous_suffix {
             return Err(SavedKeysError::OutOfOrder);
         }
-        let key = self.key.get_or_insert_default();
-        key.truncate(same);
-        key.extend_from_slice(rest);
 
-        let head = number(bytes)?;
+        let key = self.key.get_or_insert_default();
+        key.truncate(prefix_len);
+        key.extend_from_slice(suffix);
+
+        let count_and_flag = decode_varint(bytes)?;
+        let write_count = count_and_flag / 2;
+        let has_lease = count_and_flag % 2 == 1;
         let mut lease = 0;
-        if head % 2 == 1 {
+        if has_lease {
             let (id, rest) = bytes.split_first_chunk().ok_or(SavedKeysError::Malformed)?;
             lease = i64::from_le_bytes(*id);
             *bytes = rest;
         }
-        self.points.clear();
+
+        self.entries.clear();
         let mut previous = Revision::default();
-        for _ in 0..head / 2 {
-            let point = point(bytes, key.len(), previous)?;
-            previous = point.revision();
-            if keep(previous) {
-                self.points.push(point);
+        for _ in 0..write_count {
+            let entry = decode_write(bytes, key.len(), previous)?;
+            previous = entry.revision();
+            if should_keep(previous) {
+                self.entries.push(entry);
             }
         }
+
         Ok(SavedKey {
             key,
             lease,
-            points: &self.points,
+            entries: &self.entries,
         })
     }
 }
 
-fn point(bytes: &mut &[u8], key_bytes: usize, previous: Revision) -> Result<Point, SavedKeysError> {
+fn decode_write(
+    bytes: &mut &[u8],
+    key_bytes: usize,
+    previous: Revision,
+) -> Result<HistoryEntry, SavedKeysError> {
     let at = Revision {
-        main: previous.main + number(bytes)?,
-        sub: number(bytes)?,
+        main: previous.main + decode_varint(bytes)?,
+        sub: decode_varint(bytes)?,
     };
-    if !(State::FIRST_REVISION + 1..=NUMBER_MAX).contains(&at.main)
+    if !(State::FIRST_REVISION + 1..=REVISION_MAX).contains(&at.main)
         || u32::try_from(at.sub).is_err()
     {
         return Err(SavedKeysError::Malformed);
@@ -209,33 +244,35 @@ fn point(bytes: &mut &[u8], key_bytes: usize, previous: Revision) -> Result<Poin
     if at <= previous {
         return Err(SavedKeysError::OutOfOrder);
     }
-    let version = number(bytes)?;
+
+    let version = decode_varint(bytes)?;
     if version == 0 {
-        return Ok(Point::deletion(at, key_bytes));
+        return Ok(HistoryEntry::deletion(at, key_bytes));
     }
-    let create = at.main - number(bytes)?;
-    if create <= State::FIRST_REVISION {
+
+    let create_revision = at.main - decode_varint(bytes)?;
+    if create_revision <= State::FIRST_REVISION {
         return Err(SavedKeysError::Malformed);
     }
-    Ok(Point::put(
+    Ok(HistoryEntry::put(
         at,
-        create,
+        create_revision,
         version,
-        key_bytes.saturating_add(length(bytes)?),
+        key_bytes.saturating_add(decode_length(bytes)?),
     ))
 }
 
-fn length(bytes: &mut &[u8]) -> Result<usize, SavedKeysError> {
-    usize::try_from(number(bytes)?).map_err(|_| SavedKeysError::Malformed)
+fn decode_length(bytes: &mut &[u8]) -> Result<usize, SavedKeysError> {
+    usize::try_from(decode_varint(bytes)?).map_err(|_| SavedKeysError::Malformed)
 }
 
-/// A number from 0 to [`NUMBER_MAX`], so that adding two cannot overflow.
-fn number(bytes: &mut &[u8]) -> Result<i64, SavedKeysError> {
+/// A number from 0 to [`REVISION_MAX`], so that adding two cannot overflow.
+fn decode_varint(bytes: &mut &[u8]) -> Result<i64, SavedKeysError> {
     let mut number = 0;
-    for (place, byte) in bytes.iter().take(9).enumerate() {
-        number |= i64::from(byte & 0x7f) << (7 * place);
-        if *byte < 0x80 && number <= NUMBER_MAX {
-            *bytes = &bytes[place + 1..];
+    for (index, byte) in bytes.iter().take(VARINT_BYTES_MAX).enumerate() {
+        number |= i64::from(byte & 0x7f) << (7 * index);
+        if *byte < 0x80 && number <= REVISION_MAX {
+            *bytes = &bytes[index + 1..];
             return Ok(number);
         }
     }

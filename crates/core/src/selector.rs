@@ -8,7 +8,7 @@ const WILDCARD: u8 = b'*';
 
 /// A set of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Selector {
+pub struct KeySelector {
     /// The key, prefix or pattern.
     pub text: Bytes,
     /// Whether anything may follow the text.
@@ -17,7 +17,7 @@ pub struct Selector {
     pub is_glob: bool,
 }
 
-impl Selector {
+impl KeySelector {
     /// A longer pattern is refused, because matching takes the product of its length and that of a
     /// key.
     pub const GLOB_BYTES_MAX: usize = 256;
@@ -32,6 +32,7 @@ impl Selector {
         if self.is_range() && !self.is_prefix {
             return (self.text.clone(), Bytes::new());
         }
+
         let start = self
             .text
             .slice_ref(self.literals().next().unwrap_or_default());
@@ -49,26 +50,30 @@ impl Selector {
         let Some(mut rest) = key.strip_prefix(literals.next().unwrap_or_default()) else {
             return false;
         };
+
+        // Unless anything may follow, the last literal must end the key.
         if !self.is_prefix {
-            match literals.next_back().map(|last| rest.strip_suffix(last)) {
-                None => return rest.is_empty(),
-                Some(None) => return false,
-                Some(Some(middle)) => rest = middle,
-            }
+            let Some(last) = literals.next_back() else {
+                return rest.is_empty();
+            };
+            let Some(middle) = rest.strip_suffix(last) else {
+                return false;
+            };
+            rest = middle;
         }
+
         // The first occurrence of a literal leaves most room for the others.
-        literals
-            .filter(|literal| !literal.is_empty())
-            .all(|literal| {
-                let found = rest
-                    .windows(literal.len())
-                    .position(|window| window == literal);
-                found
-                    .inspect(|at| rest = &rest[at + literal.len()..])
-                    .is_some()
-            })
+        for literal in literals.filter(|literal| !literal.is_empty()) {
+            let mut windows = rest.windows(literal.len());
+            let Some(offset) = windows.position(|window| window == literal) else {
+                return false;
+            };
+            rest = &rest[offset + literal.len()..];
+        }
+        true
     }
 
+    /// The parts of the text between its wildcards.
     fn literals(&self) -> impl DoubleEndedIterator<Item = &[u8]> {
         self.text.split(|byte| self.is_glob && *byte == WILDCARD)
     }
@@ -76,9 +81,9 @@ impl Selector {
 
 /// The shortest beginning of `next` that is greater than `last`, which must be less than `next`.
 /// Keys can be too long for a URL.
-pub fn separator(last: &[u8], next: &[u8]) -> Bytes {
-    let same = last.iter().zip(next).take_while(|(a, b)| a == b).count();
-    Bytes::copy_from_slice(&next[..=same])
+pub fn shortest_separator(last: &[u8], next: &[u8]) -> Bytes {
+    let common_len = last.iter().zip(next).take_while(|(a, b)| a == b).count();
+    Bytes::copy_from_slice(&next[..=common_len])
 }
 
 #[cfg(test)]
@@ -89,13 +94,15 @@ mod tests {
     use crate::KeyRange;
 
     /// Tries every length for each wildcard.
-    fn matches(selector: &Selector, pattern: &[u8], key: &[u8]) -> bool {
+    fn matches_naively(selector: &KeySelector, pattern: &[u8], key: &[u8]) -> bool {
         match pattern {
             [] => selector.is_prefix || key.is_empty(),
             [WILDCARD, rest @ ..] if selector.is_glob => {
-                (0..=key.len()).any(|skipped| matches(selector, rest, &key[skipped..]))
+                (0..=key.len()).any(|skipped| matches_naively(selector, rest, &key[skipped..]))
             }
-            [first, rest @ ..] => key.first() == Some(first) && matches(selector, rest, &key[1..]),
+            [first, rest @ ..] => {
+                key.first() == Some(first) && matches_naively(selector, rest, &key[1..])
+            }
         }
     }
 
@@ -104,9 +111,10 @@ mod tests {
 
         #[test]
         fn a_selector_has_the_matching_keys_and_its_range_contains_them(text in "[a/*]{1,5}", key in "[a/*]{1,6}", is_prefix: bool, is_glob: bool) {
-            let selector = Selector { text: text.into(), is_prefix, is_glob };
-            let expected = matches(&selector, &selector.text, key.as_bytes());
+            let selector = KeySelector { text: text.into(), is_prefix, is_glob };
+            let expected = matches_naively(&selector, &selector.text, key.as_bytes());
             prop_assert_eq!(selector.contains(key.as_bytes()), expected);
+
             let (start, end) = selector.range();
             let is_in_range = KeyRange::new(&start, &end).contains(key.as_bytes());
             prop_assert!(is_in_range == expected || (is_in_range && !selector.is_range()));
@@ -115,7 +123,7 @@ mod tests {
         #[test]
         fn a_separator_lies_between_two_keys(keys in prop::collection::btree_set("[ab]{1,4}", 2)) {
             let [last, next] = [keys.first(), keys.last()].map(|key| key.unwrap().as_bytes());
-            let between = separator(last, next);
+            let between = shortest_separator(last, next);
             prop_assert!(last < &between[..] && &between[..] <= next);
         }
     }

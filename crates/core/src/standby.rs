@@ -27,12 +27,12 @@ pub struct Source {
 pub const ERA_REVISIONS: i64 = 1_000_000_000_000;
 
 /// The `backup_revision` of a cluster that has diverged.
-const DIVERGED: i64 = -1;
+const DIVERGED_SENTINEL: i64 = -1;
 /// The `backup_revision` of a fenced cluster whose successor is known to have taken over. Lower
 /// than the encoding of any token.
-const SUCCEEDED: i64 = DIVERGED - 2 - u32::MAX as i64;
+const SUCCEEDED_SENTINEL: i64 = DIVERGED_SENTINEL - 2 - u32::MAX as i64;
 /// The `cutover` of a [`StandbyChange::Begin`] that is a redirection.
-const REDIRECTED: u64 = u64::MAX;
+const REDIRECT_SENTINEL: u64 = u64::MAX;
 
 impl Source {
     /// The ID of a cutover that goes ahead even if the source does not stop its writes.
@@ -44,7 +44,7 @@ impl Source {
     pub fn fenced(successor: u64, token: u32) -> Source {
         Source {
             cluster_id: successor,
-            backup_revision: DIVERGED - 1 - i64::from(token),
+            backup_revision: DIVERGED_SENTINEL - 1 - i64::from(token),
             cutover: 0,
         }
     }
@@ -53,7 +53,7 @@ impl Source {
     pub fn succeeded(successor: u64) -> Source {
         Source {
             cluster_id: successor,
-            backup_revision: SUCCEEDED,
+            backup_revision: SUCCEEDED_SENTINEL,
             cutover: 0,
         }
     }
@@ -63,7 +63,7 @@ impl Source {
     pub fn diverged(successor: u64) -> Source {
         Source {
             cluster_id: successor,
-            backup_revision: DIVERGED,
+            backup_revision: DIVERGED_SENTINEL,
             cutover: 0,
         }
     }
@@ -76,12 +76,12 @@ impl Source {
     /// Whether it is [`Source::fenced`]. Such a cluster may have writes that its successor still
     /// lacks.
     pub fn awaits_successor(&self) -> bool {
-        (SUCCEEDED + 1..DIVERGED).contains(&self.backup_revision)
+        (SUCCEEDED_SENTINEL + 1..DIVERGED_SENTINEL).contains(&self.backup_revision)
     }
 
     /// Whether it is [`Source::diverged`].
     pub fn has_diverged(&self) -> bool {
-        self.backup_revision == DIVERGED
+        self.backup_revision == DIVERGED_SENTINEL
     }
 }
 
@@ -139,12 +139,12 @@ impl Copied {
     }
 
     /// Whether it is the result of [`Copied::era`].
-    pub(crate) fn is_era(&self) -> bool {
+    pub(crate) fn is_era_start(&self) -> bool {
         self.revision >= ERA_REVISIONS && *self == Copied::era(self.revision / ERA_REVISIONS)
     }
 }
 
-fn options() -> impl Options {
+fn bincode_options() -> impl Options {
     bincode::DefaultOptions::new()
         .with_limit(StandbyChange::BYTES_MAX)
         .reject_trailing_bytes()
@@ -158,19 +158,20 @@ impl StandbyChange {
     /// Replaces the source of a standby, or gives one to an empty cluster. With a fenced source, it
     /// makes any cluster a standby. Earlier releases take it for a [`StandbyChange::Begin`], so all
     /// members must run this one.
-    pub fn redirect(to: Source) -> StandbyChange {
+    pub fn redirect(source: Source) -> StandbyChange {
         StandbyChange::Begin(Source {
-            cutover: REDIRECTED,
-            ..to
+            cutover: REDIRECT_SENTINEL,
+            ..source
         })
     }
 
     /// The source that [`StandbyChange::redirect`] was given.
     pub fn redirection(&self) -> Option<Source> {
         match self {
-            StandbyChange::Begin(to) if to.cutover == REDIRECTED => {
-                Some(Source { cutover: 0, ..*to })
-            }
+            StandbyChange::Begin(source) if source.cutover == REDIRECT_SENTINEL => Some(Source {
+                cutover: 0,
+                ..*source
+            }),
             _ => None,
         }
     }
@@ -178,7 +179,7 @@ impl StandbyChange {
     /// Encodes the change for a request to a node. `None` if it exceeds
     /// [`StandbyChange::BYTES_MAX`].
     pub fn to_bytes(&self) -> Option<Vec<u8>> {
-        options().serialize(self).ok()
+        bincode_options().serialize(self).ok()
     }
 
     /// Decodes the result of [`StandbyChange::to_bytes`].

@@ -1,8 +1,8 @@
 //! The in-memory state, and queries that it can answer alone.
 
 use crate::alarm::Alarms;
-use crate::index::Index;
-use crate::lease_table::Leases;
+use crate::index::KeyIndex;
+use crate::lease_table::LeaseTable;
 use crate::metadata::MetadataEntry;
 use crate::plan::Plan;
 use crate::{Alarm, Auth, Error, KeyLookup, Put, Range, RangeResult, Revision, Source, Values};
@@ -10,11 +10,11 @@ use crate::{Alarm, Auth, Error, KeyLookup, Put, Range, RangeResult, Revision, So
 /// The replicated state without values: revisions, the key index, and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
-    pub(crate) index: Index,
+    pub(crate) index: KeyIndex,
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
     pub(crate) auth: Auth,
-    pub(crate) leases: Leases,
+    pub(crate) leases: LeaseTable,
     pub(crate) alarms: Alarms,
     pub(crate) source: Option<Source>,
 }
@@ -35,11 +35,11 @@ impl State {
     /// An empty store.
     pub fn new() -> State {
         State {
-            index: Index::default(),
+            index: KeyIndex::default(),
             revision: Self::FIRST_REVISION,
             compacted: Self::NEVER_COMPACTED,
             auth: Auth::new(),
-            leases: Leases::default(),
+            leases: LeaseTable::default(),
             alarms: Alarms::default(),
             source: None,
         }
@@ -57,7 +57,7 @@ impl State {
 
     /// The number of keys at the current revision.
     pub fn keys(&self) -> usize {
-        self.index.live()
+        self.index.live_keys()
     }
 
     /// The size of the keys and values of all unswept records in bytes, including superseded ones.
@@ -95,31 +95,38 @@ impl State {
         self.plan_at(range, self.revision)
     }
 
-    /// Like [`State::plan`], with `current` as the current revision. Once a transaction has written
-    /// something, that is ahead of the revision of the state.
-    pub(crate) fn plan_at(&self, range: &Range, current: i64) -> Result<Plan, Error> {
-        if range.revision > current {
+    /// Like [`State::plan`], with `current_revision` as the current revision. Once a transaction
+    /// has written something, that is ahead of the revision of the state.
+    pub(crate) fn plan_at(&self, range: &Range, current_revision: i64) -> Result<Plan, Error> {
+        if range.revision > current_revision {
             return Err(Error::FutureRevision);
         }
-        let at = if range.revision <= 0 {
-            current
+
+        let read_revision = if range.revision <= 0 {
+            current_revision
         } else {
             range.revision
         };
-        if at < self.compacted {
+        if read_revision < self.compacted {
             return Err(Error::Compacted);
         }
-        Ok(Plan::new(&self.index, range, at, current))
+
+        Ok(Plan::new(
+            &self.index,
+            range,
+            read_revision,
+            current_revision,
+        ))
     }
 
     /// Looks up the next keys of a read without values, see [`Plan::next_piece_with`]. Takes about
     /// 0.1 ms at most, unless the read has a filter.
     pub fn look_up(&self, lookup: &mut KeyLookup<'_>) {
-        lookup.run(&self.index, &self.leases, self.compacted..=self.revision);
+        lookup.fill_cursor(&self.index, &self.leases, self.compacted..=self.revision);
     }
 
     /// Fetches the values of a plan that this state has just made.
-    pub(crate) fn finish<V: Values>(
+    pub(crate) fn execute_plan<V: Values>(
         &self,
         plan: Plan,
         values: &V,
@@ -130,19 +137,18 @@ impl State {
     /// The revision of the put that `key` held just before the write at `before`. `None` if the key
     /// did not exist then, or if that put was swept. Watches use it for the previous value.
     pub fn previous(&self, key: &[u8], before: Revision) -> Option<Revision> {
-        Some(self.index.get(key)?.before(before)?.revision())
+        Some(self.index.get(key)?.visible_before(before)?.revision())
     }
 
     /// The revision of the latest put or deletion of a key; `None` if it has none that is not
     /// swept.
     pub fn last_write(&self, key: &[u8]) -> Option<i64> {
-        Some(self.index.get(key)?.latest().main())
+        Some(self.index.get(key)?.latest().main_revision())
     }
 
     /// The revision at which the key was created; `None` if it does not exist now.
     pub fn created(&self, key: &[u8]) -> Option<i64> {
-        let live = self.index.get(key)?.live();
-        live.map(|point| point.create)
+        Some(self.index.get(key)?.current_put()?.create_revision)
     }
 
     /// Whether the record of `key` at `at` exists and is still needed. Needed are all records from
@@ -151,7 +157,7 @@ impl State {
     pub fn kept(&self, at: Revision, key: &[u8]) -> bool {
         self.index
             .get(key)
-            .is_some_and(|history| history.keeps(at, self.compacted))
+            .is_some_and(|history| history.is_retained(at, self.compacted))
     }
 
     /// Rejects a put with a lease that does not exist.
@@ -164,9 +170,9 @@ impl State {
     }
 
     /// Whether the key exists at the current revision.
-    pub(crate) fn exists(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains_key(&self, key: &[u8]) -> bool {
         self.index
             .get(key)
-            .is_some_and(|history| history.live().is_some())
+            .is_some_and(|history| history.current_put().is_some())
     }
 }

@@ -25,6 +25,7 @@ impl State {
     /// between slices are possible, and their results do not depend on the sweep.
     pub fn sweep(&mut self, cursor: Option<Bytes>, max_keys: usize) -> Swept {
         assert!(max_keys > 0, "a sweep must visit at least one key");
+
         let mut dropped = Vec::new();
         let from = cursor.unwrap_or_default();
         let next = self

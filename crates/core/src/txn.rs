@@ -6,14 +6,14 @@
 
 use std::cmp::Ordering;
 
-use crate::history::Point;
+use crate::history::HistoryEntry;
 use crate::{
     Compare, CompareResult, CompareTarget, DeleteRange, Error, KeyRange, KeyValue, Op, Put, Range,
     Response, Revision, State, Txn, Values,
 };
 
 /// The branch that a transaction takes, including its nested transactions.
-pub(crate) struct Branch<'a> {
+pub(crate) struct TxnBranch<'a> {
     pub(crate) succeeded: bool,
     pub(crate) steps: Vec<TxnStep<'a>>,
 }
@@ -23,23 +23,24 @@ pub(crate) enum TxnStep<'a> {
     Range(&'a Range),
     Put(&'a Put),
     DeleteRange(&'a DeleteRange),
-    Txn(Branch<'a>),
+    Txn(TxnBranch<'a>),
 }
 
-impl<'a> Branch<'a> {
+impl<'a> TxnBranch<'a> {
     /// Chooses the branches by evaluating all comparisons against the current state.
-    pub(crate) fn decide<V: Values>(
+    pub(crate) fn choose<V: Values>(
         state: &State,
         values: &V,
         txn: &'a Txn,
-    ) -> Result<Branch<'a>, V::Error> {
+    ) -> Result<TxnBranch<'a>, V::Error> {
         let mut succeeded = true;
         for compare in &txn.compare {
-            succeeded = holds(state, values, compare)?;
+            succeeded = evaluate_compare(state, values, compare)?;
             if !succeeded {
                 break;
             }
         }
+
         let ops = if succeeded {
             &txn.success
         } else {
@@ -51,10 +52,10 @@ impl<'a> Branch<'a> {
                 Op::Range(range) => TxnStep::Range(range),
                 Op::Put(put) => TxnStep::Put(put),
                 Op::DeleteRange(delete) => TxnStep::DeleteRange(delete),
-                Op::Txn(inner) => TxnStep::Txn(Branch::decide(state, values, inner)?),
+                Op::Txn(inner) => TxnStep::Txn(TxnBranch::choose(state, values, inner)?),
             });
         }
-        Ok(Branch { succeeded, steps })
+        Ok(TxnBranch { succeeded, steps })
     }
 
     /// Rejects puts that keep the value or lease of a missing key, and puts with a missing lease.
@@ -62,7 +63,7 @@ impl<'a> Branch<'a> {
         for step in &self.steps {
             match step {
                 TxnStep::Put(put) => {
-                    if (put.ignore_value || put.ignore_lease) && !state.exists(&put.key) {
+                    if (put.ignore_value || put.ignore_lease) && !state.contains_key(&put.key) {
                         return Err(Error::KeyNotFound);
                     }
                     state.check_lease(put)?;
@@ -96,10 +97,10 @@ impl<'a> Branch<'a> {
 }
 
 /// Executes a read-only transaction whose ranges were checked.
-pub(crate) fn read<V: Values>(
+pub(crate) fn execute_read_only<V: Values>(
     state: &State,
     values: &V,
-    branch: &Branch<'_>,
+    branch: &TxnBranch<'_>,
 ) -> Result<Response, V::Error> {
     let mut responses = Vec::with_capacity(branch.steps.len());
     for step in &branch.steps {
@@ -110,15 +111,17 @@ pub(crate) fn read<V: Values>(
                     .expect("the revision was checked against the same state");
                 (
                     plan.header_revision,
-                    Response::Range(state.finish(plan, values)?),
+                    Response::Range(state.execute_plan(plan, values)?),
                 )
             }
-            TxnStep::Txn(inner) => (0, read(state, values, inner)?),
+            // As in etcd, the header of a nested transaction has no revision.
+            TxnStep::Txn(inner) => (0, execute_read_only(state, values, inner)?),
             TxnStep::Put(_) | TxnStep::DeleteRange(_) => {
                 unreachable!("the transaction is read-only")
             }
         });
     }
+
     Ok(Response::Txn {
         succeeded: branch.succeeded,
         responses,
@@ -128,10 +131,11 @@ pub(crate) fn read<V: Values>(
 impl State {
     /// Whether a comparison holds now; `None` if the index cannot tell, because it needs a value.
     pub fn holds_by_index(&self, compare: &Compare) -> Option<bool> {
-        holds(self, &NoValues, compare).ok()
+        evaluate_compare(self, &NoValues, compare).ok()
     }
 }
 
+/// Fails every read, which reveals the comparisons that need a value.
 struct NoValues;
 
 impl Values for NoValues {
@@ -144,49 +148,58 @@ impl Values for NoValues {
 
 /// Whether the comparison holds for every key of its range. An empty range is treated like a
 /// missing key.
-fn holds<V: Values>(state: &State, values: &V, compare: &Compare) -> Result<bool, V::Error> {
-    let mut any = false;
-    let mut answer = Ok(true);
+fn evaluate_compare<V: Values>(
+    state: &State,
+    values: &V,
+    compare: &Compare,
+) -> Result<bool, V::Error> {
+    let mut has_keys = false;
+    let mut result = Ok(true);
     state.index.visit(
         KeyRange::new(&compare.key, &compare.range_end),
         state.revision,
-        |_, point, _| {
-            any = true;
-            answer = key_holds(values, compare, point);
-            matches!(answer, Ok(true))
+        |_, entry, _| {
+            has_keys = true;
+            result = compare_existing_key(values, compare, entry);
+            matches!(result, Ok(true))
         },
     );
-    if any {
-        answer
+
+    if has_keys {
+        result
     } else {
-        Ok(missing_holds(compare))
+        Ok(compare_missing_key(compare))
     }
 }
 
-fn key_holds<V: Values>(values: &V, compare: &Compare, point: &Point) -> Result<bool, V::Error> {
+fn compare_existing_key<V: Values>(
+    values: &V,
+    compare: &Compare,
+    entry: &HistoryEntry,
+) -> Result<bool, V::Error> {
     let ordering = match &compare.target {
-        CompareTarget::Version(version) => point.version.cmp(version),
-        CompareTarget::Create(revision) => point.create.cmp(revision),
-        CompareTarget::Mod(revision) => point.main().cmp(revision),
-        CompareTarget::Value(value) => values.get(point.revision())?.value.cmp(value),
-        CompareTarget::Lease(lease) => values.get(point.revision())?.lease.cmp(lease),
+        CompareTarget::Version(version) => entry.version.cmp(version),
+        CompareTarget::Create(revision) => entry.create_revision.cmp(revision),
+        CompareTarget::Mod(revision) => entry.main_revision().cmp(revision),
+        CompareTarget::Value(value) => values.get(entry.revision())?.value.cmp(value),
+        CompareTarget::Lease(lease) => values.get(entry.revision())?.lease.cmp(lease),
     };
-    Ok(is(ordering, compare.result))
+    Ok(ordering_matches(ordering, compare.result))
 }
 
 /// The numeric attributes of a missing key are 0. It has no value, not even an empty one, so
 /// comparing the value fails.
-fn missing_holds(compare: &Compare) -> bool {
+fn compare_missing_key(compare: &Compare) -> bool {
     match compare.target {
         CompareTarget::Version(attribute)
         | CompareTarget::Create(attribute)
         | CompareTarget::Mod(attribute)
-        | CompareTarget::Lease(attribute) => is(0.cmp(&attribute), compare.result),
+        | CompareTarget::Lease(attribute) => ordering_matches(0.cmp(&attribute), compare.result),
         CompareTarget::Value(_) => false,
     }
 }
 
-fn is(ordering: Ordering, result: CompareResult) -> bool {
+fn ordering_matches(ordering: Ordering, result: CompareResult) -> bool {
     match result {
         CompareResult::Equal => ordering.is_eq(),
         CompareResult::Greater => ordering.is_gt(),

@@ -3,60 +3,62 @@
 
 use bytes::Bytes;
 
-use crate::history::Point;
-use crate::restore::point;
+use crate::history::HistoryEntry;
+use crate::restore::history_entry;
 use crate::{RecordHead, Revision, State};
 
 /// A write that has not been swept.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unswept {
+pub struct UnsweptWrite {
     /// The key that was written.
     pub key: Bytes,
     /// False if the write is compacted, and only waits for the sweep.
-    pub is_kept: bool,
-    point: Point,
+    pub is_retained: bool,
+    entry: HistoryEntry,
 }
 
-impl Unswept {
-    /// Adds to `found` the writes at `wanted` revisions of up to `max_keys` keys. Returns the key
-    /// to continue with.
+impl UnsweptWrite {
+    /// Scans up to `max_keys` keys, and appends to `writes` those of their writes whose revision
+    /// satisfies `is_wanted`. Returns the key to continue with.
     pub fn collect(
         state: &State,
         from: &[u8],
         mut max_keys: usize,
-        wanted: impl Fn(Revision) -> bool,
-        found: &mut Vec<Unswept>,
+        is_wanted: impl Fn(Revision) -> bool,
+        writes: &mut Vec<UnsweptWrite>,
     ) -> Option<Bytes> {
-        let mut next = None;
+        let mut next_key = None;
         state.index.visit_all(from, |key, history| {
             if max_keys == 0 {
-                next = Some(key.to_vec().into());
+                next_key = Some(key.to_vec().into());
                 return false;
             }
             max_keys -= 1;
-            let points = history.points().filter(|point| wanted(point.revision()));
-            found.extend(points.map(|point| Unswept {
+
+            let entries = history.iter().filter(|entry| is_wanted(entry.revision()));
+            writes.extend(entries.map(|entry| UnsweptWrite {
                 key: key.to_vec().into(),
-                is_kept: history.keeps(point.revision(), state.compacted),
-                point: *point,
+                is_retained: history.is_retained(entry.revision(), state.compacted),
+                entry: *entry,
             }));
             true
         });
-        next
+        next_key
     }
 
     /// The revision of the write's record.
-    pub fn at(&self) -> Revision {
-        self.point.revision()
+    pub fn revision(&self) -> Revision {
+        self.entry.revision()
     }
 
     /// Whether the write deleted the key.
     pub fn is_deletion(&self) -> bool {
-        self.point.is_deletion()
+        self.entry.is_deletion()
     }
 
     /// Whether a record has this write's key, version, creation revision and length.
     pub fn matches(&self, head: RecordHead<'_>) -> bool {
-        point(self.at(), head).is_ok_and(|(key, point)| key == self.key && point == self.point)
+        history_entry(self.revision(), head)
+            .is_ok_and(|(key, entry)| key == self.key && entry == self.entry)
     }
 }

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::intervals::Intervals;
+use crate::intervals::DeletedKeys;
 use crate::{Command, DeleteRange, Error, LeaseGrant, LeaseTerm, NESTING_MAX, Op, Put, Range, Txn};
 
 /// How deeply transactions can be nested within the outermost one. The caller takes up one of the
 /// levels that can be decoded.
-const INNER_MAX: usize = NESTING_MAX - 1;
+const TXN_DEPTH_MAX: usize = NESTING_MAX - 1;
 
 /// Limits of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,13 +58,13 @@ impl Range {
     /// # Errors
     /// [`Error::EmptyKey`].
     pub fn validate(&self) -> Result<(), Error> {
-        not_empty(&self.key)
+        require_key(&self.key)
     }
 }
 
 impl Put {
     fn validate(&self) -> Result<(), Error> {
-        not_empty(&self.key)?;
+        require_key(&self.key)?;
         if self.ignore_value && !self.value.is_empty() {
             return Err(Error::ValueProvided);
         }
@@ -86,7 +86,7 @@ impl LeaseGrant {
 
 impl DeleteRange {
     fn validate(&self) -> Result<(), Error> {
-        not_empty(&self.key)
+        require_key(&self.key)
     }
 }
 
@@ -96,22 +96,23 @@ impl Txn {
     /// # Errors
     /// The first error, in etcd's order.
     pub fn validate(&self, limits: &Limits) -> Result<(), Error> {
-        self.check_ops(limits.max_txn_ops, INNER_MAX)?;
+        self.check_ops(limits.max_txn_ops, TXN_DEPTH_MAX)?;
         for branch in [&self.success, &self.failure] {
-            written(branch)?;
+            check_duplicate_writes(branch)?;
         }
         Ok(())
     }
 
     fn check_ops(&self, max_ops: usize, max_depth: usize) -> Result<(), Error> {
-        let ops = self
+        let longest_list = self
             .compare
             .len()
             .max(self.success.len())
             .max(self.failure.len());
-        let left = max_ops.checked_sub(ops).ok_or(Error::TooManyOps)?;
+        let remaining_ops = max_ops.checked_sub(longest_list).ok_or(Error::TooManyOps)?;
+
         for compare in &self.compare {
-            not_empty(&compare.key)?;
+            require_key(&compare.key)?;
         }
         for op in self.success.iter().chain(&self.failure) {
             match op {
@@ -120,7 +121,7 @@ impl Txn {
                 Op::DeleteRange(delete) => delete.validate()?,
                 Op::Txn(inner) => {
                     let max_depth = max_depth.checked_sub(1).ok_or(Error::NestedTooDeep)?;
-                    inner.check_ops(left, max_depth)?;
+                    inner.check_ops(remaining_ops, max_depth)?;
                 }
             }
         }
@@ -128,7 +129,7 @@ impl Txn {
     }
 }
 
-fn not_empty(key: &[u8]) -> Result<(), Error> {
+fn require_key(key: &[u8]) -> Result<(), Error> {
     if key.is_empty() {
         Err(Error::EmptyKey)
     } else {
@@ -138,13 +139,13 @@ fn not_empty(key: &[u8]) -> Result<(), Error> {
 
 /// The keys written by one list of operations, including nested transactions.
 #[derive(Default)]
-struct Written<'a> {
+struct WriteSet<'a> {
     puts: BTreeSet<&'a [u8]>,
-    deletes: Intervals<'a>,
+    deletes: DeletedKeys<'a>,
 }
 
-impl<'a> Written<'a> {
-    fn put(&mut self, key: &'a [u8]) -> Result<(), Error> {
+impl<'a> WriteSet<'a> {
+    fn add_put(&mut self, key: &'a [u8]) -> Result<(), Error> {
         if self.deletes.contains(key) || !self.puts.insert(key) {
             return Err(Error::DuplicateKey);
         }
@@ -152,18 +153,20 @@ impl<'a> Written<'a> {
     }
 
     /// Adds a nested transaction. Only one of its branches will run, so both may put the same key.
-    fn txn(&mut self, txn: &'a Txn) -> Result<(), Error> {
-        let success = written(&txn.success)?;
-        let failure = written(&txn.failure)?;
+    fn add_txn(&mut self, txn: &'a Txn) -> Result<(), Error> {
+        let success = check_duplicate_writes(&txn.success)?;
+        let failure = check_duplicate_writes(&txn.failure)?;
+
         for &key in &success.puts {
-            self.put(key)?;
+            self.add_put(key)?;
         }
         for key in failure.puts {
             // Keys that both branches put were checked above.
             if !success.puts.contains(key) {
-                self.put(key)?;
+                self.add_put(key)?;
             }
         }
+
         self.deletes.extend(success.deletes);
         self.deletes.extend(failure.deletes);
         Ok(())
@@ -173,22 +176,24 @@ impl<'a> Written<'a> {
 /// Rejects a list that puts a key twice, or puts a key that it deletes. Keys covered by its own
 /// deletions, and by those of nested transactions, must be put neither by the list itself nor by a
 /// later nested transaction. (As in etcd, a nested put before a nested deletion is not detected.)
-fn written(ops: &[Op]) -> Result<Written<'_>, Error> {
-    let mut written = Written::default();
+fn check_duplicate_writes(ops: &[Op]) -> Result<WriteSet<'_>, Error> {
+    let mut write_set = WriteSet::default();
     for op in ops {
         if let Op::DeleteRange(delete) = op {
-            written.deletes.insert(delete);
+            write_set.deletes.insert(delete);
         }
     }
+
     for op in ops {
         if let Op::Txn(txn) = op {
-            written.txn(txn)?;
+            write_set.add_txn(txn)?;
         }
     }
+
     for op in ops {
         if let Op::Put(put) = op {
-            written.put(&put.key)?;
+            write_set.add_put(&put.key)?;
         }
     }
-    Ok(written)
+    Ok(write_set)
 }

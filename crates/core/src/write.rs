@@ -1,97 +1,99 @@
 //! Executes the writes of a command atomically, at one revision.
 
-use crate::index::Index;
+use crate::index::KeyIndex;
 use crate::key::Key;
-use crate::txn::{Branch, TxnStep};
+use crate::txn::{TxnBranch, TxnStep};
 use crate::{
     DeleteRange, Effects, Error, KeyRange, KeyValue, Put, Range, Record, Response, Revision, State,
     Txn, Values,
 };
 
 /// Why a command was aborted.
-pub(crate) enum Stop<E> {
+pub(crate) enum WriteError<E> {
     /// An error for the client, the same on every node.
-    Refused(Error),
+    Rejected(Error),
     /// A fault of this node, which cannot continue.
-    Fault(E),
+    Storage(E),
 }
 
-impl<E> From<Error> for Stop<E> {
+impl<E> From<Error> for WriteError<E> {
     fn from(error: Error) -> Self {
-        Stop::Refused(error)
+        WriteError::Rejected(error)
     }
 }
 
-/// Applies one command to the state. Finish with [`Writer::commit`] or [`Writer::roll_back`].
-pub(crate) struct Writer<'a, V> {
+/// Applies one command to the state. Finish with [`CommandWriter::commit`] or
+/// [`CommandWriter::roll_back`].
+pub(crate) struct CommandWriter<'a, V> {
     state: &'a mut State,
-    view: &'a V,
+    values: &'a V,
     effects: &'a mut Effects,
     /// The position of this command's first record in `effects`.
-    begin: usize,
+    first_record: usize,
 }
 
 /// The values that the command's next operation sees: its own writes, then the store.
-struct Overlay<'a, V> {
-    view: &'a V,
-    own: &'a [(Revision, Record)],
+struct OverlayValues<'a, V> {
+    stored: &'a V,
+    pending_records: &'a [(Revision, Record)],
 }
 
-impl<V: Values> Values for Overlay<'_, V> {
+impl<V: Values> Values for OverlayValues<'_, V> {
     type Error = V::Error;
 
     fn get(&self, at: Revision) -> Result<KeyValue, V::Error> {
-        // Sub-revisions are consecutive from 0, so they are also positions in `own`.
-        let own = usize::try_from(at.sub)
+        // Sub-revisions are consecutive from 0, so they are also positions in `pending_records`.
+        let pending = usize::try_from(at.sub)
             .ok()
-            .and_then(|place| self.own.get(place));
-        match own {
+            .and_then(|index| self.pending_records.get(index));
+        match pending {
             Some((revision, Record::Put(kv))) if *revision == at => Ok(kv.clone()),
-            _ => self.view.get(at),
+            _ => self.stored.get(at),
         }
     }
 }
 
-impl<'a, V: Values> Writer<'a, V> {
-    pub(crate) fn new(state: &'a mut State, view: &'a V, effects: &'a mut Effects) -> Self {
-        let begin = effects.records.len();
-        Writer {
+impl<'a, V: Values> CommandWriter<'a, V> {
+    pub(crate) fn new(state: &'a mut State, values: &'a V, effects: &'a mut Effects) -> Self {
+        let first_record = effects.records.len();
+        CommandWriter {
             state,
-            view,
+            values,
             effects,
-            begin,
+            first_record,
         }
     }
 
     /// Advances the revision if anything was written, and updates the keys of leases.
     pub(crate) fn commit(self) {
-        self.state.revision = self.visible();
-        for (_, record) in &self.effects.records[self.begin..] {
-            self.state.leases.follow(record);
+        self.state.revision = self.visible_revision();
+        for (_, record) in &self.effects.records[self.first_record..] {
+            self.state.leases.apply_record(record);
         }
     }
 
     /// Undoes the writes of the command.
     pub(crate) fn roll_back(self) {
-        for (_, record) in self.effects.records.drain(self.begin..).rev() {
+        for (_, record) in self.effects.records.drain(self.first_record..).rev() {
             self.state.index.undo(record.key());
         }
     }
 
-    fn own(&self) -> &[(Revision, Record)] {
-        &self.effects.records[self.begin..]
+    /// The records that this command has written so far.
+    fn pending_records(&self) -> &[(Revision, Record)] {
+        &self.effects.records[self.first_record..]
     }
 
-    fn overlay(&self) -> Overlay<'_, V> {
-        Overlay {
-            view: self.view,
-            own: self.own(),
+    fn overlay(&self) -> OverlayValues<'_, V> {
+        OverlayValues {
+            stored: self.values,
+            pending_records: self.pending_records(),
         }
     }
 
     /// The revision of the next write.
-    fn next(&self) -> Revision {
-        let sub = i64::try_from(self.own().len()).expect("a length fits into an i64");
+    fn next_revision(&self) -> Revision {
+        let sub = i64::try_from(self.pending_records().len()).expect("a length fits into an i64");
         Revision {
             main: self.state.revision + 1,
             sub,
@@ -99,43 +101,52 @@ impl<'a, V: Values> Writer<'a, V> {
     }
 
     /// The revision that the next operation sees as the current one.
-    fn visible(&self) -> i64 {
-        self.state.revision + i64::from(!self.own().is_empty())
+    fn visible_revision(&self) -> i64 {
+        if self.pending_records().is_empty() {
+            self.state.revision
+        } else {
+            self.state.revision + 1
+        }
     }
 
-    fn index(&self) -> &Index {
+    fn index(&self) -> &KeyIndex {
         &self.state.index
     }
 
     /// The current content of the key.
-    fn current(&self, key: &[u8]) -> Result<Option<KeyValue>, Stop<V::Error>> {
-        match self.index().get(key).and_then(|history| history.live()) {
-            Some(point) => self
+    fn read_current(&self, key: &[u8]) -> Result<Option<KeyValue>, WriteError<V::Error>> {
+        match self
+            .index()
+            .get(key)
+            .and_then(|history| history.current_put())
+        {
+            Some(entry) => self
                 .overlay()
-                .get(point.revision())
+                .get(entry.revision())
                 .map(Some)
-                .map_err(Stop::Fault),
+                .map_err(WriteError::Storage),
             None => Ok(None),
         }
     }
 
     /// Executes a put outside a transaction. Here etcd checks the lease before the key, and in a
     /// transaction after it.
-    pub(crate) fn single_put(&mut self, put: &Put) -> Result<Response, Stop<V::Error>> {
+    pub(crate) fn put_outside_txn(&mut self, put: &Put) -> Result<Response, WriteError<V::Error>> {
         self.state.check_lease(put)?;
         self.put(put)
     }
 
-    fn put(&mut self, put: &Put) -> Result<Response, Stop<V::Error>> {
-        let keeps = put.ignore_value || put.ignore_lease;
-        let previous = if keeps || put.prev_kv {
-            self.current(&put.key)?
+    fn put(&mut self, put: &Put) -> Result<Response, WriteError<V::Error>> {
+        let reuses_previous = put.ignore_value || put.ignore_lease;
+        let previous = if reuses_previous || put.prev_kv {
+            self.read_current(&put.key)?
         } else {
             None
         };
+
         let mut value = &put.value;
         let mut lease = put.lease;
-        if keeps {
+        if reuses_previous {
             let previous = previous.as_ref().ok_or(Error::KeyNotFound)?;
             if put.ignore_value {
                 value = &previous.value;
@@ -144,7 +155,8 @@ impl<'a, V: Values> Writer<'a, V> {
                 lease = previous.lease;
             }
         }
-        let at = self.next();
+
+        let at = self.next_revision();
         let (create_revision, version) = self.state.index.put(&put.key, at, value.len());
         let kv = KeyValue {
             key: put.key.clone(),
@@ -155,22 +167,24 @@ impl<'a, V: Values> Writer<'a, V> {
             lease,
         };
         self.effects.records.push((at, Record::Put(kv)));
+
         Ok(Response::Put {
-            prev_kv: previous.filter(|_| put.prev_kv),
+            prev_kv: if put.prev_kv { previous } else { None },
         })
     }
 
     pub(crate) fn delete_range(
         &mut self,
         delete: &DeleteRange,
-    ) -> Result<Response, Stop<V::Error>> {
+    ) -> Result<Response, WriteError<V::Error>> {
         let prev_kvs = if delete.prev_kv {
             self.read_for_delete(delete)?
         } else {
             Vec::new()
         };
-        let at = self.next();
-        let before = self.effects.records.len();
+
+        let at = self.next_revision();
+        let records_before = self.effects.records.len();
         let keys = KeyRange::new(&delete.key, &delete.range_end);
         self.state.index.delete(keys, at, |key, at| {
             // Shares the request's bytes if they are the key. Other keys of a range are copied.
@@ -181,15 +195,16 @@ impl<'a, V: Values> Writer<'a, V> {
             };
             self.effects.records.push((at, Record::Delete { key }));
         });
-        let deleted =
-            i64::try_from(self.effects.records.len() - before).expect("a length fits into an i64");
+
+        let deleted = i64::try_from(self.effects.records.len() - records_before)
+            .expect("a length fits into an i64");
         Ok(Response::DeleteRange { deleted, prev_kvs })
     }
 
     /// Deletes existing keys, in the given order.
     pub(crate) fn delete_keys(&mut self, keys: &[Key]) {
         for key in keys {
-            let at = self.next();
+            let at = self.next_revision();
             let records = &mut self.effects.records;
             let index = &mut self.state.index;
             index.delete(KeyRange::One(key.as_slice()), at, |key, at| {
@@ -199,45 +214,51 @@ impl<'a, V: Values> Writer<'a, V> {
         }
     }
 
-    fn read_for_delete(&self, delete: &DeleteRange) -> Result<Vec<KeyValue>, Stop<V::Error>> {
+    fn read_for_delete(&self, delete: &DeleteRange) -> Result<Vec<KeyValue>, WriteError<V::Error>> {
         let range = Range {
             key: delete.key.clone(),
             range_end: delete.range_end.clone(),
             ..Range::default()
         };
-        let plan = self.state.plan_at(&range, self.visible())?;
-        Ok(plan.finish(&self.overlay()).map_err(Stop::Fault)?.kvs)
+        let plan = self.state.plan_at(&range, self.visible_revision())?;
+        Ok(plan
+            .finish(&self.overlay())
+            .map_err(WriteError::Storage)?
+            .kvs)
     }
 
     /// Executes a transaction. Like etcd, it checks puts and reads before anything is written.
-    pub(crate) fn txn(&mut self, txn: &Txn) -> Result<Response, Stop<V::Error>> {
-        let branch = Branch::decide(self.state, self.view, txn).map_err(Stop::Fault)?;
+    pub(crate) fn execute_txn(&mut self, txn: &Txn) -> Result<Response, WriteError<V::Error>> {
+        let branch =
+            TxnBranch::choose(self.state, self.values, txn).map_err(WriteError::Storage)?;
         branch.check_puts(self.state)?;
         branch.check_ranges(self.state)?;
-        self.run(&branch)
+        self.execute_branch(&branch)
     }
 
-    fn run(&mut self, branch: &Branch<'_>) -> Result<Response, Stop<V::Error>> {
+    fn execute_branch(&mut self, branch: &TxnBranch<'_>) -> Result<Response, WriteError<V::Error>> {
         let mut responses = Vec::with_capacity(branch.steps.len());
         for step in &branch.steps {
             let response = match step {
                 TxnStep::Range(range) => {
-                    let plan = self.state.plan_at(range, self.visible())?;
+                    let plan = self.state.plan_at(range, self.visible_revision())?;
                     Response::Range(
                         self.state
-                            .finish(plan, &self.overlay())
-                            .map_err(Stop::Fault)?,
+                            .execute_plan(plan, &self.overlay())
+                            .map_err(WriteError::Storage)?,
                     )
                 }
                 TxnStep::Put(put) => self.put(put)?,
                 TxnStep::DeleteRange(delete) => self.delete_range(delete)?,
                 TxnStep::Txn(inner) => {
-                    responses.push((0, self.run(inner)?));
+                    // As in etcd, the header of a nested transaction has no revision.
+                    responses.push((0, self.execute_branch(inner)?));
                     continue;
                 }
             };
-            responses.push((self.visible(), response));
+            responses.push((self.visible_revision(), response));
         }
+
         Ok(Response::Txn {
             succeeded: branch.succeeded,
             responses,

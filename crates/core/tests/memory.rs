@@ -20,9 +20,10 @@ use kv_core::{
 /// Each state grows to this estimate.
 const ESTIMATE_BYTES: u64 = 6 << 20;
 
-struct Unread;
+/// A store whose values are never read.
+struct NoValues;
 
-impl Values for Unread {
+impl Values for NoValues {
     type Error = Revision;
 
     fn get(&self, at: Revision) -> Result<KeyValue, Revision> {
@@ -35,20 +36,17 @@ fn resident_bytes() -> u64 {
     let line = status
         .lines()
         .find_map(|line| line.strip_prefix("Anonymous:"));
-    line.unwrap()
-        .trim_end_matches("kB")
-        .trim()
-        .parse::<u64>()
-        .unwrap()
-        << 10
+    let resident_kib: u64 = line.unwrap().trim_end_matches("kB").trim().parse().unwrap();
+    resident_kib << 10
 }
 
-fn ordered(number: i64, bytes: usize) -> Bytes {
+fn sequential_key(number: i64, bytes: usize) -> Bytes {
     number.to_be_bytes().repeat(bytes / 8).into()
 }
 
-fn scattered(number: i64, bytes: usize) -> Bytes {
-    ordered(
+/// A pseudo-random key, so that keys arrive out of order and share no long prefixes.
+fn scrambled_key(number: i64, bytes: usize) -> Bytes {
+    sequential_key(
         number.wrapping_pow(3).wrapping_mul(0x5851_f42d_4c95_7f2d),
         bytes,
     )
@@ -78,35 +76,37 @@ fn grant(id: i64) -> Command {
 }
 
 /// Returns the commands that create the item with the given number.
-type Load = fn(i64) -> Vec<Command>;
+type Workload = fn(i64) -> Vec<Command>;
 
-const LOADS: [(&str, Load); 8] = [
-    ("overwrites", |n| vec![put(ordered(n % 500, 8), 0)]),
-    ("keys of 8 B", |n| vec![put(scattered(n, 8), 0)]),
-    ("keys of 64 B", |n| vec![put(scattered(n, 64), 0)]),
-    ("keys of 1 kB", |n| vec![put(scattered(n, 1000), 0)]),
+const WORKLOADS: [(&str, Workload); 8] = [
+    ("overwrites", |n| vec![put(sequential_key(n % 500, 8), 0)]),
+    ("keys of 8 B", |n| vec![put(scrambled_key(n, 8), 0)]),
+    ("keys of 64 B", |n| vec![put(scrambled_key(n, 64), 0)]),
+    ("keys of 1 kB", |n| vec![put(scrambled_key(n, 1000), 0)]),
     ("deleted keys", |n| {
-        vec![put(scattered(n, 8), 0), delete(scattered(n, 8))]
+        vec![put(scrambled_key(n, 8), 0), delete(scrambled_key(n, 8))]
     }),
-    ("keys of one lease", |n| vec![put(ordered(n, 40), 1)]),
+    ("keys of one lease", |n| vec![put(sequential_key(n, 40), 1)]),
     ("leases", |n| vec![grant(n)]),
     ("leases with a key", |n| {
-        vec![grant(n), put(ordered(n, 8), n)]
+        vec![grant(n), put(sequential_key(n, 8), n)]
     }),
 ];
 
-/// The state, and its number of items.
-fn filled(load: Load) -> (State, u64) {
+/// Runs a workload until the estimate reaches [`ESTIMATE_BYTES`]. Returns the state, and its number
+/// of items.
+fn fill_state(workload: Workload) -> (State, u64) {
     let mut state = State::new();
     let mut commands = vec![grant(1)];
     let mut items = 1;
+
     while memory_bytes(&state) < ESTIMATE_BYTES {
         for command in &commands {
-            let outcome = state.apply(&Unread, command, &mut Effects::default());
+            let outcome = state.apply(&NoValues, command, &mut Effects::default());
             outcome.unwrap().result.unwrap();
         }
         items += 1;
-        commands = load(items);
+        commands = workload(items);
     }
     (state, items.unsigned_abs())
 }
@@ -114,9 +114,9 @@ fn filled(load: Load) -> (State, u64) {
 #[test]
 fn the_estimate_is_close_to_the_resident_memory() {
     // The states are kept, because the next one would reuse their memory.
-    let measured = LOADS.map(|(name, load)| {
+    let measured = WORKLOADS.map(|(name, workload)| {
         let before = resident_bytes();
-        let (state, items) = filled(load);
+        let (state, items) = fill_state(workload);
         let bytes = resident_bytes() - before;
         println!(
             "{name}: {} B each, estimated {}",
@@ -125,6 +125,7 @@ fn the_estimate_is_close_to_the_resident_memory() {
         );
         (name, bytes * 100 / ESTIMATE_BYTES, state)
     });
+
     for (name, percent, _) in measured {
         assert!(
             (40..=115).contains(&percent),

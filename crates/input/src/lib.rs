@@ -10,7 +10,7 @@ use std::{
     path::Path,
 };
 
-const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
+const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 
 /// Reads a file, which may also be a pipe or a device.
 ///
@@ -30,8 +30,9 @@ pub fn read_from(input: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
     input
         .take((bytes_max as u64).saturating_add(1))
         .read_to_end(&mut bytes)?;
+
     if bytes.len() > bytes_max {
-        Err(too_large("it is larger", bytes_max))
+        Err(too_large_error("it is larger", bytes_max))
     } else {
         Ok(bytes)
     }
@@ -54,7 +55,7 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     match bytes {
         [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
-        _ => decode_utf8(bytes.strip_prefix(UTF8_MARK).unwrap_or(bytes)),
+        _ => decode_utf8(bytes.strip_prefix(UTF8_BOM).unwrap_or(bytes)),
     }
 }
 
@@ -65,18 +66,23 @@ fn decode_utf8(bytes: &[u8]) -> io::Result<String> {
             let line = bytes[..error.valid_up_to()]
                 .split(|byte| *byte == b'\n')
                 .count();
-            let why = format!("line {line} is not UTF-8: save the text as UTF-8");
-            io::Error::new(ErrorKind::InvalidData, why)
+            let message = format!("line {line} is not UTF-8: save the text as UTF-8");
+            io::Error::new(ErrorKind::InvalidData, message)
         })
 }
 
-fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<String> {
+fn decode_utf16(bytes: &[u8], decode_unit: fn([u8; 2]) -> u16) -> io::Result<String> {
     let (pairs, rest) = bytes.as_chunks();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    text.ok().filter(|_| rest.is_empty()).ok_or_else(|| {
-        let why = "it begins as UTF-16 but does not continue so: save the text as UTF-8";
-        io::Error::new(ErrorKind::InvalidData, why)
-    })
+    let text: Result<String, _> =
+        char::decode_utf16(pairs.iter().copied().map(decode_unit)).collect();
+
+    match text {
+        Ok(text) if rest.is_empty() => Ok(text),
+        _ => {
+            let message = "it begins as UTF-16 but does not continue so: save the text as UTF-8";
+            Err(io::Error::new(ErrorKind::InvalidData, message))
+        }
+    }
 }
 
 /// Reads the next line, and removes its LF or CRLF. `None` at the end of the input.
@@ -86,29 +92,36 @@ fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<String> {
 /// reader.
 pub fn read_line(input: &mut impl BufRead, bytes_max: usize) -> io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
-    let with_end = (bytes_max as u64).saturating_add(2);
-    if input.take(with_end).read_until(b'\n', &mut line)? == 0 {
+    let bytes_max_with_crlf = (bytes_max as u64).saturating_add(2);
+    if input
+        .take(bytes_max_with_crlf)
+        .read_until(b'\n', &mut line)?
+        == 0
+    {
         return Ok(None);
     }
+
     if line.pop_if(|byte| *byte == b'\n').is_some() {
         line.pop_if(|byte| *byte == b'\r');
     }
     if line.len() > bytes_max {
-        Err(too_large("a line is longer", bytes_max))
+        Err(too_large_error("a line is longer", bytes_max))
     } else {
         Ok(Some(line))
     }
 }
 
-fn too_large(what: &str, bytes_max: usize) -> io::Error {
+fn too_large_error(description: &str, bytes_max: usize) -> io::Error {
+    // Use the largest unit of which the limit is a multiple.
     let limit = match bytes_max.trailing_zeros() {
         20.. => format!("{} MiB", bytes_max >> 20),
         10.. => format!("{} KiB", bytes_max >> 10),
         _ => format!("{bytes_max} bytes"),
     };
+
     io::Error::new(
         ErrorKind::FileTooLarge,
-        format!("{what} than the limit of {limit}"),
+        format!("{description} than the limit of {limit}"),
     )
 }
 
@@ -118,15 +131,22 @@ const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('�
 /// A value without the spaces, line ends and quotes around it, and without a comment after the
 /// quotes. `docker --env-file`, for example, passes them all on.
 #[must_use]
-pub fn clean(written: &str) -> &str {
-    let is_invisible = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}');
-    let text = written.trim_matches(is_invisible);
-    let unquoted = QUOTES.iter().find_map(|&(open, close)| {
-        let (inside, after) = text.strip_prefix(open)?.split_once(close)?;
-        let is_comment = after.starts_with([' ', '\t']) && after.trim_start().starts_with('#');
-        (after.is_empty() || is_comment).then_some(inside)
-    });
-    unquoted.map_or(text, clean)
+pub fn clean(value: &str) -> &str {
+    // Byte order marks and zero-width spaces are invisible, too.
+    let text =
+        value.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}'));
+
+    for (open, close) in QUOTES {
+        if let Some(quoted) = text.strip_prefix(open)
+            && let Some((inside, after)) = quoted.split_once(close)
+        {
+            let is_comment = after.starts_with([' ', '\t']) && after.trim_start().starts_with('#');
+            if after.is_empty() || is_comment {
+                return clean(inside);
+            }
+        }
+    }
+    text
 }
 
 #[cfg(test)]
@@ -138,17 +158,17 @@ mod tests {
     proptest! {
         #[test]
         fn every_encoding_gives_the_same_text(text in "[a-z]\\PC*") {
-            let marked = format!("\u{feff}{text}");
-            let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-            let big: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
-            for bytes in [text.as_bytes(), marked.as_bytes(), &little, &big] {
+            let with_bom = format!("\u{feff}{text}");
+            let little_endian: Vec<u8> = with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let big_endian: Vec<u8> = with_bom.encode_utf16().flat_map(u16::to_be_bytes).collect();
+            for bytes in [text.as_bytes(), with_bom.as_bytes(), &little_endian, &big_endian] {
                 prop_assert_eq!(&decode(bytes).unwrap(), &text);
             }
         }
     }
 
     #[test]
-    fn other_encodings_are_named_without_their_contents() {
+    fn encoding_errors_do_not_reveal_the_input() {
         let latin1 = decode(b"a\nsecr\xe9t").unwrap_err();
         assert_eq!(
             latin1.to_string(),
@@ -161,13 +181,18 @@ mod tests {
     }
 
     #[test]
-    fn endless_input_is_refused_at_the_limit() {
+    fn endless_input_is_rejected_at_the_limit() {
         assert_eq!(read_from(&[7; 1024][..], 1024).unwrap().len(), 1024);
-        let file = read_from(io::repeat(0), 1 << 20).unwrap_err();
-        assert_eq!(file.to_string(), "it is larger than the limit of 1 MiB");
-        let line = read_line(&mut io::BufReader::new(io::repeat(0)), 100).unwrap_err();
+
+        let file_error = read_from(io::repeat(0), 1 << 20).unwrap_err();
         assert_eq!(
-            line.to_string(),
+            file_error.to_string(),
+            "it is larger than the limit of 1 MiB"
+        );
+
+        let line_error = read_line(&mut io::BufReader::new(io::repeat(0)), 100).unwrap_err();
+        assert_eq!(
+            line_error.to_string(),
             "a line is longer than the limit of 100 bytes"
         );
     }

@@ -94,7 +94,7 @@ pub(crate) fn apply(
     let mut core = live.core.write();
     for &(index, ref logged) in entries {
         let Some(logged) = logged else { continue };
-        let command = &*logged.command_in(&core.state);
+        let command = &*logged.resolve_command(&core.state);
         let values = CurrentValues {
             live,
             fetched: &fetched,

@@ -10,7 +10,7 @@
 use std::{cell::Cell, ops::Range, sync::atomic::Ordering};
 
 use bytes::Bytes;
-use kv_core::{Changes, Position, Revision, internals::Unswept};
+use kv_core::{Changes, Position, Revision, internals::UnsweptWrite};
 
 use crate::{
     HistoryError, Store, StoreFault, SweepStep,
@@ -101,7 +101,7 @@ fn describe(live: &Live, revisions: Range<i64>) -> Result<Checkpoint, StoreFault
     let mut next = Some(Bytes::new());
     while let Some(key) = next {
         let core = live.core.read();
-        next = Unswept::collect(
+        next = UnsweptWrite::collect(
             &core.state,
             &key,
             COUNTED_KEYS_PER_LOCK,

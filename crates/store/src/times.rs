@@ -104,7 +104,7 @@ impl Times {
             self.scanned_through = authors.last().map_or(newest, |last| last.revision);
         }
         let mut clock = self.clock.clone();
-        clock.observe_reader(newest, now_ms);
+        clock.observe_reader_clock(newest, now_ms);
         Ok(clock)
     }
 
@@ -121,7 +121,8 @@ impl Times {
         let clock = self.steps(store, now_ms)?;
         planted!("clock-steps-ignored" => let clock = ClockSteps::default());
         let stamp = |one: &Authorship| (one.revision, one.unix_ms);
-        let find = |unix_ms| store.bisect(|one| clock.settle(stamp(one), now_ms) <= unix_ms);
+        let find =
+            |unix_ms| store.bisect(|one| clock.monotonic_time_ms(stamp(one), now_ms) <= unix_ms);
         let last_of = |found: &Around| {
             found
                 .next
@@ -134,7 +135,7 @@ impl Times {
             store.authors(last..=last, 1)?.first().map(stamp),
             found.next.as_ref().map(stamp),
         ];
-        let Some(step) = clock.doubt(unix_ms, neighbours, now_ms) else {
+        let Some(step) = clock.find_ambiguous_step(unix_ms, neighbours, now_ms) else {
             return Ok(Ok(found));
         };
         let first = last_of(&find(step.to_ms.saturating_sub(1))?).min(last);

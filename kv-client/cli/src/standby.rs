@@ -102,8 +102,8 @@ impl Session {
             let is_fenced = report.state() == Some(StandbyState::Fenced);
             return Err(self.given_up(*force, is_fenced).await?);
         }
-        let epoch = Epoch::of(after.revision);
-        if epoch <= Epoch::of(before.revision) {
+        let epoch = Epoch::from_revision(after.revision);
+        if epoch <= Epoch::from_revision(before.revision) {
             print(
                 "Promoted: this cluster accepts writes, and has all data from the old primary, which now rejects writes.\n",
             )?;

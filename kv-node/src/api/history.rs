@@ -103,7 +103,7 @@ pub(super) fn page(node: &Node, request: &Request) -> Result<History, StoreFault
 pub(super) fn settled_times(node: &Node) -> Result<impl Fn(&Authorship) -> u64, StoreFault> {
     let now_ms = node.unix_ms();
     let clock = node.inner.times.lock().steps(node.store(), now_ms)?;
-    Ok(move |one: &Authorship| clock.settle((one.revision, one.unix_ms), now_ms))
+    Ok(move |one: &Authorship| clock.monotonic_time_ms((one.revision, one.unix_ms), now_ms))
 }
 
 /// The newest revisions that have written any of the keys.

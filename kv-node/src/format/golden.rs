@@ -399,11 +399,11 @@ fn json_of_changes() {
 #[test]
 fn cluster_configs_and_large_copies() {
     let mut golden = Golden::new("charter.txt", include_str!("golden/charter.txt"));
-    let parent = Lineage::founded(3, 1);
+    let parent = Lineage::new(3, 1);
     let cluster_config = ClusterConfig {
         serial: 4,
         incarnation: u64::MAX,
-        history: Some(Lineage::founded(5, 90).forked_from(Some(&parent), 80, true)),
+        history: Some(Lineage::new(5, 90).forked_from(Some(&parent), 80, true)),
         archive: Some("s3://bucket/path".to_owned()),
         is_encrypted: true,
         has_stopped_encrypting: false,

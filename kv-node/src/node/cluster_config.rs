@@ -147,7 +147,7 @@ impl Node {
     pub(super) fn is_descendant(&self) -> bool {
         self.inner.restored.is_some()
             || self.inner.is_to_follow
-            || Epoch::of(self.store().revision()) > Epoch::FIRST
+            || Epoch::from_revision(self.store().revision()) > Epoch::FIRST
     }
 
     /// Records a primary's lineage in the cluster configuration, unless it is already recorded or
@@ -172,7 +172,7 @@ impl Node {
             return Ok(());
         }
         let revision = self.store().revision();
-        let founded = Lineage::founded(self.lineage_id().unwrap_or_else(rand::random), revision);
+        let founded = Lineage::new(self.lineage_id().unwrap_or_else(rand::random), revision);
         let history = match &self.inner.restored {
             Some(Parent {
                 lineage: Some(parent),

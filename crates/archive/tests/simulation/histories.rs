@@ -19,7 +19,7 @@ const LOST_END: i64 = 14;
 fn founder(incarnation: u64, id: u64, since: i64) -> Option<Writer> {
     Some(Writer {
         incarnation,
-        lineage: Lineage::founded(id, since),
+        lineage: Lineage::new(id, since),
     })
 }
 
@@ -106,7 +106,7 @@ async fn a_history_that_is_founded_again_is_a_fork() {
 
         // Start a new lineage, as the leader does when it detects a rollback.
         let history = &mut world.source.writer.as_mut().unwrap().lineage;
-        *history = Lineage::founded(FORK, revision).forked_from(Some(history), shared, false);
+        *history = Lineage::new(FORK, revision).forked_from(Some(history), shared, false);
         world.settle().await;
         let dir = tempfile::tempdir().unwrap();
         let timelines = world.archive.timelines().await.unwrap();

@@ -232,6 +232,7 @@ mod tests {
             no_password: false,
         };
         assert_eq!(add.to_string(), r#"user "eve\nroot" added"#);
+
         let grant = |range_end: &'static [u8]| AuthCommand::RoleGrant {
             role: "app".into(),
             permission: Some(Permission {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::users::{Changed, Role, Settings};
+use super::users::{ChangedPart, Role, Settings};
 use super::{Auth, Permission, User};
 
 /// A user, a role or the authentication settings.
@@ -60,13 +60,13 @@ impl AuthMetadataKey {
 }
 
 fn role_metadata(name: &str, role: &Role) -> AuthMetadata {
-    let permission = |(range, &kind): (&super::PermissionRange, _)| Permission {
+    let permissions = role.iter().map(|(range, &kind)| Permission {
         kind,
         range: range.clone(),
-    };
+    });
     AuthMetadata::Role {
         name: name.to_owned(),
-        permissions: role.iter().map(permission).collect(),
+        permissions: permissions.collect(),
     }
 }
 
@@ -80,8 +80,8 @@ fn user_metadata(name: &str, user: &User) -> AuthMetadata {
 impl Auth {
     /// All entries, ordered by key; none if nothing was ever changed.
     pub(crate) fn metadata(&self) -> impl Iterator<Item = AuthMetadata> {
-        let settings = (self.revision() != Auth::new().revision())
-            .then(|| AuthMetadata::Settings(self.settings.clone()));
+        let was_changed = self.revision() != Auth::new().revision();
+        let settings = was_changed.then(|| AuthMetadata::Settings(self.settings.clone()));
         let users = self
             .users
             .iter()
@@ -90,25 +90,26 @@ impl Auth {
             .roles
             .iter()
             .map(|(name, role)| role_metadata(name, role));
+
         settings.into_iter().chain(users).chain(roles)
     }
 
     /// The current metadata entry of a changed part; `None` if the part was removed.
-    pub(crate) fn entry(&self, changed: &Changed) -> Option<AuthMetadata> {
-        match changed {
-            Changed::Settings => Some(AuthMetadata::Settings(self.settings.clone())),
-            Changed::User(name) => self.users.get(name).map(|user| user_metadata(name, user)),
-            Changed::Role(name) => self.roles.get(name).map(|role| role_metadata(name, role)),
+    pub(crate) fn metadata_entry(&self, part: &ChangedPart) -> Option<AuthMetadata> {
+        match part {
+            ChangedPart::Settings => Some(AuthMetadata::Settings(self.settings.clone())),
+            ChangedPart::User(name) => self.users.get(name).map(|user| user_metadata(name, user)),
+            ChangedPart::Role(name) => self.roles.get(name).map(|role| role_metadata(name, role)),
         }
     }
 }
 
-impl Changed {
-    pub(crate) fn key(self) -> AuthMetadataKey {
+impl ChangedPart {
+    pub(crate) fn into_key(self) -> AuthMetadataKey {
         match self {
-            Changed::Settings => AuthMetadataKey::Settings,
-            Changed::User(name) => AuthMetadataKey::User(name),
-            Changed::Role(name) => AuthMetadataKey::Role(name),
+            ChangedPart::Settings => AuthMetadataKey::Settings,
+            ChangedPart::User(name) => AuthMetadataKey::User(name),
+            ChangedPart::Role(name) => AuthMetadataKey::Role(name),
         }
     }
 }

@@ -26,5 +26,5 @@ pub use command::{AuthCommand, PasswordHash, Permission, PermissionKind, Permiss
 pub use error::AuthError;
 pub use metadata::{AuthMetadata, AuthMetadataKey};
 pub(crate) use restore::AuthRestorer;
-pub(crate) use users::Access;
+pub(crate) use users::UserAccess;
 pub use users::{Auth, Settings, User};

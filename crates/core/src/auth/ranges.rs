@@ -16,7 +16,7 @@ struct Interval {
 
 impl Interval {
     /// The interval of a permission's or request's range; `None` if the range is empty.
-    fn of(range: KeyRange<'_>) -> Option<Interval> {
+    fn from_range(range: KeyRange<'_>) -> Option<Interval> {
         let copy = Bytes::copy_from_slice;
         match range {
             // The next key after a key is that key followed by a zero byte.
@@ -49,55 +49,60 @@ fn compare_ends(a: Option<&Bytes>, b: Option<&Bytes>) -> Ordering {
 
 /// A set of keys: sorted intervals that neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Ranges(Vec<Interval>);
+pub(crate) struct RangeSet(Vec<Interval>);
 
-impl Ranges {
+impl RangeSet {
     /// The union of ranges. Ranges that overlap or touch are merged, so that several permissions
     /// together can cover a request, as in etcd.
-    pub(crate) fn union<'a>(ranges: impl IntoIterator<Item = KeyRange<'a>>) -> Ranges {
-        let mut intervals: Vec<Interval> = ranges.into_iter().filter_map(Interval::of).collect();
+    pub(crate) fn union<'a>(ranges: impl IntoIterator<Item = KeyRange<'a>>) -> RangeSet {
+        let mut intervals: Vec<Interval> = ranges
+            .into_iter()
+            .filter_map(Interval::from_range)
+            .collect();
         intervals.sort_by(|a, b| a.start.cmp(&b.start));
-        let mut united: Vec<Interval> = Vec::new();
+
+        let mut merged: Vec<Interval> = Vec::new();
         for next in intervals {
-            match united.last_mut() {
+            match merged.last_mut() {
                 Some(last) if last.end.as_ref().is_none_or(|end| next.start <= *end) => {
                     if compare_ends(next.end.as_ref(), last.end.as_ref()).is_gt() {
                         last.end = next.end;
                     }
                 }
-                _ => united.push(next),
+                _ => merged.push(next),
             }
         }
-        Ranges(united)
+        RangeSet(merged)
     }
 
     /// Whether every key of the range is in the set. An empty range is in no set, as in etcd.
     pub(crate) fn covers(&self, range: KeyRange<'_>) -> bool {
         let (start, end): (&[u8], Option<&[u8]>) = match range {
-            KeyRange::One(key) => return self.around(key).is_some(),
+            KeyRange::One(key) => return self.find_interval(key).is_some(),
             KeyRange::From(start) => (start, None),
             KeyRange::Span(start, end) => (start, Some(end)),
             KeyRange::Nothing => return false,
         };
-        self.around(start)
+
+        self.find_interval(start)
             .is_some_and(|interval| match (&interval.end, end) {
                 (None, _) => true,
                 (Some(_), None) => false,
-                (Some(ours), Some(asked)) => asked <= &ours[..],
+                (Some(interval_end), Some(range_end)) => range_end <= &interval_end[..],
             })
     }
 
     /// The interval that contains the key.
-    fn around(&self, key: &[u8]) -> Option<&Interval> {
-        let after = self
+    fn find_interval(&self, key: &[u8]) -> Option<&Interval> {
+        let next_index = self
             .0
             .partition_point(|interval| &interval.start[..] <= key);
-        let interval = &self.0[after.checked_sub(1)?];
-        interval
-            .end
-            .as_ref()
-            .is_none_or(|end| key < &end[..])
-            .then_some(interval)
+        let interval = &self.0[next_index.checked_sub(1)?];
+
+        match &interval.end {
+            Some(end) if key >= &end[..] => None,
+            _ => Some(interval),
+        }
     }
 }
 
@@ -115,23 +120,26 @@ mod tests {
         prop::collection::vec(prop::sample::select(vec![0, b'a', b'b']), 0..3)
     }
 
-    fn ends() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
+    fn key_and_range_end() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
         (key(), prop_oneof![Just(Vec::new()), Just(vec![0]), key()])
     }
 
     /// All keys at which membership can change. Between two consecutive ones, it is the same as at
     /// the first.
-    fn places<'a>(ranges: impl IntoIterator<Item = &'a (Vec<u8>, Vec<u8>)>) -> BTreeSet<Vec<u8>> {
-        let mut places = BTreeSet::new();
+    fn boundary_keys<'a>(
+        ranges: impl IntoIterator<Item = &'a (Vec<u8>, Vec<u8>)>,
+    ) -> BTreeSet<Vec<u8>> {
+        let mut keys = BTreeSet::new();
         for (key, end) in ranges {
-            places.insert([&key[..], &[0]].concat());
-            places.insert(key.clone());
-            places.insert(end.clone());
+            keys.insert([&key[..], &[0]].concat());
+            keys.insert(key.clone());
+            keys.insert(end.clone());
         }
-        places
+        keys
     }
 
-    fn range((key, end): &(Vec<u8>, Vec<u8>)) -> KeyRange<'_> {
+    fn key_range(bounds: &(Vec<u8>, Vec<u8>)) -> KeyRange<'_> {
+        let (key, end) = bounds;
         KeyRange::new(key, end)
     }
 
@@ -140,27 +148,28 @@ mod tests {
 
         #[test]
         fn a_range_is_covered_when_each_of_its_keys_is(
-            granted in prop::collection::vec(ends(), 0..6),
-            asked in ends(),
+            granted in prop::collection::vec(key_and_range_end(), 0..6),
+            requested in key_and_range_end(),
         ) {
-            let set = Ranges::union(granted.iter().map(range));
-            let asked_range = range(&asked);
-            let naive = asked_range != KeyRange::Nothing
-                && places(granted.iter().chain([&asked]))
+            let set = RangeSet::union(granted.iter().map(key_range));
+            let requested_range = key_range(&requested);
+            let expected = requested_range != KeyRange::Nothing
+                && boundary_keys(granted.iter().chain([&requested]))
                     .iter()
-                    .filter(|place| asked_range.contains(place))
-                    .all(|place| granted.iter().any(|granted| range(granted).contains(place)));
-            prop_assert_eq!(set.covers(asked_range), naive, "{:?} in {:?}", asked_range, set);
+                    .filter(|key| requested_range.contains(key))
+                    .all(|key| granted.iter().any(|granted| key_range(granted).contains(key)));
+            prop_assert_eq!(set.covers(requested_range), expected, "{:?} in {:?}", requested_range, set);
         }
     }
 
     #[test]
-    fn ranges_that_touch_are_one() {
-        let set = Ranges::union([
+    fn adjacent_ranges_are_merged() {
+        let set = RangeSet::union([
             KeyRange::new(b"c", b"d"),
             KeyRange::new(b"a", b"b"),
             KeyRange::new(b"b", b"c"),
         ]);
+
         assert_eq!(set.0.len(), 1);
         assert!(set.covers(KeyRange::new(b"a", b"d")));
         assert!(!set.covers(KeyRange::new(b"a", b"d\0")));

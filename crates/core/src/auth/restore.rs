@@ -31,7 +31,7 @@ impl AuthRestorer {
     /// Builds the [`Auth`]. Without settings, nothing was ever changed.
     pub(crate) fn finish(self) -> Auth {
         match self.settings {
-            Some(settings) => Auth::of(settings, self.users, self.roles),
+            Some(settings) => Auth::from_parts(settings, self.users, self.roles),
             None => Auth::new(),
         }
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::ranges::Ranges;
+use super::ranges::RangeSet;
 use super::{AuthCommand, AuthError, Caller, PasswordHash, Permission, PermissionRange, Secret};
 
 /// The name of the user that must exist, and of the role that has all permissions.
@@ -33,7 +33,7 @@ pub struct Auth {
     pub(super) users: BTreeMap<String, User>,
     pub(super) roles: BTreeMap<String, Role>,
     /// The combined permissions of each user, derived from the two maps above.
-    access: BTreeMap<String, Access>,
+    access: BTreeMap<String, UserAccess>,
 }
 
 /// The authentication settings.
@@ -65,16 +65,16 @@ pub(super) type Role = BTreeMap<PermissionRange, super::PermissionKind>;
 
 /// The combined permissions of a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Access {
+pub(crate) struct UserAccess {
     /// Whether the user has all permissions.
     pub(crate) root: bool,
-    pub(crate) read: Ranges,
-    pub(crate) write: Ranges,
+    pub(crate) read: RangeSet,
+    pub(crate) write: RangeSet,
 }
 
 /// A part of the state that a command changed, by name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Changed {
+pub(crate) enum ChangedPart {
     Settings,
     User(String),
     Role(String),
@@ -94,11 +94,11 @@ impl Auth {
             secret: None,
             valid_from: 0,
         };
-        Auth::of(settings, BTreeMap::new(), BTreeMap::new())
+        Auth::from_parts(settings, BTreeMap::new(), BTreeMap::new())
     }
 
     /// Builds the state from its parts.
-    pub(super) fn of(
+    pub(super) fn from_parts(
         settings: Settings,
         users: BTreeMap<String, User>,
         roles: BTreeMap<String, Role>,
@@ -109,8 +109,11 @@ impl Auth {
             roles,
             access: BTreeMap::new(),
         };
+
         let names: Vec<String> = auth.users.keys().cloned().collect();
-        names.iter().for_each(|name| auth.refresh(name));
+        for name in &names {
+            auth.refresh_access(name);
+        }
         auth
     }
 
@@ -155,11 +158,11 @@ impl Auth {
     /// [`AuthError::RoleNotFound`].
     pub fn permissions(&self, role: &str) -> Result<Vec<Permission>, AuthError> {
         let role = self.roles.get(role).ok_or(AuthError::RoleNotFound)?;
-        let permission = |(range, &kind): (&PermissionRange, _)| Permission {
+        let permissions = role.iter().map(|(range, &kind)| Permission {
             kind,
             range: range.clone(),
-        };
-        Ok(role.iter().map(permission).collect())
+        });
+        Ok(permissions.collect())
     }
 
     /// The caller for a user that authenticated at the given auth revision.
@@ -169,7 +172,7 @@ impl Auth {
     /// since.
     pub fn caller(&self, name: &str, revision: u64) -> Result<Caller, AuthError> {
         let user = self.users.get(name).ok_or(AuthError::InvalidToken)?;
-        if revision < self.known_from(user) {
+        if revision < self.min_login_revision(user) {
             return Err(AuthError::InvalidToken);
         }
         Ok(Caller::User {
@@ -180,11 +183,11 @@ impl Auth {
 
     /// The earliest auth revision at which the user can have authenticated with its current
     /// credentials.
-    pub(crate) fn known_from(&self, user: &User) -> u64 {
+    pub(crate) fn min_login_revision(&self, user: &User) -> u64 {
         user.credentials_revision.max(self.settings.valid_from)
     }
 
-    pub(crate) fn access(&self, name: &str) -> Option<&Access> {
+    pub(crate) fn access(&self, name: &str) -> Option<&UserAccess> {
         self.access.get(name)
     }
 
@@ -192,7 +195,7 @@ impl Auth {
     ///
     /// # Errors
     /// Why the change was rejected. The state is unchanged then.
-    pub(crate) fn change(&mut self, command: &AuthCommand) -> Result<Vec<Changed>, AuthError> {
+    pub(crate) fn apply(&mut self, command: &AuthCommand) -> Result<Vec<ChangedPart>, AuthError> {
         let mut changed = match command {
             AuthCommand::Enable { secret } => return self.enable(*secret),
             AuthCommand::Disable if !self.is_enabled() => return Ok(Vec::new()),
@@ -210,34 +213,39 @@ impl Auth {
             AuthCommand::UserRevokeRole { user, role } => self.revoke_role(user, role)?,
             AuthCommand::RoleAdd { name } => self.add_role(name)?,
             AuthCommand::RoleDelete { name } => self.delete_role(name)?,
-            AuthCommand::RoleGrant { role, permission } => self.grant(role, permission.as_ref())?,
-            AuthCommand::RoleRevoke { role, range } => self.revoke(role, range)?,
+            AuthCommand::RoleGrant { role, permission } => {
+                self.grant_permission(role, permission.as_ref())?
+            }
+            AuthCommand::RoleRevoke { role, range } => self.revoke_permission(role, range)?,
             AuthCommand::UserRehash { name, old, new } => return Ok(self.rehash(name, old, new)),
         };
+
         if !changed.is_empty() {
             self.settings.revision += 1;
-            changed.push(Changed::Settings);
+            changed.push(ChangedPart::Settings);
         }
         Ok(changed)
     }
 
     /// As in etcd, this does not increment the auth revision.
-    fn enable(&mut self, secret: Secret) -> Result<Vec<Changed>, AuthError> {
+    fn enable(&mut self, secret: Secret) -> Result<Vec<ChangedPart>, AuthError> {
         if self.is_enabled() {
             return Ok(Vec::new());
         }
+
         let root = self.users.get(ROOT).ok_or(AuthError::RootUserMissing)?;
         if !root.roles.contains(ROOT) {
             return Err(AuthError::RootRoleMissing);
         }
+
         self.settings.secret = Some(secret);
-        Ok(vec![Changed::Settings])
+        Ok(vec![ChangedPart::Settings])
     }
 
-    fn disable(&mut self) -> Vec<Changed> {
+    fn disable(&mut self) -> Vec<ChangedPart> {
         self.settings.secret = None;
         self.settings.valid_from = self.settings.revision + 1;
-        vec![Changed::Settings]
+        vec![ChangedPart::Settings]
     }
 
     fn add_user(
@@ -245,7 +253,7 @@ impl Auth {
         name: &str,
         password: Option<PasswordHash>,
         no_password: bool,
-    ) -> Result<Vec<Changed>, AuthError> {
+    ) -> Result<Vec<ChangedPart>, AuthError> {
         if name.is_empty() {
             return Err(AuthError::UserEmpty);
         }
@@ -253,6 +261,7 @@ impl Auth {
         if self.users.contains_key(name) {
             return Err(AuthError::UserExists);
         }
+
         let user = User {
             password: password.filter(|_| !no_password),
             no_password,
@@ -260,15 +269,15 @@ impl Auth {
             credentials_revision: self.settings.revision + 1,
         };
         self.users.insert(name.to_owned(), user);
-        Ok(self.changed_user(name))
+        Ok(self.finish_user_change(name))
     }
 
-    fn delete_user(&mut self, name: &str) -> Result<Vec<Changed>, AuthError> {
+    fn delete_user(&mut self, name: &str) -> Result<Vec<ChangedPart>, AuthError> {
         if self.is_enabled() && name == ROOT {
             return Err(AuthError::InvalidManagement);
         }
         self.users.remove(name).ok_or(AuthError::UserNotFound)?;
-        Ok(self.changed_user(name))
+        Ok(self.finish_user_change(name))
     }
 
     /// As in etcd, a user created with `no_password` stays without one, although the request
@@ -277,32 +286,32 @@ impl Auth {
         &mut self,
         name: &str,
         password: Option<PasswordHash>,
-    ) -> Result<Vec<Changed>, AuthError> {
+    ) -> Result<Vec<ChangedPart>, AuthError> {
         let revision = self.settings.revision + 1;
         let user = self.user_mut(name)?;
         if !user.no_password {
             user.password = password;
         }
         user.credentials_revision = revision;
-        Ok(self.changed_user(name))
+        Ok(self.finish_user_change(name))
     }
 
     /// The password stays the same, so this does not increment the auth revision.
-    fn rehash(&mut self, name: &str, old: &PasswordHash, new: &PasswordHash) -> Vec<Changed> {
+    fn rehash(&mut self, name: &str, old: &PasswordHash, new: &PasswordHash) -> Vec<ChangedPart> {
         match self.users.get_mut(name) {
             Some(user) if user.password.as_ref() == Some(old) => {
                 user.password = Some(new.clone());
-                vec![Changed::User(name.to_owned())]
+                vec![ChangedPart::User(name.to_owned())]
             }
             _ => Vec::new(),
         }
     }
 
     /// The role `root` need not exist: its name alone gives it all permissions.
-    fn grant_role(&mut self, user: &str, role: &str) -> Result<Vec<Changed>, AuthError> {
-        let has_role = role == ROOT || self.roles.contains_key(role);
+    fn grant_role(&mut self, user: &str, role: &str) -> Result<Vec<ChangedPart>, AuthError> {
+        let role_exists = role == ROOT || self.roles.contains_key(role);
         let roles = &mut self.user_mut(user)?.roles;
-        if !has_role {
+        if !role_exists {
             return Err(AuthError::RoleNotFound);
         }
         if roles.contains(role) {
@@ -311,21 +320,22 @@ impl Auth {
         if roles.len() == USER_ROLES_MAX {
             return Err(AuthError::InvalidManagement);
         }
+
         roles.insert(role.to_owned());
-        Ok(self.changed_user(user))
+        Ok(self.finish_user_change(user))
     }
 
-    fn revoke_role(&mut self, user: &str, role: &str) -> Result<Vec<Changed>, AuthError> {
+    fn revoke_role(&mut self, user: &str, role: &str) -> Result<Vec<ChangedPart>, AuthError> {
         if self.is_enabled() && user == ROOT && role == ROOT {
             return Err(AuthError::InvalidManagement);
         }
         if !self.user_mut(user)?.roles.remove(role) {
             return Err(AuthError::RoleNotGranted);
         }
-        Ok(self.changed_user(user))
+        Ok(self.finish_user_change(user))
     }
 
-    fn add_role(&mut self, name: &str) -> Result<Vec<Changed>, AuthError> {
+    fn add_role(&mut self, name: &str) -> Result<Vec<ChangedPart>, AuthError> {
         if name.is_empty() {
             return Err(AuthError::RoleEmpty);
         }
@@ -333,50 +343,58 @@ impl Auth {
         if self.roles.contains_key(name) {
             return Err(AuthError::RoleExists);
         }
+
         self.roles.insert(name.to_owned(), Role::new());
-        Ok(self.changed_role(name))
+        Ok(self.finish_role_change(name))
     }
 
-    fn delete_role(&mut self, name: &str) -> Result<Vec<Changed>, AuthError> {
+    fn delete_role(&mut self, name: &str) -> Result<Vec<ChangedPart>, AuthError> {
         if self.is_enabled() && name == ROOT {
             return Err(AuthError::InvalidManagement);
         }
         self.roles.remove(name).ok_or(AuthError::RoleNotFound)?;
-        let mut changed = vec![Changed::Role(name.to_owned())];
-        for user in self.users_with(name) {
+
+        let mut changed = vec![ChangedPart::Role(name.to_owned())];
+        for user in self.users_with_role(name) {
             self.user_mut(&user)?.roles.remove(name);
-            changed.append(&mut self.changed_user(&user));
+            changed.append(&mut self.finish_user_change(&user));
         }
         Ok(changed)
     }
 
     /// Rejects an empty range, and the empty key, which no request can contain, as etcd has done
     /// since 3.5.3.
-    fn grant(
+    fn grant_permission(
         &mut self,
         role: &str,
         permission: Option<&Permission>,
-    ) -> Result<Vec<Changed>, AuthError> {
+    ) -> Result<Vec<ChangedPart>, AuthError> {
         let Permission { kind, range } = permission.ok_or(AuthError::PermissionNotGiven)?;
         if range.key.is_empty() || range.keys() == crate::KeyRange::Nothing {
             return Err(AuthError::InvalidManagement);
         }
+
         let permissions = self.role_mut(role)?;
-        let bytes = |range: &PermissionRange| range.key.len() + range.range_end.len();
-        let held: usize = permissions.keys().map(bytes).sum();
-        let full =
-            held + bytes(range) > ROLE_BYTES_MAX || permissions.len() >= ROLE_PERMISSIONS_MAX;
-        if full && !permissions.contains_key(range) {
+        let range_bytes = |range: &PermissionRange| range.key.len() + range.range_end.len();
+        let used_bytes: usize = permissions.keys().map(range_bytes).sum();
+        let is_full = used_bytes + range_bytes(range) > ROLE_BYTES_MAX
+            || permissions.len() >= ROLE_PERMISSIONS_MAX;
+        if is_full && !permissions.contains_key(range) {
             return Err(AuthError::InvalidManagement);
         }
+
         permissions.insert(range.clone(), *kind);
-        Ok(self.changed_role(role))
+        Ok(self.finish_role_change(role))
     }
 
-    fn revoke(&mut self, role: &str, range: &PermissionRange) -> Result<Vec<Changed>, AuthError> {
-        let granted = self.role_mut(role)?.remove(range);
-        granted.ok_or(AuthError::PermissionNotGranted)?;
-        Ok(self.changed_role(role))
+    fn revoke_permission(
+        &mut self,
+        role: &str,
+        range: &PermissionRange,
+    ) -> Result<Vec<ChangedPart>, AuthError> {
+        let removed = self.role_mut(role)?.remove(range);
+        removed.ok_or(AuthError::PermissionNotGranted)?;
+        Ok(self.finish_role_change(role))
     }
 
     fn user_mut(&mut self, name: &str) -> Result<&mut User, AuthError> {
@@ -387,47 +405,50 @@ impl Auth {
         self.roles.get_mut(name).ok_or(AuthError::RoleNotFound)
     }
 
-    fn users_with(&self, role: &str) -> Vec<String> {
-        let having = self
-            .users
+    fn users_with_role(&self, role: &str) -> Vec<String> {
+        self.users
             .iter()
-            .filter(|(_, user)| user.roles.contains(role));
-        having.map(|(name, _)| name.clone()).collect()
+            .filter(|(_, user)| user.roles.contains(role))
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 
-    fn changed_user(&mut self, name: &str) -> Vec<Changed> {
-        self.refresh(name);
-        vec![Changed::User(name.to_owned())]
+    /// Recomputes the permissions of a user that has changed, and returns the part to store.
+    fn finish_user_change(&mut self, name: &str) -> Vec<ChangedPart> {
+        self.refresh_access(name);
+        vec![ChangedPart::User(name.to_owned())]
     }
 
-    fn changed_role(&mut self, name: &str) -> Vec<Changed> {
-        self.users_with(name)
-            .iter()
-            .for_each(|user| self.refresh(user));
-        vec![Changed::Role(name.to_owned())]
+    /// Recomputes the permissions of all users of a changed role, and returns the part to store.
+    fn finish_role_change(&mut self, name: &str) -> Vec<ChangedPart> {
+        for user in self.users_with_role(name) {
+            self.refresh_access(&user);
+        }
+        vec![ChangedPart::Role(name.to_owned())]
     }
 
     /// Recomputes the permissions of a user.
-    fn refresh(&mut self, name: &str) {
+    fn refresh_access(&mut self, name: &str) {
         let Some(user) = self.users.get(name) else {
             self.access.remove(name);
             return;
         };
-        let granted = || {
+
+        let permissions = || {
             user.roles
                 .iter()
                 .filter_map(|role| self.roles.get(role))
                 .flatten()
         };
-        let access = Access {
+        let access = UserAccess {
             root: user.roles.contains(ROOT),
-            read: Ranges::union(
-                granted()
+            read: RangeSet::union(
+                permissions()
                     .filter(|(_, kind)| kind.reads())
                     .map(|(range, _)| range.keys()),
             ),
-            write: Ranges::union(
-                granted()
+            write: RangeSet::union(
+                permissions()
                     .filter(|(_, kind)| kind.writes())
                     .map(|(range, _)| range.keys()),
             ),

@@ -24,15 +24,15 @@ mod page;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use build::Builder;
+pub(crate) use build::KeyMapBuilder;
 pub(crate) use node::Summary;
-use node::{Entries, Node};
+use node::{Node, NodeEntries};
 use page::Page;
-pub(crate) use page::{KeyParts, shared};
+pub(crate) use page::{KeyParts, common_prefix_len};
 
 use crate::KeyRange;
 
-/// The map.
+/// A B+ tree from keys to values `V`, with a summary `S` of each subtree.
 #[derive(Clone, Debug)]
 pub(crate) struct KeyMap<V, S> {
     root: Node<V, S>,
@@ -55,8 +55,8 @@ impl<V: PartialEq, S: Summary<V>> PartialEq for KeyMap<V, S> {
 
 impl<V: Eq, S: Summary<V>> Eq for KeyMap<V, S> {}
 
-impl<V, S: Summary<V>> From<Builder<V>> for KeyMap<V, S> {
-    fn from(builder: Builder<V>) -> Self {
+impl<V, S: Summary<V>> From<KeyMapBuilder<V>> for KeyMap<V, S> {
+    fn from(builder: KeyMapBuilder<V>) -> Self {
         KeyMap {
             root: builder.finish(),
         }
@@ -73,30 +73,30 @@ impl<V, S: Summary<V>> KeyMap<V, S> {
         let mut node = &self.root;
         loop {
             match &node.entries {
-                Entries::Inner(page) => node = &page.values[page.child(key)],
-                Entries::Leaf(page) => return Some(&page.values[page.find(key).ok()?]),
+                NodeEntries::Inner(page) => node = &page.values[page.child_index(key)],
+                NodeEntries::Leaf(page) => return Some(&page.values[page.find(key).ok()?]),
             }
         }
     }
 
     /// Adds a key, which must be new.
     pub(crate) fn insert(&mut self, key: &[u8], value: V, change: S::Change) {
-        if let Some((bound, upper)) = self.root.insert(key, value, change) {
+        if let Some((split_key, right)) = self.root.insert(key, value, change) {
             let mut page = Page::default();
             page.insert(0, &[], std::mem::take(&mut self.root));
-            page.insert(1, &bound, upper);
-            self.root = Node::new(Entries::Inner(page));
+            page.insert(1, &split_key, right);
+            self.root = Node::new(NodeEntries::Inner(page));
         }
     }
 
     /// Removes a key, which must exist, and must no longer count in the summaries.
     pub(crate) fn remove(&mut self, key: &[u8]) {
         self.root.remove(key);
-        if let Entries::Inner(page) = &mut self.root.entries
+        if let NodeEntries::Inner(page) = &mut self.root.entries
             && page.values.len() == 1
-            && let Some(only) = page.values.pop()
+            && let Some(only_child) = page.values.pop()
         {
-            self.root = only;
+            self.root = only_child;
         }
     }
 
@@ -110,39 +110,44 @@ impl<V, S: Summary<V>> KeyMap<V, S> {
     }
 
     /// Calls `visit` for each entry of a range, in order, until it returns false. Passes over
-    /// subtrees for which `enter` returns false.
+    /// subtrees for which `should_enter` returns false.
     pub(crate) fn visit<'a>(
         &'a self,
         range: KeyRange<'_>,
-        enter: impl Fn(&S) -> bool,
+        should_enter: impl Fn(&S) -> bool,
         mut visit: impl FnMut(KeyParts<'a>, &'a V) -> bool,
     ) {
-        self.root.visit(range, &enter, &mut visit);
+        self.root.visit(range, &should_enter, &mut visit);
     }
 
-    /// Like [`KeyMap::visit`], for changes after which the summaries are still true, but no longer
-    /// tight. They are then tightened, see [`Summary::tighten`].
-    pub(crate) fn tidy(
+    /// Like [`KeyMap::visit`], but `visit` may change the values, as long as the summaries stay
+    /// correct. Their bounds are recomputed afterwards, see [`Summary::refresh_bounds`].
+    pub(crate) fn visit_mut(
         &mut self,
         range: KeyRange<'_>,
-        enter: impl Fn(&S) -> bool,
+        should_enter: impl Fn(&S) -> bool,
         mut visit: impl FnMut(KeyParts<'_>, &mut V) -> bool,
     ) {
-        self.root.tidy(range, &enter, &mut visit);
+        self.root.visit_mut(range, &should_enter, &mut visit);
     }
 
-    /// The number of values in a range for which `counts` holds. `known` returns that number for a
-    /// subtree, if its summary has it.
+    /// The number of values in a range for which `predicate` holds. `cached_count` returns that
+    /// number for a subtree, if its summary has it.
     pub(crate) fn count(
         &self,
         range: KeyRange<'_>,
-        known: impl Fn(&S) -> Option<usize>,
-        counts: impl Fn(&V) -> bool,
+        cached_count: impl Fn(&S) -> Option<usize>,
+        predicate: impl Fn(&V) -> bool,
     ) -> usize {
         match range {
-            KeyRange::One(key) => usize::from(self.get(key).is_some_and(counts)),
-            KeyRange::From(first) => self.root.count(Some(first), None, &known, &counts),
-            KeyRange::Span(first, end) => self.root.count(Some(first), Some(end), &known, &counts),
+            KeyRange::One(key) => usize::from(self.get(key).is_some_and(predicate)),
+            KeyRange::From(first) => self
+                .root
+                .count(Some(first), None, &cached_count, &predicate),
+            KeyRange::Span(first, end) => {
+                self.root
+                    .count(Some(first), Some(end), &cached_count, &predicate)
+            }
             KeyRange::Nothing => 0,
         }
     }

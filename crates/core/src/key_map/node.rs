@@ -5,48 +5,51 @@ use std::ops::Add;
 use super::page::{ENTRIES_MAX, ENTRIES_MIN, KeyParts, Page};
 use crate::KeyRange;
 
-/// What a node knows about the values below it. The default is the summary of no values.
+/// An aggregate of the values below a node. The default is the summary of no values.
 pub(crate) trait Summary<V>: Default {
     /// What happened to a value. The sum of two is what happened to two values.
     type Change: Copy + Add<Output = Self::Change>;
 
-    fn of(value: &V) -> Self;
+    /// The summary of a single value.
+    fn from_value(value: &V) -> Self;
 
-    /// Includes other values, in a summary that has not noted any changes yet.
-    fn add(&mut self, other: &Self);
+    /// Merges the summary of other values into one to which no change has been applied yet.
+    fn merge(&mut self, other: &Self);
 
-    /// Follows a change below the node.
-    fn note(&mut self, change: Self::Change, is_leaf: bool);
+    /// Updates the summary after a change below the node.
+    fn apply_change(&mut self, change: Self::Change, is_leaf: bool);
 
     /// Adopts the bounds of a summary that was just computed from the same values.
-    fn tighten(&mut self, fresh: &Self);
+    fn refresh_bounds(&mut self, recomputed: &Self);
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Node<V, S> {
     pub(super) summary: S,
-    pub(super) entries: Entries<V, S>,
+    pub(super) entries: NodeEntries<V, S>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Entries<V, S> {
+pub(super) enum NodeEntries<V, S> {
     Leaf(Page<V>),
     /// The keys are lower bounds: a node has the keys from its own bound up to the next one.
     Inner(Page<Node<V, S>>),
 }
 
-impl<V, S: Summary<V>> Entries<V, S> {
-    pub(super) fn summary(&self) -> S {
+impl<V, S: Summary<V>> NodeEntries<V, S> {
+    pub(super) fn compute_summary(&self) -> S {
         let mut summary = S::default();
         match self {
-            Entries::Leaf(page) => page
-                .values
-                .iter()
-                .for_each(|value| summary.add(&S::of(value))),
-            Entries::Inner(page) => page
-                .values
-                .iter()
-                .for_each(|node| summary.add(&node.summary)),
+            NodeEntries::Leaf(page) => {
+                for value in &page.values {
+                    summary.merge(&S::from_value(value));
+                }
+            }
+            NodeEntries::Inner(page) => {
+                for node in &page.values {
+                    summary.merge(&node.summary);
+                }
+            }
         }
         summary
     }
@@ -54,21 +57,21 @@ impl<V, S: Summary<V>> Entries<V, S> {
 
 impl<V, S: Summary<V>> Default for Node<V, S> {
     fn default() -> Self {
-        Node::new(Entries::Leaf(Page::default()))
+        Node::new(NodeEntries::Leaf(Page::default()))
     }
 }
 
 impl<V, S: Summary<V>> Node<V, S> {
-    pub(super) fn new(entries: Entries<V, S>) -> Self {
+    pub(super) fn new(entries: NodeEntries<V, S>) -> Self {
         Node {
-            summary: entries.summary(),
+            summary: entries.compute_summary(),
             entries,
         }
     }
 
-    fn note(&mut self, change: S::Change) {
+    fn apply_change(&mut self, change: S::Change) {
         self.summary
-            .note(change, matches!(self.entries, Entries::Leaf(_)));
+            .apply_change(change, matches!(self.entries, NodeEntries::Leaf(_)));
     }
 
     /// Adds a key. If the node was full, returns its upper half, with the lower bound.
@@ -78,39 +81,43 @@ impl<V, S: Summary<V>> Node<V, S> {
         value: V,
         change: S::Change,
     ) -> Option<(Vec<u8>, Self)> {
-        let upper = match &mut self.entries {
-            Entries::Leaf(page) => page
-                .add(key, value)
-                .map(|(bound, upper)| (bound, Entries::Leaf(upper))),
-            Entries::Inner(page) => {
-                let child = page.child(key);
+        let split = match &mut self.entries {
+            NodeEntries::Leaf(page) => page
+                .insert_or_split(key, value)
+                .map(|(bound, upper)| (bound, NodeEntries::Leaf(upper))),
+            NodeEntries::Inner(page) => {
+                let child = page.child_index(key);
                 page.values[child]
                     .insert(key, value, change)
-                    .and_then(|(bound, upper)| page.add(&bound, upper))
-                    .map(|(bound, upper)| (bound, Entries::Inner(upper)))
+                    .and_then(|(bound, upper)| page.insert_or_split(&bound, upper))
+                    .map(|(bound, upper)| (bound, NodeEntries::Inner(upper)))
             }
         };
-        match upper {
-            Some(_) => self.summary = self.entries.summary(),
-            None => self.note(change),
-        }
-        upper.map(|(bound, upper)| (bound, Node::new(upper)))
+
+        let Some((bound, upper)) = split else {
+            self.apply_change(change);
+            return None;
+        };
+        self.summary = self.entries.compute_summary();
+        Some((bound, Node::new(upper)))
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) {
         match &mut self.entries {
-            Entries::Leaf(page) => {
+            NodeEntries::Leaf(page) => {
                 page.remove(page.find(key).expect("an existing key"));
             }
-            Entries::Inner(page) => {
-                let child = page.child(key);
+            NodeEntries::Inner(page) => {
+                let child = page.child_index(key);
                 page.values[child].remove(key);
-                let upper = child.max(1);
-                if let Some([lower, next]) = page.values.get_mut(upper - 1..=upper)
-                    && lower.can_absorb(next)
+
+                // Try to merge the child with its left sibling, or the first child with the second.
+                let right_index = child.max(1);
+                if let Some([left, right]) = page.values.get_mut(right_index - 1..=right_index)
+                    && left.should_merge(right)
                 {
-                    let next = page.remove(upper);
-                    page.values[upper - 1].append(next);
+                    let right = page.remove(right_index);
+                    page.values[right_index - 1].append(right);
                 }
             }
         }
@@ -118,122 +125,129 @@ impl<V, S: Summary<V>> Node<V, S> {
 
     pub(super) fn len(&self) -> usize {
         match &self.entries {
-            Entries::Leaf(page) => page.values.len(),
-            Entries::Inner(page) => page.values.len(),
+            NodeEntries::Leaf(page) => page.values.len(),
+            NodeEntries::Inner(page) => page.values.len(),
         }
     }
 
-    fn can_absorb(&self, next: &Self) -> bool {
-        let own = self.len();
-        let more = next.len();
-        own.min(more) == 0 || own.min(more) < ENTRIES_MIN && own + more <= ENTRIES_MAX - ENTRIES_MIN
+    fn should_merge(&self, next: &Self) -> bool {
+        let smaller_len = self.len().min(next.len());
+        let leaves_room = self.len() + next.len() <= ENTRIES_MAX - ENTRIES_MIN;
+        smaller_len == 0 || (smaller_len < ENTRIES_MIN && leaves_room)
     }
 
     /// Adds the entries of the next node, which is on the same level.
     fn append(&mut self, next: Self) {
         match (&mut self.entries, next.entries) {
-            (Entries::Leaf(page), Entries::Leaf(next)) => page.append(next),
-            (Entries::Inner(page), Entries::Inner(next)) => page.append(next),
+            (NodeEntries::Leaf(page), NodeEntries::Leaf(next)) => page.append(next),
+            (NodeEntries::Inner(page), NodeEntries::Inner(next)) => page.append(next),
             _ => unreachable!("all leaves are on the same level"),
         }
-        self.summary = self.entries.summary();
+        self.summary = self.entries.compute_summary();
     }
 
-    /// Returns the sum of the changes.
+    /// Calls `update` for each entry of a range, and returns the sum of the changes.
     pub(super) fn update(
         &mut self,
         range: KeyRange<'_>,
         update: &mut impl FnMut(KeyParts<'_>, &mut V) -> Option<S::Change>,
     ) -> Option<S::Change> {
         let change = match &mut self.entries {
-            Entries::Leaf(page) => {
-                let changes = page.places(range).filter_map(|place| {
-                    let (key, value) = page.entry_mut(place);
+            NodeEntries::Leaf(page) => {
+                let changes = page.key_indexes(range).filter_map(|index| {
+                    let (key, value) = page.entry_mut(index);
                     update(key, value)
                 });
                 changes.reduce(Add::add)?
             }
-            Entries::Inner(page) => {
-                let children = page.children(range);
+            NodeEntries::Inner(page) => {
+                let children = page.child_indexes(range);
                 let children = page.values[children].iter_mut();
                 children
                     .filter_map(|node| node.update(range, update))
                     .reduce(Add::add)?
             }
         };
-        self.note(change);
+
+        self.apply_change(change);
         Some(change)
     }
 
-    /// Returns false if `visit` did.
+    /// Calls `visit` for each entry of a range, and skips subtrees that fail `should_enter`. Stops
+    /// and returns false as soon as `visit` does.
     pub(super) fn visit<'a>(
         &'a self,
         range: KeyRange<'_>,
-        enter: &impl Fn(&S) -> bool,
+        should_enter: &impl Fn(&S) -> bool,
         visit: &mut impl FnMut(KeyParts<'a>, &'a V) -> bool,
     ) -> bool {
         match &self.entries {
-            Entries::Leaf(page) => page
-                .places(range)
-                .all(|place| visit(page.key(place), &page.values[place])),
-            Entries::Inner(page) => page.values[page.children(range)]
+            NodeEntries::Leaf(page) => page
+                .key_indexes(range)
+                .all(|index| visit(page.key(index), &page.values[index])),
+            NodeEntries::Inner(page) => page.values[page.child_indexes(range)]
                 .iter()
-                .all(|node| !enter(&node.summary) || node.visit(range, enter, visit)),
+                .all(|node| !should_enter(&node.summary) || node.visit(range, should_enter, visit)),
         }
     }
 
-    /// Returns false if `visit` did.
-    pub(super) fn tidy(
+    /// Like [`Node::visit`] with mutable values, and refreshes the summaries of the visited nodes.
+    pub(super) fn visit_mut(
         &mut self,
         range: KeyRange<'_>,
-        enter: &impl Fn(&S) -> bool,
+        should_enter: &impl Fn(&S) -> bool,
         visit: &mut impl FnMut(KeyParts<'_>, &mut V) -> bool,
     ) -> bool {
         let is_complete = match &mut self.entries {
-            Entries::Leaf(page) => page.places(range).all(|place| {
-                let (key, value) = page.entry_mut(place);
+            NodeEntries::Leaf(page) => page.key_indexes(range).all(|index| {
+                let (key, value) = page.entry_mut(index);
                 visit(key, value)
             }),
-            Entries::Inner(page) => {
-                let children = page.children(range);
-                page.values[children]
-                    .iter_mut()
-                    .all(|node| !enter(&node.summary) || node.tidy(range, enter, visit))
+            NodeEntries::Inner(page) => {
+                let children = page.child_indexes(range);
+                page.values[children].iter_mut().all(|node| {
+                    !should_enter(&node.summary) || node.visit_mut(range, should_enter, visit)
+                })
             }
         };
-        self.summary.tighten(&self.entries.summary());
+
+        self.summary.refresh_bounds(&self.entries.compute_summary());
         is_complete
     }
 
-    /// Counts from `first` up to `end`. A bound is `None` if it is outside of this node.
+    /// Counts the values that satisfy `predicate`, from `first` up to `end`. A bound is `None` if
+    /// it is outside of this node. `cached_count` reads a subtree's count from its summary.
     pub(super) fn count(
         &self,
         first: Option<&[u8]>,
         end: Option<&[u8]>,
-        known: &impl Fn(&S) -> Option<usize>,
-        counts: &impl Fn(&V) -> bool,
+        cached_count: &impl Fn(&S) -> Option<usize>,
+        predicate: &impl Fn(&V) -> bool,
     ) -> usize {
-        if first.or(end).is_none()
-            && let Some(count) = known(&self.summary)
+        if first.is_none()
+            && end.is_none()
+            && let Some(count) = cached_count(&self.summary)
         {
             return count;
         }
+
         match &self.entries {
-            Entries::Leaf(page) => {
-                let place = |key| page.find(key).unwrap_or_else(|place| place);
-                let values =
-                    &page.values[first.map_or(0, place)..end.map_or(page.values.len(), place)];
-                values.iter().filter(|value| counts(value)).count()
+            NodeEntries::Leaf(page) => {
+                let start_index = first.map_or(0, |key| page.lower_bound(key));
+                let end_index = end.map_or(page.values.len(), |key| page.lower_bound(key));
+                let values = &page.values[start_index..end_index];
+                values.iter().filter(|value| predicate(value)).count()
             }
-            Entries::Inner(page) => {
-                let from = first.map_or(0, |key| page.child(key));
-                let to = end.map_or(page.values.len() - 1, |key| page.child(key));
-                let count = |child: usize| {
-                    let first = first.filter(|_| child == from);
-                    let end = end.filter(|_| child == to);
-                    page.values[child].count(first, end, known, counts)
-                };
-                (from..=to).map(count).sum()
+            NodeEntries::Inner(page) => {
+                let first_child = first.map_or(0, |key| page.child_index(key));
+                let last_child = end.map_or(page.values.len() - 1, |key| page.child_index(key));
+                let mut total = 0;
+                for child in first_child..=last_child {
+                    let first = if child == first_child { first } else { None };
+                    let end = if child == last_child { end } else { None };
+                    total += page.values[child].count(first, end, cached_count, predicate);
+                }
+                total
             }
         }
     }

@@ -11,19 +11,19 @@ use kv_core::{
 };
 use proptest::prelude::*;
 
-use crate::disk::Disk;
+use crate::memory_store::MemoryStore;
 
 /// A state machine and its store.
-struct World {
+struct Fixture {
     state: State,
-    disk: Disk,
+    disk: MemoryStore,
 }
 
-impl World {
-    fn new() -> World {
-        World {
+impl Fixture {
+    fn new() -> Fixture {
+        Fixture {
             state: State::new(),
-            disk: Disk::default(),
+            disk: MemoryStore::default(),
         }
     }
 
@@ -33,12 +33,12 @@ impl World {
     }
 
     /// Applies a change as a node, which has all permissions.
-    fn change(&mut self, command: AuthCommand) -> Result<(), Error> {
+    fn apply_auth(&mut self, command: AuthCommand) -> Result<(), Error> {
         self.apply(Caller::Node, Command::Auth(command))
     }
 
     /// The caller for a user that has just logged in.
-    fn user(&self, name: &str) -> Caller {
+    fn log_in(&self, name: &str) -> Caller {
         let revision = self.state.auth().revision();
         self.state
             .auth()
@@ -48,8 +48,8 @@ impl World {
 
     /// A state with the user `root`, the user `alice` with the role `r`, and authentication
     /// enabled.
-    fn enabled(granted: &[Permission]) -> World {
-        let mut world = World::new();
+    fn with_auth_enabled(granted: &[Permission]) -> Fixture {
+        let mut fixture = Fixture::new();
         let mut commands = vec![
             user_add("root"),
             grant_role("root", "root"),
@@ -61,10 +61,11 @@ impl World {
             permission: Some(permission.clone()),
         }));
         commands.push(enable());
+
         for command in commands {
-            world.change(command).expect("accepted");
+            fixture.apply_auth(command).expect("accepted");
         }
-        world
+        fixture
     }
 }
 
@@ -234,55 +235,60 @@ fn changes_have_the_same_results_as_in_etcd() {
         (user_delete("root"), "ok 14"),
         (enable(), "etcdserver: root user does not exist"),
     ];
-    let mut world = World::new();
+
+    let mut fixture = Fixture::new();
     let mut actual = String::new();
     let mut expected = String::new();
-    for (command, answer) in script {
-        writeln!(expected, "{command:?}: {answer}").unwrap();
-        let answer = match world.change(command.clone()) {
-            Ok(()) => format!("ok {}", world.state.auth().revision()),
+    for (command, response) in script {
+        writeln!(expected, "{command:?}: {response}").unwrap();
+        let response = match fixture.apply_auth(command.clone()) {
+            Ok(()) => format!("ok {}", fixture.state.auth().revision()),
             Err(error) => error.to_string(),
         };
-        writeln!(actual, "{command:?}: {answer}").unwrap();
+        writeln!(actual, "{command:?}: {response}").unwrap();
     }
+
     assert_eq!(actual, expected);
 }
 
 #[test]
 fn only_administrators_change_users_and_roles() {
-    let mut world = World::enabled(&[]);
-    let root = world.user("root");
-    let alice = world.user("alice");
-    let add = || Command::Auth(user_add("bob"));
-    let refused = |error: AuthError| Err(Error::Auth(error));
+    let mut fixture = Fixture::with_auth_enabled(&[]);
+    let root = fixture.log_in("root");
+    let alice = fixture.log_in("alice");
+    let add_user = || Command::Auth(user_add("bob"));
+    let rejected = |error: AuthError| Err(Error::Auth(error));
+
     assert_eq!(
-        world.apply(Caller::Anonymous, add()),
-        refused(AuthError::UserEmpty)
+        fixture.apply(Caller::Anonymous, add_user()),
+        rejected(AuthError::UserEmpty)
     );
     assert_eq!(
-        world.apply(alice.clone(), add()),
-        refused(AuthError::PermissionDenied)
+        fixture.apply(alice.clone(), add_user()),
+        rejected(AuthError::PermissionDenied)
     );
     assert_eq!(
-        world.apply(alice, Command::Auth(AuthCommand::Disable)),
-        refused(AuthError::PermissionDenied)
+        fixture.apply(alice, Command::Auth(AuthCommand::Disable)),
+        rejected(AuthError::PermissionDenied)
     );
-    assert_eq!(world.apply(root.clone(), add()), Ok(()));
-    let nobody = Caller::User {
+    assert_eq!(fixture.apply(root.clone(), add_user()), Ok(()));
+
+    let unknown_user = Caller::User {
         name: "nobody".into(),
         revision: u64::MAX,
     };
     assert_eq!(
-        world.apply(nobody, Command::Auth(AuthCommand::Disable)),
-        refused(AuthError::PermissionDenied)
+        fixture.apply(unknown_user, Command::Auth(AuthCommand::Disable)),
+        rejected(AuthError::PermissionDenied)
     );
+
     assert_eq!(
-        world.apply(root, Command::Auth(AuthCommand::Disable)),
+        fixture.apply(root, Command::Auth(AuthCommand::Disable)),
         Ok(())
     );
     assert_eq!(
-        world.apply(Caller::Anonymous, add()),
-        refused(AuthError::UserExists)
+        fixture.apply(Caller::Anonymous, add_user()),
+        rejected(AuthError::UserExists)
     );
 }
 
@@ -295,43 +301,48 @@ fn changed_credentials_invalidate_earlier_logins() {
             ..Put::default()
         })
     };
-    for ends in [change_password("alice"), user_delete("alice")] {
-        let mut world = World::enabled(std::slice::from_ref(&everything));
-        let alice = world.user("alice");
+
+    for invalidating_change in [change_password("alice"), user_delete("alice")] {
+        let mut fixture = Fixture::with_auth_enabled(std::slice::from_ref(&everything));
+        let alice = fixture.log_in("alice");
         let Caller::User { name, revision } = alice.clone() else {
             panic!("a user")
         };
-        assert_eq!(world.apply(alice.clone(), put()), Ok(()));
+        assert_eq!(fixture.apply(alice.clone(), put()), Ok(()));
+
         // Other changes do not invalidate her login.
-        world.change(user_add("bob")).unwrap();
-        world.change(grant_role("alice", "root")).unwrap();
-        assert_eq!(world.apply(alice.clone(), put()), Ok(()));
-        world.change(ends).unwrap();
-        assert!(world.apply(alice.clone(), put()).is_err());
+        fixture.apply_auth(user_add("bob")).unwrap();
+        fixture.apply_auth(grant_role("alice", "root")).unwrap();
+        assert_eq!(fixture.apply(alice.clone(), put()), Ok(()));
+
+        fixture.apply_auth(invalidating_change).unwrap();
+        assert!(fixture.apply(alice.clone(), put()).is_err());
         assert_eq!(
-            world.state.auth().caller(&name, revision),
+            fixture.state.auth().caller(&name, revision),
             Err(AuthError::InvalidToken)
         );
+
         // A new user with the same name does not make the old login valid again.
-        let _ = world.change(user_add("alice"));
-        let again = world.apply(alice, put());
-        assert_eq!(again, Err(Error::Auth(AuthError::OldRevision)));
+        let _ = fixture.apply_auth(user_add("alice"));
+        let result = fixture.apply(alice, put());
+        assert_eq!(result, Err(Error::Auth(AuthError::OldRevision)));
     }
-    let mut world = World::enabled(&[everything]);
-    let alice = world.user("alice");
-    world.change(AuthCommand::Disable).unwrap();
-    world.change(enable()).unwrap();
+
+    let mut fixture = Fixture::with_auth_enabled(&[everything]);
+    let alice = fixture.log_in("alice");
+    fixture.apply_auth(AuthCommand::Disable).unwrap();
+    fixture.apply_auth(enable()).unwrap();
     assert_eq!(
-        world.apply(alice, put()),
+        fixture.apply(alice, put()),
         Err(Error::Auth(AuthError::OldRevision))
     );
 }
 
 #[test]
 fn a_hash_is_replaced_only_if_the_password_is_the_same() {
-    let mut world = World::enabled(&[]);
-    let hash = |world: &World| {
-        world
+    let mut fixture = Fixture::with_auth_enabled(&[]);
+    let stored_hash = |fixture: &Fixture| {
+        fixture
             .state
             .auth()
             .user("alice")
@@ -341,21 +352,24 @@ fn a_hash_is_replaced_only_if_the_password_is_the_same() {
             .unwrap()
             .0
     };
-    let Caller::User { revision, .. } = world.user("alice") else {
+    let Caller::User { revision, .. } = fixture.log_in("alice") else {
         panic!("a user")
     };
-    world.change(rehash("alice", "old")).unwrap();
-    world.change(rehash("nobody", "hash")).unwrap();
-    assert_eq!(hash(&world), "hash");
-    world.change(rehash("alice", "hash")).unwrap();
-    assert_eq!(hash(&world), "new");
+
+    fixture.apply_auth(rehash("alice", "old")).unwrap();
+    fixture.apply_auth(rehash("nobody", "hash")).unwrap();
+    assert_eq!(stored_hash(&fixture), "hash");
+
+    fixture.apply_auth(rehash("alice", "hash")).unwrap();
+    assert_eq!(stored_hash(&fixture), "new");
     assert!(
-        world.state.auth().caller("alice", revision).is_ok(),
+        fixture.state.auth().caller("alice", revision).is_ok(),
         "her token is still valid"
     );
-    world.change(change_password("alice")).unwrap();
-    world.change(rehash("alice", "new")).unwrap();
-    assert_eq!(hash(&world), "other");
+
+    fixture.apply_auth(change_password("alice")).unwrap();
+    fixture.apply_auth(rehash("alice", "new")).unwrap();
+    assert_eq!(stored_hash(&fixture), "other");
 }
 
 /// The keys of each lease.
@@ -379,7 +393,7 @@ fn key() -> impl Strategy<Value = Bytes> {
         .prop_map(Bytes::from)
 }
 
-fn end() -> impl Strategy<Value = Bytes> {
+fn range_end() -> impl Strategy<Value = Bytes> {
     prop_oneof![2 => Just(Bytes::new()), 1 => Just(Bytes::from_static(b"\0")), 3 => key()]
 }
 
@@ -400,12 +414,12 @@ fn put() -> impl Strategy<Value = Put> {
 fn op() -> impl Strategy<Value = Op> {
     let leaf = prop_oneof![
         put().prop_map(Op::Put),
-        (key(), end()).prop_map(|(key, range_end)| Op::Range(Range {
+        (key(), range_end()).prop_map(|(key, range_end)| Op::Range(Range {
             key,
             range_end,
             ..Range::default()
         })),
-        (key(), end(), any::<bool>()).prop_map(|(key, range_end, prev_kv)| Op::DeleteRange(
+        (key(), range_end(), any::<bool>()).prop_map(|(key, range_end, prev_kv)| Op::DeleteRange(
             DeleteRange {
                 key,
                 range_end,
@@ -413,10 +427,15 @@ fn op() -> impl Strategy<Value = Op> {
             }
         )),
     ];
+
     leaf.prop_recursive(3, 12, 3, |inner| {
         let ops = || prop::collection::vec(inner.clone(), 0..3);
-        (prop::collection::vec((key(), end()), 0..2), ops(), ops()).prop_map(
-            |(compared, success, failure)| {
+        (
+            prop::collection::vec((key(), range_end()), 0..2),
+            ops(),
+            ops(),
+        )
+            .prop_map(|(compared, success, failure)| {
                 let compare = compared.into_iter().map(|(key, range_end)| Compare {
                     key,
                     range_end,
@@ -428,49 +447,76 @@ fn op() -> impl Strategy<Value = Op> {
                     success,
                     failure,
                 })
-            },
-        )
+            })
     })
 }
 
-fn granted() -> impl Strategy<Value = Vec<Permission>> {
+fn permissions() -> impl Strategy<Value = Vec<Permission>> {
     let kind = prop::sample::select(vec![
         PermissionKind::Read,
         PermissionKind::Write,
         PermissionKind::ReadWrite,
     ]);
-    let permission = (kind, key(), end()).prop_map(|(kind, key, range_end)| Permission {
+    let permission = (kind, key(), range_end()).prop_map(|(kind, key, range_end)| Permission {
         kind,
         range: PermissionRange { key, range_end },
     });
     prop::collection::vec(permission, 0..6)
 }
 
-/// All accesses of an operation: whether each one writes, and its key range.
-fn touched(op: &Op, leases: &Leases, all: &mut Vec<(bool, Bytes, Bytes)>) {
+/// A read or a write of a key range, which needs a permission.
+struct KeyAccess {
+    is_write: bool,
+    key: Bytes,
+    range_end: Bytes,
+}
+
+impl KeyAccess {
+    fn read(key: &[u8], range_end: &[u8]) -> KeyAccess {
+        KeyAccess {
+            is_write: false,
+            key: Bytes::copy_from_slice(key),
+            range_end: Bytes::copy_from_slice(range_end),
+        }
+    }
+
+    fn write(key: &[u8], range_end: &[u8]) -> KeyAccess {
+        KeyAccess {
+            is_write: true,
+            ..KeyAccess::read(key, range_end)
+        }
+    }
+
+    fn key_range(&self) -> KeyRange<'_> {
+        KeyRange::new(&self.key, &self.range_end)
+    }
+}
+
+/// Appends all accesses of an operation, at any depth.
+fn collect_accesses(op: &Op, leases: &Leases, accesses: &mut Vec<KeyAccess>) {
     match op {
-        Op::Range(range) => all.push((false, range.key.clone(), range.range_end.clone())),
+        Op::Range(range) => accesses.push(KeyAccess::read(&range.key, &range.range_end)),
         Op::Put(put) => {
-            all.push((true, put.key.clone(), Bytes::new()));
+            accesses.push(KeyAccess::write(&put.key, b""));
             if put.prev_kv {
-                all.push((false, put.key.clone(), Bytes::new()));
+                accesses.push(KeyAccess::read(&put.key, b""));
             }
             for key in leases.keys_of(put.lease) {
-                all.push((true, Bytes::copy_from_slice(key), Bytes::new()));
+                accesses.push(KeyAccess::write(key, b""));
             }
         }
         Op::DeleteRange(delete) => {
-            all.push((true, delete.key.clone(), delete.range_end.clone()));
+            accesses.push(KeyAccess::write(&delete.key, &delete.range_end));
             if delete.prev_kv {
-                all.push((false, delete.key.clone(), delete.range_end.clone()));
+                accesses.push(KeyAccess::read(&delete.key, &delete.range_end));
             }
         }
         Op::Txn(txn) => {
             for compare in &txn.compare {
-                all.push((false, compare.key.clone(), compare.range_end.clone()));
+                accesses.push(KeyAccess::read(&compare.key, &compare.range_end));
             }
             for op in txn.success.iter().chain(&txn.failure) {
-                touched(op, leases, all);
+                collect_accesses(op, leases, accesses);
             }
         }
     }
@@ -478,33 +524,38 @@ fn touched(op: &Op, leases: &Leases, all: &mut Vec<(bool, Bytes, Bytes)>) {
 
 /// Whether each key of a range is allowed by some permission, checked key by key. The result can
 /// change only at the ends of ranges and right after a key, so these keys represent all others.
-fn naive(granted: &[Permission], writes: bool, key: &Bytes, range_end: &Bytes) -> bool {
-    let asked = KeyRange::new(key, range_end);
-    let mut places: Vec<Vec<u8>> = Vec::new();
+fn is_allowed_by_model(granted: &[Permission], access: &KeyAccess) -> bool {
+    let requested = access.key_range();
+    if requested == KeyRange::Nothing {
+        return false;
+    }
+
+    let mut boundary_keys: Vec<Vec<u8>> = Vec::new();
     for (key, end) in granted
         .iter()
         .map(|permission| (&permission.range.key, &permission.range.range_end))
-        .chain([(key, range_end)])
+        .chain([(&access.key, &access.range_end)])
     {
-        places.extend([key.to_vec(), end.to_vec(), [&key[..], &[0]].concat()]);
+        boundary_keys.extend([key.to_vec(), end.to_vec(), [&key[..], &[0]].concat()]);
     }
-    let allows = |place: &[u8]| {
+    boundary_keys.retain(|key| requested.contains(key));
+
+    boundary_keys.iter().all(|key| {
         granted.iter().any(|permission| {
             let kind = permission.kind;
-            (if writes { kind.writes() } else { kind.reads() })
-                && permission.range.keys().contains(place)
+            let allows_kind = if access.is_write {
+                kind.writes()
+            } else {
+                kind.reads()
+            };
+            allows_kind && permission.range.keys().contains(key)
         })
-    };
-    asked != KeyRange::Nothing
-        && places
-            .iter()
-            .filter(|place| asked.contains(place))
-            .all(|place| allows(place))
+    })
 }
 
 /// A state in which `alice` has these permissions. Removes those that cannot be granted from the
 /// list.
-fn auth(granted: &mut Vec<Permission>) -> (Auth, Caller) {
+fn auth_with_permissions(granted: &mut Vec<Permission>) -> (Auth, Caller) {
     granted.retain(|permission| permission.range.keys() != KeyRange::Nothing);
     // A role has only one permission for each range: the last one.
     let by_range: BTreeMap<_, _> = granted.drain(..).map(|p| (p.range, p.kind)).collect();
@@ -513,17 +564,18 @@ fn auth(granted: &mut Vec<Permission>) -> (Auth, Caller) {
             .into_iter()
             .map(|(range, kind)| Permission { kind, range }),
     );
-    let world = World::enabled(granted);
-    let alice = world.user("alice");
-    (world.state.auth().clone(), alice)
+
+    let fixture = Fixture::with_auth_enabled(granted);
+    let alice = fixture.log_in("alice");
+    (fixture.state.auth().clone(), alice)
 }
 
 fn name() -> impl Strategy<Value = String> {
     prop::sample::select(vec!["root", "a", "b", ""]).prop_map(String::from)
 }
 
-fn change() -> impl Strategy<Value = AuthCommand> {
-    let role_and_permission = (name(), granted());
+fn auth_command() -> impl Strategy<Value = AuthCommand> {
+    let role_and_permission = (name(), permissions());
     prop_oneof![
         Just(enable()),
         Just(AuthCommand::Disable),
@@ -540,7 +592,7 @@ fn change() -> impl Strategy<Value = AuthCommand> {
         name().prop_map(|name| role_add(&name)),
         name().prop_map(|name| role_delete(&name)),
         role_and_permission.prop_map(|(role, granted)| grant(&role, granted.into_iter().next())),
-        (name(), key(), end())
+        (name(), key(), range_end())
             .prop_map(|(role, key, range_end)| revoke(&role, PermissionRange { key, range_end })),
     ]
 }
@@ -549,19 +601,20 @@ proptest! {
     /// After every change, the state can be restored from the metadata. Rejected changes have no
     /// effect.
     #[test]
-    fn users_and_roles_are_restored(changes in prop::collection::vec(change(), 0..40)) {
-        let mut world = World::new();
+    fn users_and_roles_are_restored(changes in prop::collection::vec(auth_command(), 0..40)) {
+        let mut fixture = Fixture::new();
         for change in changes {
-            let before = world.state.clone();
-            let changed = world.change(change).is_ok();
-            if !changed {
-                prop_assert_eq!(&world.state, &before);
+            let before = fixture.state.clone();
+            let is_accepted = fixture.apply_auth(change).is_ok();
+            if !is_accepted {
+                prop_assert_eq!(&fixture.state, &before);
             }
-            prop_assert!(world.state.auth().revision() >= before.auth().revision());
-            let restored = world.disk.restore(&world.state);
-            prop_assert_eq!(&restored, &world.state);
-            let metadata: Vec<_> = world.state.metadata().map(|entry| entry.key().to_bytes()).collect();
-            prop_assert_eq!(metadata, world.disk.metadata.keys().cloned().collect::<Vec<_>>());
+            prop_assert!(fixture.state.auth().revision() >= before.auth().revision());
+
+            let restored = fixture.disk.restore(&fixture.state);
+            prop_assert_eq!(&restored, &fixture.state);
+            let metadata: Vec<_> = fixture.state.metadata().map(|entry| entry.key().to_bytes()).collect();
+            prop_assert_eq!(metadata, fixture.disk.metadata.keys().cloned().collect::<Vec<_>>());
         }
     }
 }
@@ -571,41 +624,46 @@ proptest! {
 
     /// A request is allowed if and only if each of its accesses is, at any depth of a transaction.
     #[test]
-    fn a_request_is_allowed_when_each_key_it_touches_is(mut granted in granted(), op in op()) {
-        let (auth, alice) = auth(&mut granted);
-        let mut all = Vec::new();
-        touched(&op, &leases(), &mut all);
-        let expected = all.iter().all(|(writes, key, end)| naive(&granted, *writes, key, end));
+    fn a_request_is_allowed_when_each_key_it_touches_is(mut granted in permissions(), op in op()) {
+        let (auth, alice) = auth_with_permissions(&mut granted);
+        let mut accesses = Vec::new();
+        collect_accesses(&op, &leases(), &mut accesses);
+        let expected = accesses.iter().all(|access| is_allowed_by_model(&granted, access));
+
         let command = match op {
             Op::Put(put) => Command::Put(put),
             Op::DeleteRange(delete) => Command::DeleteRange(delete),
             Op::Txn(txn) => Command::Txn(txn),
             range @ Op::Range(_) => Command::Txn(Txn { success: vec![range], ..Txn::default() }),
         };
-        let answer = |caller: &Caller| auth.check(caller, Request::Command(&command), &leases());
-        prop_assert_eq!(answer(&alice).is_ok(), expected, "{:?}", command);
-        prop_assert_eq!(answer(&Caller::Anonymous), Err(AuthError::UserEmpty));
-        prop_assert_eq!(answer(&Caller::Node), Ok(()));
+        let authorize = |caller: &Caller| auth.check(caller, Request::Command(&command), &leases());
+
+        prop_assert_eq!(authorize(&alice).is_ok(), expected, "{:?}", command);
+        prop_assert_eq!(authorize(&Caller::Anonymous), Err(AuthError::UserEmpty));
+        prop_assert_eq!(authorize(&Caller::Node), Ok(()));
         let root = auth.caller("root", auth.revision()).expect("root");
-        prop_assert_eq!(answer(&root), Ok(()));
+        prop_assert_eq!(authorize(&root), Ok(()));
     }
 
     /// Revoking a role takes effect for the next command.
     #[test]
     fn without_a_role_nothing_is_allowed(op in op()) {
-        let mut world = World::enabled(&[permission(PermissionKind::ReadWrite, b"\0", b"\0")]);
-        let alice = world.user("alice");
+        let mut fixture = Fixture::with_auth_enabled(&[permission(PermissionKind::ReadWrite, b"\0", b"\0")]);
+        let alice = fixture.log_in("alice");
         let txn = Txn { success: vec![op], ..Txn::default() };
-        let read = |world: &World| world.state.authorize(&alice, Request::Command(&Command::Txn(txn.clone())));
-        let before = read(&world);
-        world.change(revoke_role("alice", "r")).expect("revoked");
+        let authorize = |fixture: &Fixture| fixture.state.authorize(&alice, Request::Command(&Command::Txn(txn.clone())));
+
+        let before = authorize(&fixture);
+        fixture.apply_auth(revoke_role("alice", "r")).expect("revoked");
+
         let denied = Err(Error::Auth(AuthError::PermissionDenied));
-        let mut touches = Vec::new();
-        touched(&txn.success[0], &Leases(BTreeMap::new()), &mut touches);
-        let possible = touches.iter().all(|(_, key, end)| KeyRange::new(key, end) != KeyRange::Nothing);
-        prop_assert_eq!(before.is_ok(), possible);
-        if !touches.is_empty() {
-            prop_assert_eq!(read(&world), denied);
+        let mut accesses = Vec::new();
+        collect_accesses(&txn.success[0], &Leases(BTreeMap::new()), &mut accesses);
+        let has_no_empty_range =
+            accesses.iter().all(|access| access.key_range() != KeyRange::Nothing);
+        prop_assert_eq!(before.is_ok(), has_no_empty_range);
+        if !accesses.is_empty() {
+            prop_assert_eq!(authorize(&fixture), denied);
         }
     }
 }

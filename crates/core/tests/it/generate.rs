@@ -16,20 +16,20 @@ pub(crate) enum Step {
     Sweep(usize),
     /// One slice of a sweep, with the maximum number of keys, and the number of records that the
     /// disk deletes before a restart interrupts it.
-    CutOff(usize, usize),
+    InterruptedSweep(usize, usize),
     /// The state is discarded and restored from the records.
     Restart,
 }
 
-pub(crate) fn steps(len: usize) -> impl Strategy<Value = Vec<Step>> {
+pub(crate) fn steps(len_max: usize) -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         10 => command().prop_map(Step::Apply),
         6 => range().prop_map(Step::Read),
         3 => (1usize..5).prop_map(Step::Sweep),
-        1 => (1usize..9, 0usize..6).prop_map(|(max_keys, deleted)| Step::CutOff(max_keys, deleted)),
+        1 => (1usize..9, 0usize..6).prop_map(|(max_keys, deleted)| Step::InterruptedSweep(max_keys, deleted)),
         1 => Just(Step::Restart),
     ];
-    prop::collection::vec(step, 1..len)
+    prop::collection::vec(step, 1..len_max)
 }
 
 pub(crate) fn command() -> impl Strategy<Value = Command> {
@@ -114,13 +114,14 @@ pub(crate) fn range() -> impl Strategy<Value = Range> {
     let flag = || prop::bool::weighted(0.15);
     let filter = || prop_oneof![6 => Just(0), 1 => 1..20i64];
     let end = prop_oneof![1 => range_end(), 1 => Just(Bytes::from_static(b"\0"))];
-    let at = prop_oneof![1 => Just(0), 1 => revision()];
+    let read_revision = prop_oneof![1 => Just(0), 1 => revision()];
     let filters = (filter(), filter(), filter(), filter());
+
     (
         key(),
         end,
         -1..6i64,
-        at,
+        read_revision,
         order,
         target,
         (flag(), flag()),
@@ -169,6 +170,7 @@ fn compare() -> impl Strategy<Value = Compare> {
         value().prop_map(CompareTarget::Value),
         lease().prop_map(CompareTarget::Lease),
     ];
+
     (key(), range_end(), result, target).prop_map(|(key, range_end, result, target)| Compare {
         key,
         range_end,
@@ -183,6 +185,7 @@ pub(crate) fn txn() -> impl Strategy<Value = Txn> {
         4 => put().prop_map(Op::Put),
         2 => delete().prop_map(Op::DeleteRange),
     ];
+
     let ops = leaf.prop_recursive(3, 12, 3, |op| {
         let list = || prop::collection::vec(op.clone(), 0..3);
         (prop::collection::vec(compare(), 0..2), list(), list()).prop_map(
@@ -195,6 +198,7 @@ pub(crate) fn txn() -> impl Strategy<Value = Txn> {
             },
         )
     });
+
     let list = || prop::collection::vec(ops.clone(), 0..4);
     (prop::collection::vec(compare(), 0..3), list(), list()).prop_map(
         |(compare, success, failure)| Txn {

@@ -11,9 +11,9 @@ use kv_core::{
 use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 
-use crate::disk::{Disk, save};
+use crate::memory_store::{MemoryStore, save_all_keys};
 
-const KEYS: u32 = 12_000;
+const KEY_COUNT: u32 = 12_000;
 
 fn key(number: u32) -> Bytes {
     format!("/pods/{number:05}").into()
@@ -34,22 +34,22 @@ fn delete(first: u32, count: u32) -> DeleteRange {
     }
 }
 
-struct World {
+struct Fixture {
     state: State,
-    disk: Disk,
+    disk: MemoryStore,
     rng: TestRng,
 }
 
-impl World {
-    fn below(&mut self, end: u32) -> u32 {
+impl Fixture {
+    fn random_below(&mut self, end: u32) -> u32 {
         self.rng.next_u32() % end
     }
 
-    fn write(&mut self) {
-        let number = self.below(KEYS);
-        let command = match self.below(2000) {
+    fn apply_random_write(&mut self) {
+        let number = self.random_below(KEY_COUNT);
+        let command = match self.random_below(2000) {
             0 => Command::DeleteRange(delete(number, 700)),
-            1..10 => return self.fail(number),
+            1..10 => return self.apply_failing_txn(number),
             10..300 => Command::DeleteRange(delete(number, 1)),
             _ => Command::Put(put(number)),
         };
@@ -57,7 +57,7 @@ impl World {
     }
 
     /// A transaction that is undone after it has deleted and created keys.
-    fn fail(&mut self, number: u32) {
+    fn apply_failing_txn(&mut self, number: u32) {
         let read = Range {
             key: key(0),
             range_end: "\0".into(),
@@ -72,6 +72,7 @@ impl World {
             success,
             ..Txn::default()
         });
+
         self.disk.reads_left.set(Some(0));
         assert!(
             self.state
@@ -88,7 +89,7 @@ impl World {
             .records
             .iter()
             .take_while(|(at, _)| at.main <= revision);
-        let last: BTreeMap<_, _> = records
+        let last_writes: BTreeMap<_, _> = records
             .map(|(at, record)| {
                 (
                     record.key().clone(),
@@ -96,14 +97,16 @@ impl World {
                 )
             })
             .collect();
+
         for _ in 0..10 {
-            let first = self.below(KEYS);
-            let range_end = key(first + 1 + self.below(KEYS));
+            let first = self.random_below(KEY_COUNT);
+            let range_end = key(first + 1 + self.random_below(KEY_COUNT));
             let key = key(first);
-            let existing = last
+            let existing = last_writes
                 .range(key.clone()..range_end.clone())
                 .filter(|(_, (_, exists))| *exists);
             let expected: Vec<_> = existing.map(|(_, (at, _))| *at).collect();
+
             let range = Range {
                 key,
                 range_end,
@@ -124,7 +127,8 @@ impl World {
         }
     }
 
-    fn compact(&mut self, revision: i64) -> usize {
+    /// Compacts and sweeps, and checks the remaining records. Returns the number of sweep slices.
+    fn compact_and_sweep(&mut self, revision: i64) -> usize {
         self.disk
             .apply(&mut self.state, &Command::Compact(Compact { revision }));
         let records = self.disk.records.iter();
@@ -132,65 +136,74 @@ impl World {
             .filter(|(at, record)| self.state.kept(**at, record.key()))
             .map(|(at, _)| *at)
             .collect();
+
         let slices = self.disk.sweep(&mut self.state, 200);
         assert!(self.disk.records.keys().eq(&kept));
         slices
     }
 }
 
-fn world() -> World {
-    World {
+fn new_fixture() -> Fixture {
+    Fixture {
         state: State::new(),
-        disk: Disk::default(),
+        disk: MemoryStore::default(),
         rng: TestRng::from_seed(RngAlgorithm::XorShift, &[7; 16]),
     }
 }
 
 #[test]
 fn pages_and_sweeps_agree_with_the_records() {
-    let mut world = world();
+    let mut fixture = new_fixture();
     for round in 1..=9 {
-        (0..2500).for_each(|_| world.write());
-        let now = world.state.revision();
+        (0..2500).for_each(|_| fixture.apply_random_write());
+        let revision = fixture.state.revision();
+
         if round % 3 == 0 {
-            world.compact(now - 2000);
+            fixture.compact_and_sweep(revision - 2000);
         }
         if round == 7 {
-            let slices = save(&mut world.state, now - 500, 1000, |_| {});
-            let restored = world.disk.restore_from(&world.state, &slices, now - 500);
-            assert!(restored == world.state);
-            world.state = restored;
+            let slices = save_all_keys(&mut fixture.state, revision - 500, 1000, |_| {});
+            let restored = fixture
+                .disk
+                .restore_from(&fixture.state, &slices, revision - 500);
+            assert!(restored == fixture.state);
+            fixture.state = restored;
         }
+
         for age in [0, 20, 300, 2000] {
-            world.check_pages(now - age);
+            fixture.check_pages(revision - age);
         }
     }
 }
 
 #[test]
-fn a_sweep_passes_over_keys_without_garbage() {
-    let mut world = world();
-    for number in (0..KEYS).chain(0..KEYS) {
-        world
+fn sweep_skips_keys_without_garbage() {
+    let mut fixture = new_fixture();
+    for number in (0..KEY_COUNT).chain(0..KEY_COUNT) {
+        fixture
             .disk
-            .apply(&mut world.state, &Command::Put(put(number)));
+            .apply(&mut fixture.state, &Command::Put(put(number)));
     }
-    assert_eq!(world.compact(world.state.revision()), KEYS as usize / 200);
-    for number in [5, KEYS - 5] {
-        world
+    assert_eq!(
+        fixture.compact_and_sweep(fixture.state.revision()),
+        KEY_COUNT as usize / 200
+    );
+
+    for number in [5, KEY_COUNT - 5] {
+        fixture
             .disk
-            .apply(&mut world.state, &Command::Put(put(number)));
+            .apply(&mut fixture.state, &Command::Put(put(number)));
     }
-    assert_eq!(world.compact(world.state.revision()), 1);
+    assert_eq!(fixture.compact_and_sweep(fixture.state.revision()), 1);
 }
 
 #[test]
-fn a_read_of_keys_only_fetches_those_that_were_written_again() {
-    let World {
+fn keys_only_read_fetches_only_keys_that_were_written_again() {
+    let Fixture {
         mut state,
         mut disk,
         ..
-    } = world();
+    } = new_fixture();
     disk.apply(
         &mut state,
         &Command::LeaseGrant(LeaseGrant {
@@ -210,6 +223,7 @@ fn a_read_of_keys_only_fetches_those_that_were_written_again() {
             }),
         );
     }
+
     let range = Range {
         key: key(0),
         range_end: "\0".into(),
@@ -226,9 +240,10 @@ fn a_read_of_keys_only_fetches_those_that_were_written_again() {
     );
 
     disk.reads_left.set(Some(0));
-    let mut found = plan
+    let mut actual = plan
         .next_piece_with(|lookup| state.look_up(lookup), &disk, 100)
         .unwrap();
+
     for command in [
         Command::Put(put(4002)),
         Command::Put(put(4003)),
@@ -236,20 +251,22 @@ fn a_read_of_keys_only_fetches_those_that_were_written_again() {
     ] {
         disk.apply(&mut state, &command);
     }
-    let mut overtaken = plan.clone();
+
+    // The index no longer has the leases of the overwritten and the deleted key.
+    let mut stale_plan = plan.clone();
     disk.reads_left.set(Some(2));
-    found.extend(
+    actual.extend(
         plan.next_piece_with(|lookup| state.look_up(lookup), &disk, usize::MAX)
             .unwrap(),
     );
-    assert!(found == expected);
+    assert!(actual == expected);
 
     // After a compaction the index may lack keys of that revision, so only the values can tell.
     let revision = state.revision();
     disk.apply(&mut state, &Command::Compact(Compact { revision }));
     state.sweep(None, usize::MAX);
     disk.reads_left.set(None);
-    let rest = overtaken
+    let rest = stale_plan
         .next_piece_with(|lookup| state.look_up(lookup), &disk, usize::MAX)
         .unwrap();
     assert!(rest.len() > 2800 && expected.ends_with(&rest));

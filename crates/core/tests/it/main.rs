@@ -2,11 +2,11 @@
 //! and for its errors.
 
 mod auth;
-mod disk;
 mod generate;
 mod large;
-mod laws;
+mod memory_store;
 mod model;
+mod model_comparison;
 mod saved_keys;
 mod scripts;
 mod standby;

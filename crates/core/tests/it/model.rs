@@ -7,16 +7,17 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_core::{
-    Command, Compare, CompareResult, CompareTarget, DeleteRange, Error, KeyValue, Op, Outcome, Put,
-    Range, RangeResult, Response, SortOrder, SortTarget, Txn,
+    Command, Compare, CompareResult, CompareTarget, DeleteRange, Error, KeyValue, LeaseExpire,
+    LeaseGrant, LeaseRenew, Op, Outcome, Put, Range, RangeResult, Response, SortOrder, SortTarget,
+    Txn,
 };
 
-pub(crate) type Content = BTreeMap<Bytes, KeyValue>;
+pub(crate) type Snapshot = BTreeMap<Bytes, KeyValue>;
 
 #[derive(Clone)]
 pub(crate) struct Model {
-    /// Content by revision; the first two are empty.
-    pub(crate) contents: Vec<Content>,
+    /// The content at each revision; the first two are empty.
+    pub(crate) snapshots: Vec<Snapshot>,
     pub(crate) compacted: i64,
     pub(crate) clock_ms: u64,
     /// TTL in seconds, and expiry on the cluster clock in milliseconds.
@@ -24,7 +25,7 @@ pub(crate) struct Model {
 }
 
 /// Whether `key` is in the range of a request.
-pub(crate) fn means(first: &[u8], end: &[u8], key: &[u8]) -> bool {
+pub(crate) fn range_contains(first: &[u8], end: &[u8], key: &[u8]) -> bool {
     if end.is_empty() {
         key == first
     } else {
@@ -34,26 +35,33 @@ pub(crate) fn means(first: &[u8], end: &[u8], key: &[u8]) -> bool {
 
 /// A running transaction: a copy of the content, and whether anything was written.
 #[derive(Clone)]
-struct Draft {
-    content: Content,
-    next: i64,
-    changed: bool,
+struct PendingTxn {
+    content: Snapshot,
+    next_revision: i64,
+    has_writes: bool,
 }
 
-impl Draft {
-    fn visible(&self) -> i64 {
-        if self.changed {
-            self.next
+impl PendingTxn {
+    fn visible_revision(&self) -> i64 {
+        if self.has_writes {
+            self.next_revision
         } else {
-            self.next - 1
+            self.next_revision - 1
         }
     }
+}
+
+/// The operations that one pass over a transaction checks.
+#[derive(Clone, Copy, PartialEq)]
+enum CheckPass {
+    Puts,
+    Reads,
 }
 
 impl Model {
     pub(crate) fn new() -> Model {
         Model {
-            contents: vec![Content::new(); 2],
+            snapshots: vec![Snapshot::new(); 2],
             compacted: -1,
             clock_ms: 0,
             leases: BTreeMap::new(),
@@ -61,21 +69,22 @@ impl Model {
     }
 
     pub(crate) fn revision(&self) -> i64 {
-        self.contents.len() as i64 - 1
+        self.snapshots.len() as i64 - 1
     }
 
-    pub(crate) fn now(&self) -> &Content {
-        self.contents
+    pub(crate) fn current(&self) -> &Snapshot {
+        self.snapshots
             .last()
             .expect("there is always a first revision")
     }
 
     pub(crate) fn apply(&mut self, command: &Command) -> Outcome {
-        let mut draft = Draft {
-            content: self.now().clone(),
-            next: self.revision() + 1,
-            changed: false,
+        let mut pending = PendingTxn {
+            content: self.current().clone(),
+            next_revision: self.revision() + 1,
+            has_writes: false,
         };
+
         let result = match command {
             Command::Compact(compact) => match compact.revision {
                 revision if revision <= self.compacted => Err(Error::Compacted),
@@ -85,59 +94,30 @@ impl Model {
                     Ok(Response::Compact)
                 }
             },
-            Command::Put(put) if !self.lease_is_fine(put) => Err(Error::LeaseNotFound),
-            Command::Put(put) => self.put(&mut draft, put),
-            Command::DeleteRange(delete) => Ok(self.delete(&mut draft, delete)),
+            Command::Put(put) if !self.has_valid_lease(put) => Err(Error::LeaseNotFound),
+            Command::Put(put) => self.put(&mut pending, put),
+            Command::DeleteRange(delete) => Ok(self.delete(&mut pending, delete)),
             Command::Txn(txn) => self
-                .check(txn, true)
-                .and_then(|()| self.check(txn, false))
-                .and_then(|()| self.txn(&mut draft, txn)),
+                .check_txn(txn, CheckPass::Puts)
+                .and_then(|()| self.check_txn(txn, CheckPass::Reads))
+                .and_then(|()| self.execute_txn(&mut pending, txn)),
             Command::Auth(_) | Command::As { .. } => {
                 unreachable!("not part of this model, see auth.rs")
             }
-            Command::LeaseGrant(grant) if self.leases.contains_key(&grant.id) => {
-                Err(Error::LeaseExists)
-            }
-            Command::LeaseGrant(grant) => {
-                let id = grant.id;
-                let ttl_s = grant.ttl_s.max(2);
-                let end = self.tick(grant.now_ms) + ttl_s as u64 * 1000;
-                self.leases.insert(id, (ttl_s, end));
-                Ok(Response::LeaseGrant { id, ttl_s })
-            }
+            Command::LeaseGrant(grant) => self.grant_lease(grant),
             Command::LeaseRevoke(revoke) => self
-                .end_lease(revoke.id)
+                .delete_lease(revoke.id)
                 .map(|()| Response::LeaseRevoke)
                 .ok_or(Error::LeaseNotFound),
-            Command::LeaseRenew(renew) => {
-                let now = self.tick(renew.now_ms);
-                let mut ttls_s = Vec::new();
-                for id in &renew.ids {
-                    let lease = self.leases.get_mut(id);
-                    ttls_s.push(lease.as_ref().map_or(0, |lease| lease.0));
-                    if let Some((ttl_s, end)) = lease {
-                        *end = now + *ttl_s as u64 * 1000;
-                    }
-                }
-                Ok(Response::LeaseRenew { ttls_s })
-            }
-            Command::LeaseExpire(expire) => {
-                let now = self.tick(expire.now_ms);
-                let mut expired = Vec::new();
-                for &id in &expire.ids {
-                    if self.leases.get(&id).is_some_and(|(_, end)| *end <= now) {
-                        self.end_lease(id);
-                        expired.push(id);
-                    }
-                }
-                Ok(Response::LeaseExpire { expired })
-            }
+            Command::LeaseRenew(renew) => Ok(self.renew_leases(renew)),
+            Command::LeaseExpire(expire) => Ok(self.expire_leases(expire)),
             Command::Alarm(_) | Command::Standby(_) => {
                 unreachable!("these have tests of their own")
             }
         };
-        if result.is_ok() && draft.changed {
-            self.contents.push(draft.content);
+
+        if result.is_ok() && pending.has_writes {
+            self.snapshots.push(pending.content);
         }
         Outcome {
             revision: self.revision(),
@@ -145,38 +125,85 @@ impl Model {
         }
     }
 
-    fn tick(&mut self, now_ms: u64) -> u64 {
+    fn grant_lease(&mut self, grant: &LeaseGrant) -> Result<Response, Error> {
+        let id = grant.id;
+        if self.leases.contains_key(&id) {
+            return Err(Error::LeaseExists);
+        }
+
+        // etcd's minimum TTL is 2 s.
+        let ttl_s = grant.ttl_s.max(2);
+        let expiry_ms = self.advance_clock(grant.now_ms) + ttl_s as u64 * 1000;
+        self.leases.insert(id, (ttl_s, expiry_ms));
+        Ok(Response::LeaseGrant { id, ttl_s })
+    }
+
+    fn renew_leases(&mut self, renew: &LeaseRenew) -> Response {
+        let now_ms = self.advance_clock(renew.now_ms);
+
+        let mut ttls_s = Vec::new();
+        for id in &renew.ids {
+            match self.leases.get_mut(id) {
+                Some((ttl_s, expiry_ms)) => {
+                    *expiry_ms = now_ms + *ttl_s as u64 * 1000;
+                    ttls_s.push(*ttl_s);
+                }
+                None => ttls_s.push(0),
+            }
+        }
+        Response::LeaseRenew { ttls_s }
+    }
+
+    fn expire_leases(&mut self, expire: &LeaseExpire) -> Response {
+        let now_ms = self.advance_clock(expire.now_ms);
+
+        let mut expired = Vec::new();
+        for &id in &expire.ids {
+            if self
+                .leases
+                .get(&id)
+                .is_some_and(|(_, expiry_ms)| *expiry_ms <= now_ms)
+            {
+                self.delete_lease(id);
+                expired.push(id);
+            }
+        }
+        Response::LeaseExpire { expired }
+    }
+
+    fn advance_clock(&mut self, now_ms: u64) -> u64 {
         self.clock_ms = self.clock_ms.max(now_ms);
         self.clock_ms
     }
 
     pub(crate) fn lease_keys(&self, id: i64) -> Vec<Bytes> {
-        let kvs = self.now().values().filter(|kv| kv.lease == id);
+        let kvs = self.current().values().filter(|kv| kv.lease == id);
         kvs.map(|kv| kv.key.clone()).collect()
     }
 
     /// Adds a revision if the lease had keys.
-    fn end_lease(&mut self, id: i64) -> Option<()> {
+    fn delete_lease(&mut self, id: i64) -> Option<()> {
         self.leases.remove(&id)?;
-        let mut content = self.now().clone();
+        let mut content = self.current().clone();
         content.retain(|_, kv| kv.lease != id);
-        if content.len() < self.now().len() {
-            self.contents.push(content);
+        if content.len() < self.current().len() {
+            self.snapshots.push(content);
         }
         Some(())
     }
 
-    fn lease_is_fine(&self, put: &Put) -> bool {
+    fn has_valid_lease(&self, put: &Put) -> bool {
         put.lease == 0 || self.leases.contains_key(&put.lease)
     }
 
-    fn put(&self, draft: &mut Draft, put: &Put) -> Result<Response, Error> {
-        let before = draft.content.get(&put.key).cloned();
-        if (put.ignore_value || put.ignore_lease) && before.is_none() {
+    fn put(&self, pending: &mut PendingTxn, put: &Put) -> Result<Response, Error> {
+        let previous = pending.content.get(&put.key).cloned();
+        if (put.ignore_value || put.ignore_lease) && previous.is_none() {
             return Err(Error::KeyNotFound);
         }
-        let old = before.clone().unwrap_or(KeyValue {
-            create_revision: draft.next,
+
+        let old = previous.clone().unwrap_or(KeyValue {
+            create_revision: pending.next_revision,
             ..KeyValue::default()
         });
         let kv = KeyValue {
@@ -187,7 +214,7 @@ impl Model {
                 put.value.clone()
             },
             create_revision: old.create_revision,
-            mod_revision: draft.next,
+            mod_revision: pending.next_revision,
             version: old.version + 1,
             lease: if put.ignore_lease {
                 old.lease
@@ -195,34 +222,41 @@ impl Model {
                 put.lease
             },
         };
-        draft.content.insert(put.key.clone(), kv);
-        draft.changed = true;
+        pending.content.insert(put.key.clone(), kv);
+        pending.has_writes = true;
+
         Ok(Response::Put {
-            prev_kv: if put.prev_kv { before } else { None },
+            prev_kv: if put.prev_kv { previous } else { None },
         })
     }
 
-    fn delete(&self, draft: &mut Draft, delete: &DeleteRange) -> Response {
-        let (gone, left): (Content, Content) = draft
+    fn delete(&self, pending: &mut PendingTxn, delete: &DeleteRange) -> Response {
+        let (removed, remaining): (Snapshot, Snapshot) = pending
             .content
             .clone()
             .into_iter()
-            .partition(|(key, _)| means(&delete.key, &delete.range_end, key));
-        draft.content = left;
-        draft.changed |= !gone.is_empty();
-        let deleted = gone.len() as i64;
+            .partition(|(key, _)| range_contains(&delete.key, &delete.range_end, key));
+        pending.content = remaining;
+        pending.has_writes |= !removed.is_empty();
+
+        let deleted = removed.len() as i64;
         Response::DeleteRange {
             deleted,
             prev_kvs: if delete.prev_kv {
-                gone.into_values().collect()
+                removed.into_values().collect()
             } else {
                 vec![]
             },
         }
     }
 
-    fn branch<'a>(&self, txn: &'a Txn) -> (bool, &'a [Op]) {
-        if txn.compare.iter().all(|compare| self.holds(compare)) {
+    /// Returns whether all comparisons hold, and the operations to run.
+    fn choose_branch<'a>(&self, txn: &'a Txn) -> (bool, &'a [Op]) {
+        if txn
+            .compare
+            .iter()
+            .all(|compare| self.evaluate_compare(compare))
+        {
             (true, &txn.success)
         } else {
             (false, &txn.failure)
@@ -230,24 +264,30 @@ impl Model {
     }
 
     /// Checks a transaction before it writes: all puts of the branches taken, then all their reads.
-    fn check(&self, txn: &Txn, puts: bool) -> Result<(), Error> {
-        for op in self.branch(txn).1 {
+    fn check_txn(&self, txn: &Txn, pass: CheckPass) -> Result<(), Error> {
+        let (_, ops) = self.choose_branch(txn);
+        for op in ops {
             match op {
-                Op::Txn(inner) => self.check(inner, puts)?,
-                Op::Put(put) if puts => {
-                    if (put.ignore_value || put.ignore_lease) && !self.now().contains_key(&put.key)
+                Op::Txn(inner) => self.check_txn(inner, pass)?,
+                Op::Put(put) if pass == CheckPass::Puts => {
+                    if (put.ignore_value || put.ignore_lease)
+                        && !self.current().contains_key(&put.key)
                     {
                         return Err(Error::KeyNotFound);
                     }
-                    if !self.lease_is_fine(put) {
+                    if !self.has_valid_lease(put) {
                         return Err(Error::LeaseNotFound);
                     }
                 }
-                Op::Range(range) if !puts && range.revision > self.revision() => {
+                Op::Range(range)
+                    if pass == CheckPass::Reads && range.revision > self.revision() =>
+                {
                     return Err(Error::FutureRevision);
                 }
                 Op::Range(range)
-                    if !puts && range.revision != 0 && range.revision < self.compacted =>
+                    if pass == CheckPass::Reads
+                        && range.revision != 0
+                        && range.revision < self.compacted =>
                 {
                     return Err(Error::Compacted);
                 }
@@ -257,38 +297,39 @@ impl Model {
         Ok(())
     }
 
-    fn txn(&self, draft: &mut Draft, txn: &Txn) -> Result<Response, Error> {
-        let (succeeded, ops) = self.branch(txn);
+    fn execute_txn(&self, pending: &mut PendingTxn, txn: &Txn) -> Result<Response, Error> {
+        let (succeeded, ops) = self.choose_branch(txn);
         let mut responses = Vec::new();
         for op in ops {
             let response = match op {
                 Op::Range(range) => {
                     let content = if range.revision <= 0 {
-                        &draft.content
+                        &pending.content
                     } else {
-                        &self.contents[range.revision as usize]
+                        &self.snapshots[range.revision as usize]
                     };
-                    Response::Range(select(content, range))
+                    Response::Range(read_range(content, range))
                 }
-                Op::Put(put) => self.put(draft, put)?,
-                Op::DeleteRange(delete) => self.delete(draft, delete),
-                Op::Txn(inner) => self.txn(draft, inner)?,
+                Op::Put(put) => self.put(pending, put)?,
+                Op::DeleteRange(delete) => self.delete(pending, delete),
+                Op::Txn(inner) => self.execute_txn(pending, inner)?,
             };
             let revision = if matches!(op, Op::Txn(_)) {
                 0
             } else {
-                draft.visible()
+                pending.visible_revision()
             };
             responses.push((revision, response));
         }
+
         Ok(Response::Txn {
             succeeded,
             responses,
         })
     }
 
-    fn holds(&self, compare: &Compare) -> bool {
-        let ordered = |kv: &KeyValue| {
+    fn evaluate_compare(&self, compare: &Compare) -> bool {
+        let satisfies = |kv: &KeyValue| {
             let ordering = match &compare.target {
                 CompareTarget::Version(attribute) => kv.version.cmp(attribute),
                 CompareTarget::Create(attribute) => kv.create_revision.cmp(attribute),
@@ -303,16 +344,17 @@ impl Model {
                 CompareResult::Less => ordering.is_lt(),
             }
         };
+
         let kvs: Vec<_> = self
-            .now()
+            .current()
             .values()
-            .filter(|kv| means(&compare.key, &compare.range_end, &kv.key))
+            .filter(|kv| range_contains(&compare.key, &compare.range_end, &kv.key))
             .collect();
         if kvs.is_empty() {
             return !matches!(compare.target, CompareTarget::Value(_))
-                && ordered(&KeyValue::default());
+                && satisfies(&KeyValue::default());
         }
-        kvs.into_iter().all(ordered)
+        kvs.into_iter().all(satisfies)
     }
 
     /// A read outside a transaction. Returns the revision for the header, and the result.
@@ -320,6 +362,7 @@ impl Model {
         if range.revision > self.revision() {
             return Err(Error::FutureRevision);
         }
+
         let at = if range.revision <= 0 {
             self.revision()
         } else {
@@ -328,17 +371,22 @@ impl Model {
         if at < self.compacted {
             return Err(Error::Compacted);
         }
-        Ok((self.revision(), select(&self.contents[at as usize], range)))
+
+        Ok((
+            self.revision(),
+            read_range(&self.snapshots[at as usize], range),
+        ))
     }
 }
 
-fn select(content: &Content, range: &Range) -> RangeResult {
+fn read_range(content: &Snapshot, range: &Range) -> RangeResult {
     let mut kvs: Vec<KeyValue> = content
         .values()
-        .filter(|kv| means(&range.key, &range.range_end, &kv.key))
+        .filter(|kv| range_contains(&range.key, &range.range_end, &kv.key))
         .cloned()
         .collect();
     let count = kvs.len() as i64;
+
     let limit = if range.limit > 0 {
         range.limit as usize
     } else {
@@ -353,9 +401,11 @@ fn select(content: &Content, range: &Range) -> RangeResult {
     if range.count_only {
         kvs.clear();
     }
+    // Without a sort order or a filter, etcd applies the limit before it sorts.
     if range.sort_order == SortOrder::None && filters == [0; 4] {
         kvs.truncate(limit.saturating_add(1));
     }
+
     kvs.retain(|kv| range.min_mod_revision == 0 || kv.mod_revision >= range.min_mod_revision);
     kvs.retain(|kv| range.max_mod_revision == 0 || kv.mod_revision <= range.max_mod_revision);
     kvs.retain(|kv| {
@@ -364,6 +414,7 @@ fn select(content: &Content, range: &Range) -> RangeResult {
     kvs.retain(|kv| {
         range.max_create_revision == 0 || kv.create_revision <= range.max_create_revision
     });
+
     kvs.sort_by(|a, b| {
         let ordering = match range.sort_target {
             SortTarget::Key => a.key.cmp(&b.key),
@@ -378,6 +429,7 @@ fn select(content: &Content, range: &Range) -> RangeResult {
             ordering
         }
     });
+
     let more = kvs.len() > limit;
     kvs.truncate(limit);
     if range.keys_only {

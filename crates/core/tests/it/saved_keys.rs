@@ -8,8 +8,8 @@ use kv_core::{
 };
 use proptest::prelude::*;
 
-use crate::disk::{Disk, save};
 use crate::generate;
+use crate::memory_store::{MemoryStore, save_all_keys};
 
 fn put(key: &str, value_bytes: usize, lease: i64) -> Put {
     Put {
@@ -20,9 +20,9 @@ fn put(key: &str, value_bytes: usize, lease: i64) -> Put {
     }
 }
 
-fn example() -> (State, Disk) {
+fn example_state() -> (State, MemoryStore) {
     let mut state = State::new();
-    let mut disk = Disk::default();
+    let mut disk = MemoryStore::default();
     let commands = [
         Command::LeaseGrant(LeaseGrant {
             id: 0x0102,
@@ -40,6 +40,7 @@ fn example() -> (State, Disk) {
             ..DeleteRange::default()
         }),
     ];
+
     for command in &commands {
         disk.apply(&mut state, command)
             .result
@@ -48,8 +49,9 @@ fn example() -> (State, Disk) {
     (state, disk)
 }
 
+/// The saved keys of [`example_state`], one key on each line.
 #[rustfmt::skip]
-const EXAMPLE: &[u8] = &[
+const EXAMPLE_SLICE: &[u8] = &[
     0, 2, b'a', b'b', 4, /* writes: */ 2, 0, 1, 0, 1, /**/ 1, 1, 2, 1, 0xac, 0x02,
     1, 2, b'c', b'd', 3, /* lease: */ 2, 1, 0, 0, 0, 0, 0, 0, /* write: */ 4, 0, 1, 0, 2,
     0, 1, b'b', 4, /* writes: */ 3, 0, 1, 0, 0, /**/ 2, 0, 0,
@@ -57,22 +59,30 @@ const EXAMPLE: &[u8] = &[
 
 #[test]
 fn the_bytes_on_disk_never_change() {
-    let (state, disk) = example();
+    let (state, disk) = example_state();
     let saved = state.save_keys(None, 5, 3);
-    assert_eq!((&saved.bytes[..], saved.next), (EXAMPLE, None));
-    assert_eq!(disk.restore_from(&state, &[EXAMPLE.to_vec()], 5), state);
+    assert_eq!((&saved.bytes[..], saved.next), (EXAMPLE_SLICE, None));
+    assert_eq!(
+        disk.restore_from(&state, &[EXAMPLE_SLICE.to_vec()], 5),
+        state
+    );
 }
 
 #[test]
-fn slices_come_once_and_before_the_records() {
+fn repeated_slices_and_slices_after_records_are_rejected() {
     let mut restorer = Restorer::new();
-    let mut asked = BTreeSet::new();
-    assert_eq!(restorer.push_saved(EXAMPLE, |at| asked.insert(at)), Ok(()));
-    assert!(asked.iter().eq(example().1.records.keys()));
+    let mut visited = BTreeSet::new();
     assert_eq!(
-        restorer.push_saved(EXAMPLE, |_| true),
+        restorer.push_saved(EXAMPLE_SLICE, |at| visited.insert(at)),
+        Ok(())
+    );
+    assert!(visited.iter().eq(example_state().1.records.keys()));
+
+    assert_eq!(
+        restorer.push_saved(EXAMPLE_SLICE, |_| true),
         Err(SavedKeysError::OutOfOrder)
     );
+
     let deletion = RecordHead::Delete { key: b"ab" };
     assert!(
         restorer
@@ -83,6 +93,7 @@ fn slices_come_once_and_before_the_records() {
         restorer.push(Revision { main: 6, sub: 0 }, deletion),
         Ok(())
     );
+
     assert_eq!(
         restorer.push_saved(&[], |_| true),
         Err(SavedKeysError::OutOfOrder)
@@ -92,14 +103,15 @@ fn slices_come_once_and_before_the_records() {
 #[test]
 fn large_keys_end_a_slice_early() {
     let mut state = State::new();
-    let mut disk = Disk::default();
+    let mut disk = MemoryStore::default();
     for letter in ["a", "b", "c", "d"] {
         disk.apply(
             &mut state,
             &Command::Put(put(&letter.repeat(100_000), 0, 0)),
         );
     }
-    let slices = save(&mut state, 5, usize::MAX, |_| {});
+
+    let slices = save_all_keys(&mut state, 5, usize::MAX, |_| {});
     assert_eq!(slices.len(), 2);
     assert_eq!(disk.restore_from(&state, &slices, 5), state);
 }
@@ -111,39 +123,43 @@ proptest! {
     fn writes_and_sweeps_since_saving_are_restored(
         before in prop::collection::vec(generate::command(), 0..40),
         after in prop::collection::vec(generate::command(), 0..30),
-        behind in 0..4_i64,
+        revision_lag in 0..4_i64,
         max_keys in 1..5_usize,
         swept_keys in 1..10_usize,
     ) {
         let mut state = State::new();
-        let mut disk = Disk::default();
+        let mut disk = MemoryStore::default();
         for command in &before {
             disk.apply(&mut state, command);
         }
-        let through = state.revision() - behind;
+
+        let through = state.revision() - revision_lag;
         let mut after = after.iter();
-        let slices = save(&mut state, through, max_keys, |state| {
+        let slices = save_all_keys(&mut state, through, max_keys, |state| {
             after.by_ref().take(3).for_each(|command| drop(disk.apply(state, command)));
         });
         after.for_each(|command| drop(disk.apply(&mut state, command)));
-        disk.delete(&state.sweep(None, swept_keys));
+        disk.delete_swept(&state.sweep(None, swept_keys));
+
         prop_assert_eq!(disk.restore_from(&state, &slices, through), state);
     }
 
     #[test]
-    fn any_bytes_give_an_error_or_a_usable_state(
-        edits in prop::collection::vec((0..EXAMPLE.len(), prop_oneof![0..6_u8, any::<u8>()], 1..10_usize), 0..3),
-        length in 0..2 * EXAMPLE.len(),
+    fn corrupt_slice_gives_an_error_or_a_usable_state(
+        edits in prop::collection::vec((0..EXAMPLE_SLICE.len(), prop_oneof![0..6_u8, any::<u8>()], 1..10_usize), 0..3),
+        length in 0..2 * EXAMPLE_SLICE.len(),
     ) {
-        let mut bytes = EXAMPLE.to_vec();
-        for (place, byte, times) in edits {
-            bytes.splice(place..=place, vec![byte; if times > 8 { times } else { 1 }]);
+        let mut bytes = EXAMPLE_SLICE.to_vec();
+        for (index, byte, times) in edits {
+            bytes.splice(index..=index, vec![byte; if times > 8 { times } else { 1 }]);
         }
         bytes.truncate(length);
+
         let mut restorer = Restorer::new();
         let result = restorer.push_saved(&bytes, |_| true);
-        prop_assert!(result.is_ok() || bytes != EXAMPLE);
-        let (example, mut disk) = example();
+        prop_assert!(result.is_ok() || bytes != EXAMPLE_SLICE);
+
+        let (example, mut disk) = example_state();
         example.metadata().for_each(|entry| restorer.push_metadata(entry).unwrap());
         if let Ok(mut state) = restorer.finish(1000, 3) {
             disk.apply(&mut state, &Command::LeaseRevoke(LeaseRevoke { id: 0x0102 }));

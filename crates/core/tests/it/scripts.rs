@@ -24,94 +24,100 @@ use kv_core::{
     Response, SortOrder, SortTarget, State, Txn,
 };
 
-use crate::disk::Disk;
+use crate::memory_store::MemoryStore;
 
-type Fallible<T> = Result<T, Box<dyn Error>>;
+type ScriptResult<T> = Result<T, Box<dyn Error>>;
 
 #[test]
-fn scripts_answer_as_etcd() -> std::io::Result<()> {
+fn responses_match_the_transcripts() -> std::io::Result<()> {
     let mut scripts: Vec<_> =
         std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts"))?
             .map(|entry| entry.map(|entry| entry.path()))
             .collect::<Result<_, _>>()?;
     scripts.sort();
     assert!(!scripts.is_empty(), "there are no scripts");
+
     for script in scripts {
         println!("{}", script.display());
-        goldenscript::run(&mut Runner::default(), script)?;
+        goldenscript::run(&mut ScriptRunner::default(), script)?;
     }
     Ok(())
 }
 
 /// Runs a script on a state machine.
 #[derive(Default)]
-struct Runner {
+struct ScriptRunner {
     state: State,
-    disk: Disk,
-    cursor: Option<Bytes>,
+    disk: MemoryStore,
+    sweep_cursor: Option<Bytes>,
     /// The timestamp of commands that have one.
     now_ms: u64,
     /// Transactions without their `end` yet, the outermost first.
-    open: Vec<Open>,
+    open_txns: Vec<OpenTxn>,
 }
 
 /// A transaction without its `end` yet, and the list to which the next operation belongs.
 #[derive(Default)]
-struct Open {
+struct OpenTxn {
     txn: Txn,
-    in_failure: bool,
+    in_else_branch: bool,
 }
 
-impl goldenscript::Runner for Runner {
+impl goldenscript::Runner for ScriptRunner {
     type Command = goldenscript::Command;
 
     fn run(
         &mut self,
         command: &goldenscript::Command,
         _context: &goldenscript::Context,
-    ) -> Fallible<String> {
+    ) -> ScriptResult<String> {
         let mut args = command.consume_args();
-        let answer = self.request(&command.name, &mut args)?;
+        let output = self.run_command(&command.name, &mut args)?;
         args.reject_next()?;
-        Ok(answer)
+        Ok(output)
     }
 }
 
-impl Runner {
-    fn request(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Fallible<String> {
+impl ScriptRunner {
+    fn run_command(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> ScriptResult<String> {
         match name {
-            "put" => self.op(Op::Put(put(args)?)),
-            "delete" => self.op(Op::DeleteRange(delete(args)?)),
-            "range" => self.op(Op::Range(range(args)?)),
+            "put" => self.run_op(Op::Put(parse_put(args)?)),
+            "delete" => self.run_op(Op::DeleteRange(parse_delete(args)?)),
+            "range" => self.run_op(Op::Range(parse_range(args)?)),
             "compact" => self.apply(&Command::Compact(Compact {
-                revision: position(args)?.parse()?,
+                revision: required_arg(args)?.parse()?,
             })),
-            "txn" | "if" | "then" | "else" | "end" => self.txn_word(name, args),
+            "txn" | "if" | "then" | "else" | "end" => self.run_txn_command(name, args),
             "grant" | "revoke" | "renew" | "expire" | "now" | "leases" => {
-                self.lease_word(name, args)
+                self.run_lease_command(name, args)
             }
-            "sweep" => self.sweep(position(args)?.parse()?),
+            "sweep" => self.sweep(required_arg(args)?.parse()?),
             "restart" => {
                 self.state = self.disk.restore(&self.state);
-                self.cursor = None;
+                self.sweep_cursor = None;
                 Ok(String::new())
             }
-            "records" => self.records(),
+            "records" => self.format_records(),
             _ => Err(format!("there is no command {name}").into()),
         }
     }
 
     /// Runs an operation, or adds it to the transaction that is open.
-    fn op(&mut self, op: Op) -> Fallible<String> {
-        if let Some(Open { txn, in_failure }) = self.open.last_mut() {
-            if *in_failure {
+    fn run_op(&mut self, op: Op) -> ScriptResult<String> {
+        if let Some(OpenTxn {
+            txn,
+            in_else_branch,
+        }) = self.open_txns.last_mut()
+        {
+            let branch = if *in_else_branch {
                 &mut txn.failure
             } else {
                 &mut txn.success
-            }
-            .push(op);
+            };
+            branch.push(op);
             return Ok(String::new());
         }
+
         match op {
             Op::Put(put) => self.apply(&Command::Put(put)),
             Op::DeleteRange(delete) => self.apply(&Command::DeleteRange(delete)),
@@ -123,44 +129,51 @@ impl Runner {
                     let result = plan
                         .finish(&self.disk)
                         .map_err(|fault| format!("{fault:?}"))?;
-                    Ok(response(revision, &Response::Range(result), ""))
+                    Ok(format_response(revision, &Response::Range(result), ""))
                 }
             },
         }
     }
 
-    fn apply(&mut self, command: &Command) -> Fallible<String> {
+    fn apply(&mut self, command: &Command) -> ScriptResult<String> {
         if let Err(error) = command.validate(&Limits::default()) {
             return Ok(format!("error: {error}\n"));
         }
+
         let Outcome { revision, result } = self.disk.apply(&mut self.state, command);
         Ok(match result {
-            Ok(answer) => response(revision, &answer, ""),
+            Ok(response) => format_response(revision, &response, ""),
             Err(error) => format!("error: {error}\n"),
         })
     }
 
-    fn txn_word(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Fallible<String> {
+    fn run_txn_command(
+        &mut self,
+        name: &str,
+        args: &mut ArgumentConsumer<'_>,
+    ) -> ScriptResult<String> {
         if name == "txn" {
-            self.open.push(Open::default());
+            self.open_txns.push(OpenTxn::default());
             return Ok(String::new());
         }
-        let open = self.open.last_mut().ok_or("there is no txn")?;
+
+        let open = self.open_txns.last_mut().ok_or("there is no txn")?;
         match name {
-            "if" => open.txn.compare.push(compare(args)?),
-            "then" => open.in_failure = false,
-            "else" => open.in_failure = true,
+            "if" => open.txn.compare.push(parse_compare(args)?),
+            "then" => open.in_else_branch = false,
+            "else" => open.in_else_branch = true,
             _ => {
-                let txn = self.open.pop().ok_or("there is no txn")?.txn;
-                return self.op(Op::Txn(txn));
+                let txn = self.open_txns.pop().ok_or("there is no txn")?.txn;
+                return self.run_op(Op::Txn(txn));
             }
         }
         Ok(String::new())
     }
 
-    fn sweep(&mut self, max_keys: usize) -> Fallible<String> {
-        let swept = self.state.sweep(self.cursor.take(), max_keys);
-        self.disk.delete(&swept);
+    fn sweep(&mut self, max_keys: usize) -> ScriptResult<String> {
+        let swept = self.state.sweep(self.sweep_cursor.take(), max_keys);
+        self.disk.delete_swept(&swept);
+
         let mut text = String::new();
         for at in swept.dropped {
             writeln!(text, "dropped {}.{}", at.main, at.sub)?;
@@ -168,39 +181,44 @@ impl Runner {
         if let Some(next) = &swept.next {
             writeln!(text, "next {}", next.escape_ascii())?;
         }
-        self.cursor = swept.next;
+
+        self.sweep_cursor = swept.next;
         Ok(text)
     }
 
-    fn lease_word(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Fallible<String> {
+    fn run_lease_command(
+        &mut self,
+        name: &str,
+        args: &mut ArgumentConsumer<'_>,
+    ) -> ScriptResult<String> {
         let now_ms = self.now_ms;
         let command = match name {
             "now" => {
-                self.now_ms = position(args)?.parse()?;
+                self.now_ms = required_arg(args)?.parse()?;
                 return Ok(String::new());
             }
-            "leases" => return self.leases(),
+            "leases" => return self.format_leases(),
             "grant" => {
-                let id = position(args)?.parse()?;
+                let id = required_arg(args)?.parse()?;
                 let ttl_s = args.next_pos().map_or(Ok(60), |ttl| ttl.parse())?;
                 Command::LeaseGrant(LeaseGrant { id, ttl_s, now_ms })
             }
             "revoke" => Command::LeaseRevoke(LeaseRevoke {
-                id: position(args)?.parse()?,
+                id: required_arg(args)?.parse()?,
             }),
             "renew" => Command::LeaseRenew(LeaseRenew {
-                ids: ids(args)?,
+                ids: parse_lease_ids(args)?,
                 now_ms,
             }),
             _ => Command::LeaseExpire(LeaseExpire {
-                ids: ids(args)?,
+                ids: parse_lease_ids(args)?,
                 now_ms,
             }),
         };
         self.apply(&command)
     }
 
-    fn leases(&self) -> Fallible<String> {
+    fn format_leases(&self) -> ScriptResult<String> {
         let mut text = format!("clock {}\n", self.state.clock_ms());
         for id in self.state.leases() {
             let term = self.state.lease(id).ok_or("it is listed")?;
@@ -213,7 +231,7 @@ impl Runner {
         Ok(text)
     }
 
-    fn records(&self) -> Fallible<String> {
+    fn format_records(&self) -> ScriptResult<String> {
         let mut text = String::new();
         for (at, record) in &self.disk.records {
             let garbage = if self.state.kept(*at, record.key()) {
@@ -222,9 +240,13 @@ impl Runner {
                 " (to be swept)"
             };
             match record {
-                Record::Put(kv) => {
-                    writeln!(text, "{}.{} put {}{garbage}", at.main, at.sub, pair(kv))?
-                }
+                Record::Put(kv) => writeln!(
+                    text,
+                    "{}.{} put {}{garbage}",
+                    at.main,
+                    at.sub,
+                    format_pair(kv)
+                )?,
                 Record::Delete { key } => {
                     writeln!(
                         text,
@@ -236,6 +258,7 @@ impl Runner {
                 }
             }
         }
+
         writeln!(
             text,
             "{} keys, {} bytes",
@@ -246,12 +269,12 @@ impl Runner {
     }
 }
 
-fn position<'a>(args: &mut ArgumentConsumer<'a>) -> Fallible<&'a str> {
+fn required_arg<'a>(args: &mut ArgumentConsumer<'a>) -> ScriptResult<&'a str> {
     args.next_pos()
         .ok_or_else(|| "an argument is missing".into())
 }
 
-fn ids(args: &mut ArgumentConsumer<'_>) -> Fallible<Vec<i64>> {
+fn parse_lease_ids(args: &mut ArgumentConsumer<'_>) -> ScriptResult<Vec<i64>> {
     let mut ids = Vec::new();
     while let Some(id) = args.next_pos() {
         ids.push(id.parse()?);
@@ -260,7 +283,7 @@ fn ids(args: &mut ArgumentConsumer<'_>) -> Fallible<Vec<i64>> {
 }
 
 /// Converts text of a script to bytes. Characters are Latin-1, so that every byte can be written.
-fn bytes(text: &str) -> Fallible<Bytes> {
+fn parse_bytes(text: &str) -> ScriptResult<Bytes> {
     Ok(text
         .chars()
         .map(|char| u8::try_from(u32::from(char)))
@@ -268,41 +291,41 @@ fn bytes(text: &str) -> Fallible<Bytes> {
         .into())
 }
 
-fn optional_bytes(text: Option<&str>) -> Fallible<Bytes> {
-    text.map_or(Ok(Bytes::new()), bytes)
+fn parse_optional_bytes(text: Option<&str>) -> ScriptResult<Bytes> {
+    text.map_or(Ok(Bytes::new()), parse_bytes)
 }
 
-fn number(args: &mut ArgumentConsumer<'_>, name: &str) -> Fallible<i64> {
+fn number_option(args: &mut ArgumentConsumer<'_>, name: &str) -> ScriptResult<i64> {
     Ok(args.take_key(name).map_or(Ok(0), str::parse)?)
 }
 
-fn flag(args: &mut ArgumentConsumer<'_>, name: &str) -> Fallible<bool> {
+fn bool_option(args: &mut ArgumentConsumer<'_>, name: &str) -> ScriptResult<bool> {
     Ok(args.take_key(name).map_or(Ok(false), str::parse)?)
 }
 
-fn put(args: &mut ArgumentConsumer<'_>) -> Fallible<Put> {
+fn parse_put(args: &mut ArgumentConsumer<'_>) -> ScriptResult<Put> {
     Ok(Put {
-        key: bytes(position(args)?)?,
-        value: optional_bytes(args.next_pos())?,
-        lease: number(args, "lease")?,
-        prev_kv: flag(args, "prev_kv")?,
-        ignore_value: flag(args, "ignore_value")?,
-        ignore_lease: flag(args, "ignore_lease")?,
+        key: parse_bytes(required_arg(args)?)?,
+        value: parse_optional_bytes(args.next_pos())?,
+        lease: number_option(args, "lease")?,
+        prev_kv: bool_option(args, "prev_kv")?,
+        ignore_value: bool_option(args, "ignore_value")?,
+        ignore_lease: bool_option(args, "ignore_lease")?,
     })
 }
 
-fn delete(args: &mut ArgumentConsumer<'_>) -> Fallible<DeleteRange> {
+fn parse_delete(args: &mut ArgumentConsumer<'_>) -> ScriptResult<DeleteRange> {
     Ok(DeleteRange {
-        key: bytes(position(args)?)?,
-        range_end: optional_bytes(args.next_pos())?,
-        prev_kv: flag(args, "prev_kv")?,
+        key: parse_bytes(required_arg(args)?)?,
+        range_end: parse_optional_bytes(args.next_pos())?,
+        prev_kv: bool_option(args, "prev_kv")?,
     })
 }
 
-fn range(args: &mut ArgumentConsumer<'_>) -> Fallible<Range> {
+fn parse_range(args: &mut ArgumentConsumer<'_>) -> ScriptResult<Range> {
     let orders = ["none", "ascend", "descend"];
     let targets = ["key", "version", "create", "mod", "value"];
-    let mut choice = |name: &str, choices: &[&str]| -> Fallible<i32> {
+    let mut choice_option = |name: &str, choices: &[&str]| -> ScriptResult<i32> {
         let Some(word) = args.take_key(name) else {
             return Ok(0);
         };
@@ -312,62 +335,66 @@ fn range(args: &mut ArgumentConsumer<'_>) -> Fallible<Range> {
             .ok_or("there is no such choice")?;
         Ok(i32::try_from(number)?)
     };
-    let sort_order = choice("order", &orders)?;
-    let sort_target = choice("by", &targets)?;
+    let sort_order = choice_option("order", &orders)?;
+    let sort_target = choice_option("by", &targets)?;
+
     Ok(Range {
-        key: bytes(position(args)?)?,
-        range_end: optional_bytes(args.next_pos())?,
-        limit: number(args, "limit")?,
-        revision: number(args, "revision")?,
+        key: parse_bytes(required_arg(args)?)?,
+        range_end: parse_optional_bytes(args.next_pos())?,
+        limit: number_option(args, "limit")?,
+        revision: number_option(args, "revision")?,
         sort_order: SortOrder::try_from(sort_order)?,
         sort_target: SortTarget::try_from(sort_target)?,
-        keys_only: flag(args, "keys_only")?,
-        count_only: flag(args, "count_only")?,
-        min_mod_revision: number(args, "min_mod")?,
-        max_mod_revision: number(args, "max_mod")?,
-        min_create_revision: number(args, "min_create")?,
-        max_create_revision: number(args, "max_create")?,
+        keys_only: bool_option(args, "keys_only")?,
+        count_only: bool_option(args, "count_only")?,
+        min_mod_revision: number_option(args, "min_mod")?,
+        max_mod_revision: number_option(args, "max_mod")?,
+        min_create_revision: number_option(args, "min_create")?,
+        max_create_revision: number_option(args, "max_create")?,
     })
 }
 
-fn compare(args: &mut ArgumentConsumer<'_>) -> Fallible<Compare> {
-    let range_end = optional_bytes(args.take_key("end"))?;
-    let key = position(args)?;
-    let attribute = position(args)?;
-    let is = position(args)?;
-    let than = position(args)?;
-    let result = match is {
+fn parse_compare(args: &mut ArgumentConsumer<'_>) -> ScriptResult<Compare> {
+    let range_end = parse_optional_bytes(args.take_key("end"))?;
+    let key = required_arg(args)?;
+    let attribute = required_arg(args)?;
+    let operator = required_arg(args)?;
+    let operand = required_arg(args)?;
+
+    let result = match operator {
         "eq" => CompareResult::Equal,
         "ne" => CompareResult::NotEqual,
         "gt" => CompareResult::Greater,
         "lt" => CompareResult::Less,
-        _ => return Err(format!("there is no comparison {is}").into()),
+        _ => return Err(format!("there is no comparison {operator}").into()),
     };
     let target = match attribute {
-        "version" => CompareTarget::Version(than.parse()?),
-        "create" => CompareTarget::Create(than.parse()?),
-        "mod" => CompareTarget::Mod(than.parse()?),
-        "lease" => CompareTarget::Lease(than.parse()?),
-        "value" => CompareTarget::Value(bytes(than)?),
+        "version" => CompareTarget::Version(operand.parse()?),
+        "create" => CompareTarget::Create(operand.parse()?),
+        "mod" => CompareTarget::Mod(operand.parse()?),
+        "lease" => CompareTarget::Lease(operand.parse()?),
+        "value" => CompareTarget::Value(parse_bytes(operand)?),
         _ => return Err(format!("there is no attribute {attribute}").into()),
     };
+
     Ok(Compare {
-        key: bytes(key)?,
+        key: parse_bytes(key)?,
         range_end,
         result,
         target,
     })
 }
 
-fn pair(kv: &KeyValue) -> String {
+fn format_pair(kv: &KeyValue) -> String {
     // Printed as it is written in a script: in quotes only if it contains special characters.
-    let text = |bytes: &Bytes| {
+    let format_bytes = |bytes: &Bytes| {
         if bytes.iter().all(u8::is_ascii_graphic) {
             bytes.escape_ascii().to_string()
         } else {
             format!("\"{}\"", bytes.escape_ascii())
         }
     };
+
     let lease = if kv.lease == 0 {
         String::new()
     } else {
@@ -378,32 +405,33 @@ fn pair(kv: &KeyValue) -> String {
     let version = kv.version;
     format!(
         "{}={} create={create} mod={modified} version={version}{lease}",
-        text(&kv.key),
-        text(&kv.value)
+        format_bytes(&kv.key),
+        format_bytes(&kv.value)
     )
 }
 
 /// A response and its contents, one per line.
-fn response(revision: i64, answer: &Response, indent: &str) -> String {
+fn format_response(revision: i64, response: &Response, indent: &str) -> String {
     let mut text = format!("{indent}@{revision} ");
-    let inner = format!("{indent}  ");
-    let pairs = |kvs: &[KeyValue]| {
+    let inner_indent = format!("{indent}  ");
+    let format_pairs = |kvs: &[KeyValue]| {
         kvs.iter()
-            .map(|kv| format!("{inner}{}\n", pair(kv)))
+            .map(|kv| format!("{inner_indent}{}\n", format_pair(kv)))
             .collect::<String>()
     };
-    match answer {
+
+    match response {
         Response::Put { prev_kv } => {
             text += "put\n";
-            text += &pairs(prev_kv.as_slice());
+            text += &format_pairs(prev_kv.as_slice());
         }
         Response::DeleteRange { deleted, prev_kvs } => {
             text += &format!("deleted={deleted}\n");
-            text += &pairs(prev_kvs);
+            text += &format_pairs(prev_kvs);
         }
         Response::Range(RangeResult { kvs, more, count }) => {
             text += &format!("count={count}{}\n", if *more { " more" } else { "" });
-            text += &pairs(kvs);
+            text += &format_pairs(kvs);
         }
         Response::Txn {
             succeeded,
@@ -411,9 +439,9 @@ fn response(revision: i64, answer: &Response, indent: &str) -> String {
         } => {
             text += if *succeeded { "success\n" } else { "failure\n" };
             text.extend(
-                responses
-                    .iter()
-                    .map(|(revision, answer)| response(*revision, answer, &inner)),
+                responses.iter().map(|(revision, response)| {
+                    format_response(*revision, response, &inner_indent)
+                }),
             );
         }
         Response::Compact => text += "compacted\n",

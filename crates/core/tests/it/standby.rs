@@ -13,22 +13,22 @@ use kv_core::{
 };
 use proptest::prelude::*;
 
-use crate::disk::Disk;
 use crate::generate::{self, Step};
+use crate::memory_store::MemoryStore;
 
 /// A cluster with one member.
 #[derive(Default)]
-struct Cluster {
+struct TestCluster {
     state: State,
-    disk: Disk,
+    disk: MemoryStore,
 }
 
-impl Cluster {
+impl TestCluster {
     fn apply(&mut self, command: Command) -> Result<Response, Error> {
         self.disk.apply(&mut self.state, &command).result
     }
 
-    fn change(&mut self, change: StandbyChange) -> Result<Response, Error> {
+    fn apply_standby(&mut self, change: StandbyChange) -> Result<Response, Error> {
         self.apply(Command::Standby(change))
     }
 
@@ -38,27 +38,28 @@ impl Cluster {
                 Step::Apply(command) => drop(self.apply(command.clone())),
                 Step::Sweep(max_keys) => {
                     let swept = self.state.sweep(None, *max_keys);
-                    self.disk.delete(&swept);
+                    self.disk.delete_swept(&swept);
                 }
-                Step::Read(_) | Step::CutOff(..) | Step::Restart => {}
+                Step::Read(_) | Step::InterruptedSweep(..) | Step::Restart => {}
             }
         }
     }
 
     /// Copies everything that a standby lacks, a few revisions at a time, and restarts it in
     /// between.
-    fn copy_to(&self, standby: &mut Cluster, revisions: usize) {
+    fn copy_to(&self, standby: &mut TestCluster, revisions_per_copy: usize) {
         let from = standby.state.revision();
         let compacted = self.state.compacted();
-        let lacking: Vec<(Revision, Record)> = self
+        let missing: Vec<(Revision, Record)> = self
             .disk
             .records
             .iter()
             .filter(|(at, _)| at.main > from)
             .map(|(at, record)| (*at, record.clone()))
             .collect();
-        let by_revision: Vec<_> = lacking.chunk_by(|a, b| a.0.main == b.0.main).collect();
-        for part in by_revision.chunks(revisions) {
+
+        let by_revision: Vec<_> = missing.chunk_by(|a, b| a.0.main == b.0.main).collect();
+        for part in by_revision.chunks(revisions_per_copy) {
             let records = part.concat();
             let copied = Copied {
                 records,
@@ -66,24 +67,31 @@ impl Cluster {
                 ..Copied::default()
             };
             // Apply the copy twice, as a retry after a lost response does.
-            standby.change(StandbyChange::Copy(copied.clone())).unwrap();
-            standby.change(StandbyChange::Copy(copied)).unwrap();
+            standby
+                .apply_standby(StandbyChange::Copy(copied.clone()))
+                .unwrap();
+            standby.apply_standby(StandbyChange::Copy(copied)).unwrap();
             let restored = standby.disk.restore(&standby.state);
             assert_eq!(restored, standby.state);
         }
-        let leases = self.state.leases();
-        let ttl = |id| (id, self.state.lease(id).unwrap().ttl_s);
-        let last = Copied {
+
+        let ttls_s = self
+            .state
+            .leases()
+            .map(|id| (id, self.state.lease(id).unwrap().ttl_s));
+        let final_copy = Copied {
             revision: self.state.revision(),
             compacted,
-            leases: Some(leases.map(ttl).collect()),
+            leases: Some(ttls_s.collect()),
             ..Copied::default()
         };
-        standby.change(StandbyChange::Copy(last)).unwrap();
+        standby
+            .apply_standby(StandbyChange::Copy(final_copy))
+            .unwrap();
     }
 
     /// Applies commands, and passes them on to a standby as one piece of the stream of changes.
-    fn stream_to(&mut self, standby: &mut Cluster, commands: &[Command]) {
+    fn stream_to(&mut self, standby: &mut TestCluster, commands: &[Command]) {
         let mut changes = Changes::default();
         for command in commands {
             let mut effects = Effects::default();
@@ -93,6 +101,7 @@ impl Cluster {
                 .apply(&self.disk, command, &mut effects)
                 .unwrap();
             drop(self.apply(command.clone()));
+
             changes.to = Position {
                 revision: outcome.revision,
                 index: 0,
@@ -102,34 +111,35 @@ impl Cluster {
                 .extend(MetadataStep::of(changes.to, command, &effects.metadata));
             changes.records.append(&mut effects.records);
         }
+
         changes.compacted = self.state.compacted();
-        let own = SharedMetadata::of(standby.state.metadata());
-        let (copied, _) = changes.into_copy(own, Secret([9; 32])).unwrap();
-        standby.change(StandbyChange::Copy(copied)).unwrap();
+        let standby_metadata = SharedMetadata::of(standby.state.metadata());
+        let (copied, _) = changes
+            .into_copy(standby_metadata, Secret([9; 32]))
+            .unwrap();
+        standby.apply_standby(StandbyChange::Copy(copied)).unwrap();
     }
 
     /// Everything that clients can see.
-    fn visible(&self) -> impl PartialEq + std::fmt::Debug {
-        let all = |revision| Range {
-            key: "\0".into(),
-            range_end: "\0".into(),
-            revision,
-            ..Range::default()
-        };
-        let first = self.state.compacted().max(1);
-        let read = |revision| {
-            self.state
-                .plan(&all(revision))
-                .unwrap()
-                .finish(&self.disk)
-                .unwrap()
-        };
-        let contents: Vec<_> = (first..=self.state.revision()).map(read).collect();
-        let lease = |id| {
+    fn client_view(&self) -> impl PartialEq + std::fmt::Debug {
+        let mut contents = Vec::new();
+        for revision in self.state.compacted().max(1)..=self.state.revision() {
+            let all_keys = Range {
+                key: "\0".into(),
+                range_end: "\0".into(),
+                revision,
+                ..Range::default()
+            };
+            let plan = self.state.plan(&all_keys).unwrap();
+            contents.push(plan.finish(&self.disk).unwrap());
+        }
+
+        let mut leases = Vec::new();
+        for id in self.state.leases() {
             let keys: Vec<Vec<u8>> = self.state.lease_keys(id).map(<[u8]>::to_vec).collect();
-            (id, self.state.lease(id).unwrap().ttl_s, keys)
-        };
-        let leases: Vec<_> = self.state.leases().map(lease).collect();
+            leases.push((id, self.state.lease(id).unwrap().ttl_s, keys));
+        }
+
         (
             self.state.revision(),
             self.state.compacted(),
@@ -145,58 +155,70 @@ const SOURCE: Source = Source {
     cutover: 0,
 };
 /// The ID of the cutover.
-const ID: u64 = 9;
+const CUTOVER_ID: u64 = 9;
 
 proptest! {
     #[test]
     fn a_promoted_standby_equals_its_source(
         before in generate::steps(40),
         after in generate::steps(20),
-        revisions in 1..6_usize,
+        revisions_per_copy in 1..6_usize,
     ) {
-        let mut source = Cluster::default();
-        let mut standby = Cluster::default();
+        let mut source = TestCluster::default();
+        let mut standby = TestCluster::default();
         source.run(&before);
-        standby.change(StandbyChange::Begin(SOURCE)).unwrap();
-        source.copy_to(&mut standby, revisions);
+        standby.apply_standby(StandbyChange::Begin(SOURCE)).unwrap();
+        source.copy_to(&mut standby, revisions_per_copy);
+
         // What is compacted now may not have been copied yet, so a source keeps it for a while.
         let after: Vec<Step> = after
             .into_iter()
             .filter(|step| !matches!(step, Step::Sweep(_) | Step::Apply(Command::Compact(_))))
             .collect();
         source.run(&after);
-        source.copy_to(&mut standby, revisions);
+        source.copy_to(&mut standby, revisions_per_copy);
+
         let revision = source.state.revision();
         let promote = |id, revision| StandbyChange::Promote { id, revision };
-        prop_assert_eq!(standby.change(promote(ID, revision)), Err(StandbyError::OtherCutover.into()));
-        standby.change(StandbyChange::Cutover { id: ID }).unwrap();
-        let other = standby.change(promote(ID, revision + 1));
-        prop_assert_eq!(other, Err(StandbyError::OtherRevision.into()));
-        standby.change(promote(ID, revision)).unwrap();
+        let before_cutover = standby.apply_standby(promote(CUTOVER_ID, revision));
+        prop_assert_eq!(before_cutover, Err(StandbyError::OtherCutover.into()));
+        standby.apply_standby(StandbyChange::Cutover { id: CUTOVER_ID }).unwrap();
+        let wrong_revision = standby.apply_standby(promote(CUTOVER_ID, revision + 1));
+        prop_assert_eq!(wrong_revision, Err(StandbyError::OtherRevision.into()));
+        standby.apply_standby(promote(CUTOVER_ID, revision)).unwrap();
+
         prop_assert_eq!(standby.disk.restore(&standby.state), standby.state.clone());
-        prop_assert_eq!(standby.visible(), source.visible());
+        prop_assert_eq!(standby.client_view(), source.client_view());
         prop_assert_eq!(standby.state.source(), None);
     }
 
     #[test]
-    fn a_standby_equals_its_source_wherever_the_stream_is_cut(steps in generate::steps(60), piece in 1..30_usize) {
-        let mut source = Cluster::default();
-        let mut standby = Cluster::default();
-        standby.change(StandbyChange::Begin(SOURCE)).unwrap();
-        let command = |step| if let Step::Apply(command) = step { Some(command) } else { None };
-        let commands: Vec<Command> = steps.into_iter().filter_map(command).collect();
-        for commands in commands.chunks(piece) {
+    fn a_standby_equals_its_source_wherever_the_stream_is_cut(
+        steps in generate::steps(60),
+        batch_size in 1..30_usize,
+    ) {
+        let mut source = TestCluster::default();
+        let mut standby = TestCluster::default();
+        standby.apply_standby(StandbyChange::Begin(SOURCE)).unwrap();
+        let mut commands = Vec::new();
+        for step in steps {
+            if let Step::Apply(command) = step {
+                commands.push(command);
+            }
+        }
+
+        for commands in commands.chunks(batch_size) {
             source.stream_to(&mut standby, commands);
-            prop_assert_eq!(standby.visible(), source.visible());
+            prop_assert_eq!(standby.client_view(), source.client_view());
         }
     }
 }
 
 #[test]
-fn a_lease_that_begins_and_ends_within_one_copy_is_gone() {
-    let mut source = Cluster::default();
-    let mut standby = Cluster::default();
-    standby.change(StandbyChange::Begin(SOURCE)).unwrap();
+fn lease_granted_and_revoked_within_one_copy_is_removed() {
+    let mut source = TestCluster::default();
+    let mut standby = TestCluster::default();
+    standby.apply_standby(StandbyChange::Begin(SOURCE)).unwrap();
     let put = Put {
         key: "lock".into(),
         lease: 5,
@@ -211,6 +233,7 @@ fn a_lease_that_begins_and_ends_within_one_copy_is_gone() {
         Command::Put(put),
         Command::LeaseRevoke(LeaseRevoke { id: 5 }),
     ];
+
     source.stream_to(&mut standby, &commands);
     assert_eq!(
         (standby.state.revision(), standby.state.leases().len()),
@@ -227,20 +250,22 @@ fn put() -> Command {
 
 #[test]
 fn a_standby_accepts_nothing_but_copies() {
-    let mut standby = Cluster::default();
-    standby.change(StandbyChange::Begin(SOURCE)).unwrap();
+    let mut standby = TestCluster::default();
+    standby.apply_standby(StandbyChange::Begin(SOURCE)).unwrap();
     let grant = Command::LeaseGrant(LeaseGrant {
         id: 7,
         ttl_s: 9,
         now_ms: 1,
     });
     let expire = Command::LeaseExpire(LeaseExpire::default());
+
     for command in [put(), grant, expire, put().by(Caller::Node)] {
         assert_eq!(
             standby.apply(command),
             Err(StandbyError::NotPromoted.into())
         );
     }
+
     assert_eq!(
         standby.apply(Command::Compact(Compact { revision: 1 })),
         Ok(Response::Compact)
@@ -249,66 +274,85 @@ fn a_standby_accepts_nothing_but_copies() {
 }
 
 #[test]
-fn seeing_the_successor_take_over_stops_no_primary_and_ends_no_cutover() {
-    let mut cluster = Cluster::default();
-    let seen = StandbyChange::redirect(Source::succeeded(7));
+fn redirect_to_succeeded_is_rejected_by_a_primary_and_preserves_a_cutover() {
+    let mut cluster = TestCluster::default();
+    let mark_succeeded = StandbyChange::redirect(Source::succeeded(7));
     cluster.apply(put()).unwrap();
     assert_eq!(
-        cluster.change(seen.clone()),
+        cluster.apply_standby(mark_succeeded.clone()),
         Err(StandbyError::NotStandby.into())
     );
+
     for token in [0, u32::MAX] {
         cluster
-            .change(StandbyChange::redirect(Source::fenced(7, token)))
+            .apply_standby(StandbyChange::redirect(Source::fenced(7, token)))
             .unwrap();
         assert!(cluster.state.source().unwrap().awaits_successor());
     }
-    cluster.change(StandbyChange::Cutover { id: ID }).unwrap();
-    cluster.change(seen).unwrap();
+
+    cluster
+        .apply_standby(StandbyChange::Cutover { id: CUTOVER_ID })
+        .unwrap();
+    cluster.apply_standby(mark_succeeded).unwrap();
     let source = cluster.state.source().unwrap();
     assert!(source.is_fenced() && !source.awaits_successor() && !source.has_diverged());
-    assert_eq!(source.cutover, ID);
+    assert_eq!(source.cutover, CUTOVER_ID);
 }
 
 #[test]
 fn only_an_empty_cluster_becomes_a_standby() {
-    let mut used = Cluster::default();
+    let mut used = TestCluster::default();
     used.apply(put()).unwrap();
+
     assert_eq!(
-        used.change(StandbyChange::Begin(SOURCE)),
+        used.apply_standby(StandbyChange::Begin(SOURCE)),
         Err(StandbyError::NotEmpty.into())
     );
+
     let copied = Copied::default();
     assert_eq!(
-        used.change(StandbyChange::Copy(copied)),
+        used.apply_standby(StandbyChange::Copy(copied)),
         Err(StandbyError::NotStandby.into())
     );
+
     let promote = StandbyChange::Promote {
-        id: ID,
+        id: CUTOVER_ID,
         revision: 2,
     };
-    assert_eq!(used.change(promote), Err(StandbyError::NotStandby.into()));
+    assert_eq!(
+        used.apply_standby(promote),
+        Err(StandbyError::NotStandby.into())
+    );
 }
 
 /// Abandoning a cutover first ensures that the standby stays one. Only then may the source accept
 /// writes again.
 #[test]
 fn only_the_last_cutover_can_promote_or_be_abandoned() {
-    let mut standby = Cluster::default();
-    standby.change(StandbyChange::Begin(SOURCE)).unwrap();
-    let other = || Err(StandbyError::OtherCutover.into());
+    let mut standby = TestCluster::default();
+    standby.apply_standby(StandbyChange::Begin(SOURCE)).unwrap();
+    let wrong_cutover = || Err(StandbyError::OtherCutover.into());
     for id in [1, 2] {
-        standby.change(StandbyChange::Cutover { id }).unwrap();
+        standby
+            .apply_standby(StandbyChange::Cutover { id })
+            .unwrap();
     }
-    assert_eq!(standby.change(StandbyChange::Abandon { id: 1 }), other());
+
     assert_eq!(
-        standby.change(StandbyChange::Promote { id: 1, revision: 1 }),
-        other()
+        standby.apply_standby(StandbyChange::Abandon { id: 1 }),
+        wrong_cutover()
     );
-    standby.change(StandbyChange::Abandon { id: 2 }).unwrap();
     assert_eq!(
-        standby.change(StandbyChange::Promote { id: 2, revision: 1 }),
-        other()
+        standby.apply_standby(StandbyChange::Promote { id: 1, revision: 1 }),
+        wrong_cutover()
+    );
+
+    standby
+        .apply_standby(StandbyChange::Abandon { id: 2 })
+        .unwrap();
+    assert_eq!(
+        standby.apply_standby(StandbyChange::Promote { id: 2, revision: 1 }),
+        wrong_cutover()
     );
     assert!(standby.state.source().is_some());
 }
@@ -331,25 +375,26 @@ fn copied_users_survive_a_restart() {
         name: "root".into(),
         permissions: Vec::new(),
     };
-    let ann = || AuthMetadata::User {
+    let user_entry = || AuthMetadata::User {
         name: "ann".into(),
         user: user.clone(),
     };
-    let with_users = vec![AuthMetadata::Settings(settings(4)), ann(), role];
+    let with_users = vec![AuthMetadata::Settings(settings(4)), user_entry(), role];
+
     for auth in [
         vec![],
         vec![AuthMetadata::Settings(settings(1))],
         with_users,
-        vec![ann()],
+        vec![user_entry()],
     ] {
-        let mut standby = Cluster::default();
-        standby.change(StandbyChange::Begin(SOURCE)).unwrap();
+        let mut standby = TestCluster::default();
+        standby.apply_standby(StandbyChange::Begin(SOURCE)).unwrap();
         for _ in 0..2 {
             let copied = Copied {
                 auth: Some(auth.clone()),
                 ..Copied::default()
             };
-            standby.change(StandbyChange::Copy(copied)).unwrap();
+            standby.apply_standby(StandbyChange::Copy(copied)).unwrap();
             assert_eq!(
                 standby.disk.restore(&standby.state),
                 standby.state,
@@ -361,9 +406,10 @@ fn copied_users_survive_a_restart() {
 
 #[test]
 fn invalid_copies_change_nothing() {
-    let mut standby = Cluster::default();
-    standby.change(StandbyChange::Begin(SOURCE)).unwrap();
+    let mut standby = TestCluster::default();
+    standby.apply_standby(StandbyChange::Begin(SOURCE)).unwrap();
     let before = standby.state.clone();
+
     let at = |main, sub| Revision { main, sub };
     let delete = |key: &'static str| Record::Delete { key: key.into() };
     let copies = [
@@ -380,6 +426,7 @@ fn invalid_copies_change_nothing() {
         )],
         vec![(at(i64::MAX, 0), delete("a"))],
     ];
+
     let leases = Some(BTreeMap::from([(0, 60)]));
     let copies = copies.map(|records| Copied {
         records,
@@ -395,9 +442,10 @@ fn invalid_copies_change_nothing() {
             ..Copied::default()
         },
     ];
+
     for copied in copies.into_iter().chain(others) {
-        let refused = standby.change(StandbyChange::Copy(copied));
-        assert_eq!(refused, Err(StandbyError::Invalid.into()));
+        let result = standby.apply_standby(StandbyChange::Copy(copied));
+        assert_eq!(result, Err(StandbyError::Invalid.into()));
         assert_eq!(standby.state, before);
     }
 }
@@ -405,8 +453,8 @@ fn invalid_copies_change_nothing() {
 /// Some bugs of etcd have left keys whose lease no longer exists, and etcd keeps them forever.
 #[test]
 fn keys_whose_lease_is_gone_never_expire() {
-    let mut standby = Cluster::default();
-    standby.change(StandbyChange::Begin(SOURCE)).unwrap();
+    let mut standby = TestCluster::default();
+    standby.apply_standby(StandbyChange::Begin(SOURCE)).unwrap();
     let put = Record::Put(kv_core::KeyValue {
         key: "a".into(),
         create_revision: 2,
@@ -420,13 +468,17 @@ fn keys_whose_lease_is_gone_never_expire() {
         leases: Some(BTreeMap::new()),
         ..Copied::default()
     };
-    standby.change(StandbyChange::Copy(copied)).unwrap();
-    standby.change(StandbyChange::Cutover { id: ID }).unwrap();
+    standby.apply_standby(StandbyChange::Copy(copied)).unwrap();
+
+    standby
+        .apply_standby(StandbyChange::Cutover { id: CUTOVER_ID })
+        .unwrap();
     let promote = StandbyChange::Promote {
-        id: ID,
+        id: CUTOVER_ID,
         revision: 2,
     };
-    standby.change(promote).unwrap();
+    standby.apply_standby(promote).unwrap();
+
     let a_year_later = LeaseExpire {
         ids: vec![7],
         now_ms: 365 * 24 * 3600 * 1000,

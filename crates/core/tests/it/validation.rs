@@ -35,6 +35,7 @@ fn errors_have_etcds_text() {
             "etcdserver: requested lease not found",
         ),
     ];
+
     for (error, text) in texts {
         assert_eq!(error.to_string(), text);
     }
@@ -46,6 +47,7 @@ fn sort_options_are_etcds_numbers() {
         [0, 1, 2].map(SortOrder::try_from),
         [SortOrder::None, SortOrder::Ascend, SortOrder::Descend].map(Ok)
     );
+
     let targets = [
         SortTarget::Key,
         SortTarget::Version,
@@ -54,13 +56,14 @@ fn sort_options_are_etcds_numbers() {
         SortTarget::Value,
     ];
     assert_eq!([0, 1, 2, 3, 4].map(SortTarget::try_from), targets.map(Ok));
+
     for number in [-1, 5, i32::MAX] {
         assert_eq!(SortOrder::try_from(number), Err(Error::InvalidSortOption));
         assert_eq!(SortTarget::try_from(number), Err(Error::InvalidSortOption));
     }
 }
 
-fn check(command: Command) -> Result<(), Error> {
+fn validate(command: Command) -> Result<(), Error> {
     command.validate(&Limits::default())
 }
 
@@ -99,81 +102,95 @@ fn txn(compare: Vec<Compare>, success: Vec<Op>, failure: Vec<Op>) -> Txn {
 }
 
 /// Checks a transaction that always runs these operations.
-fn then(success: Vec<Op>) -> Result<(), Error> {
-    check(Command::Txn(txn(vec![], success, vec![])))
+fn validate_ops(success: Vec<Op>) -> Result<(), Error> {
+    validate(Command::Txn(txn(vec![], success, vec![])))
 }
 
-fn inner(success: Vec<Op>, failure: Vec<Op>) -> Op {
+fn nested_txn(success: Vec<Op>, failure: Vec<Op>) -> Op {
     Op::Txn(txn(vec![], success, failure))
 }
 
 #[test]
-fn a_key_is_needed_everywhere() {
+fn empty_key_is_rejected_in_every_operation() {
     assert_eq!(Range::default().validate(), Err(Error::EmptyKey));
-    assert_eq!(check(Command::Put(Put::default())), Err(Error::EmptyKey));
+    assert_eq!(validate(Command::Put(Put::default())), Err(Error::EmptyKey));
     assert_eq!(
-        check(Command::DeleteRange(DeleteRange::default())),
+        validate(Command::DeleteRange(DeleteRange::default())),
+        Err(Error::EmptyKey)
+    );
+
+    assert_eq!(
+        validate(Command::Txn(txn(vec![compare("")], vec![], vec![]))),
         Err(Error::EmptyKey)
     );
     assert_eq!(
-        check(Command::Txn(txn(vec![compare("")], vec![], vec![]))),
+        validate_ops(vec![Op::Range(Range::default())]),
         Err(Error::EmptyKey)
     );
     assert_eq!(
-        then(vec![Op::Range(Range::default())]),
+        validate_ops(vec![nested_txn(vec![], vec![put("")])]),
         Err(Error::EmptyKey)
     );
-    assert_eq!(
-        then(vec![inner(vec![], vec![put("")])]),
-        Err(Error::EmptyKey)
-    );
-    assert_eq!(check(Command::Txn(Txn::default())), Ok(()));
-    assert_eq!(check(Command::Compact(Compact { revision: -1 })), Ok(()));
+
+    assert_eq!(validate(Command::Txn(Txn::default())), Ok(()));
+    assert_eq!(validate(Command::Compact(Compact { revision: -1 })), Ok(()));
 }
 
 #[test]
-fn ignore_excludes_what_it_ignores() {
-    let value = Put {
+fn ignore_value_and_ignore_lease_reject_a_given_value_or_lease() {
+    let with_value = Put {
         key: "a".into(),
         value: "1".into(),
         ignore_value: true,
         ..Put::default()
     };
     assert_eq!(
-        check(Command::Put(value.clone())),
+        validate(Command::Put(with_value.clone())),
         Err(Error::ValueProvided)
     );
-    let lease = Put {
+
+    let with_lease = Put {
         key: "a".into(),
         lease: 1,
         ignore_lease: true,
         ..Put::default()
     };
     assert_eq!(
-        check(Command::Put(lease.clone())),
+        validate(Command::Put(with_lease.clone())),
         Err(Error::LeaseProvided)
     );
+
     let both = Put {
         lease: 1,
         ignore_lease: true,
-        ..value.clone()
+        ..with_value.clone()
     };
-    assert_eq!(check(Command::Put(both.clone())), Err(Error::ValueProvided));
     assert_eq!(
-        check(Command::Put(Put {
+        validate(Command::Put(both.clone())),
+        Err(Error::ValueProvided)
+    );
+    assert_eq!(
+        validate(Command::Put(Put {
             key: "".into(),
             ..both
         })),
         Err(Error::EmptyKey)
     );
+
     assert_eq!(
-        check(Command::Put(Put {
+        validate(Command::Put(Put {
             value: "".into(),
-            ..value
+            ..with_value
         })),
         Ok(())
     );
-    assert_eq!(check(Command::Put(Put { lease: 0, ..lease })), Ok(()));
+    assert_eq!(
+        validate(Command::Put(Put {
+            lease: 0,
+            ..with_lease
+        })),
+        Ok(())
+    );
 }
 
 #[test]
@@ -188,128 +205,153 @@ fn operations_are_counted_by_the_longest_list_of_each_level() {
         ]
     };
     let compares = |n| vec![compare("a"); n];
+
     assert_eq!(
-        check(Command::Txn(txn(compares(128), reads(128), reads(128)))),
+        validate(Command::Txn(txn(compares(128), reads(128), reads(128)))),
         Ok(())
     );
-    for (compared, succeeded, failed) in [(129, 0, 0), (0, 129, 0), (0, 0, 129)] {
-        let long = txn(compares(compared), reads(succeeded), reads(failed));
-        assert_eq!(check(Command::Txn(long)), Err(Error::TooManyOps));
+    for (compare_len, success_len, failure_len) in [(129, 0, 0), (0, 129, 0), (0, 0, 129)] {
+        let too_long = txn(
+            compares(compare_len),
+            reads(success_len),
+            reads(failure_len),
+        );
+        assert_eq!(validate(Command::Txn(too_long)), Err(Error::TooManyOps));
     }
-    assert_eq!(then(vec![inner(reads(127), vec![])]), Ok(()));
+
+    assert_eq!(validate_ops(vec![nested_txn(reads(127), vec![])]), Ok(()));
     assert_eq!(
-        then(vec![inner(reads(128), vec![])]),
+        validate_ops(vec![nested_txn(reads(128), vec![])]),
         Err(Error::TooManyOps)
     );
+
     // The longest list counts, not the one that contains the nested transaction, and not their sum.
     assert_eq!(
-        check(Command::Txn(txn(
+        validate(Command::Txn(txn(
             compares(100),
-            vec![inner(reads(29), vec![])],
+            vec![nested_txn(reads(29), vec![])],
             vec![]
         ))),
         Err(Error::TooManyOps)
     );
     assert_eq!(
-        then(vec![inner(reads(126), vec![]), inner(reads(126), vec![])]),
+        validate_ops(vec![
+            nested_txn(reads(126), vec![]),
+            nested_txn(reads(126), vec![])
+        ]),
         Ok(())
     );
 }
 
 #[test]
-fn the_first_error_in_etcds_order_counts() {
+fn errors_are_reported_in_etcds_order() {
     // The checks in order: the number of operations, comparisons, operations, duplicates.
-    let mut many = vec![compare(""); 129];
+    let mut compares = vec![compare(""); 129];
     assert_eq!(
-        check(Command::Txn(txn(many.clone(), vec![], vec![]))),
+        validate(Command::Txn(txn(compares.clone(), vec![], vec![]))),
         Err(Error::TooManyOps)
     );
-    many.truncate(1);
-    let ignoring = Op::Put(Put {
+
+    compares.truncate(1);
+    let invalid_put = Op::Put(Put {
         key: "a".into(),
         value: "1".into(),
         ignore_value: true,
         ..Put::default()
     });
     assert_eq!(
-        check(Command::Txn(txn(many, vec![ignoring.clone()], vec![]))),
+        validate(Command::Txn(txn(
+            compares,
+            vec![invalid_put.clone()],
+            vec![]
+        ))),
         Err(Error::EmptyKey)
     );
     assert_eq!(
-        check(Command::Txn(txn(
+        validate(Command::Txn(txn(
             vec![],
             vec![put("a"), put("a")],
-            vec![ignoring]
+            vec![invalid_put]
         ))),
         Err(Error::ValueProvided)
     );
 }
 
 #[test]
-fn a_key_is_written_once() {
+fn duplicate_writes_of_a_key_are_rejected() {
     let duplicate = Err(Error::DuplicateKey);
-    assert_eq!(then(vec![put("a"), put("a")]), duplicate);
-    assert_eq!(then(vec![put("a"), put("b")]), Ok(()));
+    assert_eq!(validate_ops(vec![put("a"), put("a")]), duplicate);
+    assert_eq!(validate_ops(vec![put("a"), put("b")]), Ok(()));
     assert_eq!(
-        check(Command::Txn(txn(vec![], vec![put("a")], vec![put("a")]))),
+        validate(Command::Txn(txn(vec![], vec![put("a")], vec![put("a")]))),
         Ok(())
     );
     assert_eq!(
-        check(Command::Txn(txn(vec![], vec![], vec![put("a"), put("a")]))),
+        validate(Command::Txn(txn(vec![], vec![], vec![put("a"), put("a")]))),
         duplicate
     );
-    assert_eq!(then(vec![put("a"), delete("a", "")]), duplicate);
-    assert_eq!(then(vec![delete("a", "c"), put("b")]), duplicate);
-    assert_eq!(then(vec![delete("a", "c"), put("c")]), Ok(()));
-    assert_eq!(then(vec![delete("a", "c"), delete("b", "d")]), Ok(()));
-    assert_eq!(then(vec![delete("c", "a"), put("b")]), Ok(()));
+
+    assert_eq!(validate_ops(vec![put("a"), delete("a", "")]), duplicate);
+    assert_eq!(validate_ops(vec![delete("a", "c"), put("b")]), duplicate);
+    assert_eq!(validate_ops(vec![delete("a", "c"), put("c")]), Ok(()));
+    assert_eq!(
+        validate_ops(vec![delete("a", "c"), delete("b", "d")]),
+        Ok(())
+    );
+    assert_eq!(validate_ops(vec![delete("c", "a"), put("b")]), Ok(()));
+
     // As in etcd, a deletion of all keys from a given one on is not checked.
-    assert_eq!(then(vec![delete("a", "\0"), put("b")]), Ok(()));
+    assert_eq!(validate_ops(vec![delete("a", "\0"), put("b")]), Ok(()));
 }
 
 #[test]
-fn a_key_is_written_once_over_all_levels() {
+fn duplicate_writes_are_rejected_across_nested_transactions() {
     let duplicate = Err(Error::DuplicateKey);
     assert_eq!(
-        then(vec![put("a"), inner(vec![put("a")], vec![])]),
+        validate_ops(vec![put("a"), nested_txn(vec![put("a")], vec![])]),
         duplicate
     );
     assert_eq!(
-        then(vec![put("a"), inner(vec![], vec![put("a")])]),
-        duplicate
-    );
-    assert_eq!(then(vec![inner(vec![put("a")], vec![put("a")])]), Ok(()));
-    assert_eq!(
-        then(vec![
-            inner(vec![put("a")], vec![]),
-            inner(vec![], vec![put("a")])
-        ]),
+        validate_ops(vec![put("a"), nested_txn(vec![], vec![put("a")])]),
         duplicate
     );
     assert_eq!(
-        then(vec![delete("a", "c"), inner(vec![], vec![put("b")])]),
-        duplicate
-    );
-    assert_eq!(
-        then(vec![put("b"), inner(vec![], vec![delete("a", "c")])]),
-        duplicate
-    );
-    assert_eq!(
-        then(vec![inner(vec![delete("a", "c")], vec![put("b")])]),
+        validate_ops(vec![nested_txn(vec![put("a")], vec![put("a")])]),
         Ok(())
     );
+    assert_eq!(
+        validate_ops(vec![
+            nested_txn(vec![put("a")], vec![]),
+            nested_txn(vec![], vec![put("a")])
+        ]),
+        duplicate
+    );
+
+    assert_eq!(
+        validate_ops(vec![delete("a", "c"), nested_txn(vec![], vec![put("b")])]),
+        duplicate
+    );
+    assert_eq!(
+        validate_ops(vec![put("b"), nested_txn(vec![], vec![delete("a", "c")])]),
+        duplicate
+    );
+    assert_eq!(
+        validate_ops(vec![nested_txn(vec![delete("a", "c")], vec![put("b")])]),
+        Ok(())
+    );
+
     // For nested transactions, the order matters.
     assert_eq!(
-        then(vec![
-            inner(vec![delete("a", "c")], vec![]),
-            inner(vec![put("b")], vec![])
+        validate_ops(vec![
+            nested_txn(vec![delete("a", "c")], vec![]),
+            nested_txn(vec![put("b")], vec![])
         ]),
         duplicate
     );
     assert_eq!(
-        then(vec![
-            inner(vec![put("b")], vec![]),
-            inner(vec![delete("a", "c")], vec![])
+        validate_ops(vec![
+            nested_txn(vec![put("b")], vec![]),
+            nested_txn(vec![delete("a", "c")], vec![])
         ]),
         Ok(())
     );

@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, ops::Bound};
 
 use bytes::Bytes;
-use kv_core::{Record, Revision, internals::Unswept};
+use kv_core::{Record, Revision, internals::UnsweptWrite};
 
 use super::Progress;
 use crate::{
@@ -56,12 +56,14 @@ pub(super) fn repair(
     let writes = writes_in(live, &extents);
     for extent in &extents {
         let [start, end] = [extent.span.start, extent.span.end]
-            .map(|at| writes.partition_point(|write| write.at() < at));
+            .map(|at| writes.partition_point(|write| write.revision() < at));
         repair_block(live, extent, &writes[start..end], copies, progress)?;
     }
     // A restart reads all blocks that are newer than the saved index, and could not load the store
     // if one were still damaged.
-    let is_uncovered = writes.last().is_some_and(|write| write.at().main > covered);
+    let is_uncovered = writes
+        .last()
+        .is_some_and(|write| write.revision().main > covered);
     if may_save && is_uncovered && !progress.wanted.is_empty() {
         save_whole(live, &mut upkeep)?;
     }
@@ -109,13 +111,13 @@ fn fitting(extents: &[BlockExtent]) -> usize {
 }
 
 /// The writes that these blocks must contain according to the key index, sorted by revision.
-fn writes_in(live: &Live, extents: &[BlockExtent]) -> Vec<Unswept> {
+fn writes_in(live: &Live, extents: &[BlockExtent]) -> Vec<UnsweptWrite> {
     let spans: Vec<Span> = extents.iter().map(|extent| extent.span.clone()).collect();
     let wanted = |at| overlap(&spans, &only(at));
     let mut writes = Vec::new();
     let mut next = Some(Bytes::new());
     while let Some(from) = next {
-        next = Unswept::collect(
+        next = UnsweptWrite::collect(
             &live.core.read().state,
             &from,
             KEYS_PER_LOCK,
@@ -123,7 +125,7 @@ fn writes_in(live: &Live, extents: &[BlockExtent]) -> Vec<Unswept> {
             &mut writes,
         );
     }
-    writes.sort_unstable_by_key(Unswept::at);
+    writes.sort_unstable_by_key(UnsweptWrite::revision);
     writes
 }
 
@@ -132,13 +134,17 @@ fn writes_in(live: &Live, extents: &[BlockExtent]) -> Vec<Unswept> {
 fn repair_block(
     live: &Live,
     extent: &BlockExtent,
-    writes: &[Unswept],
+    writes: &[UnsweptWrite],
     copies: &RepairRecords,
     progress: &mut Progress,
 ) -> Result<(), StoreFault> {
     // The read error may have been transient, so try the stored block first.
     let own = intact(own_records(live, extent))?.unwrap_or_default();
-    let is_intact = !own.is_empty() && own.keys().copied().eq(writes.iter().map(Unswept::at));
+    let is_intact = !own.is_empty()
+        && own
+            .keys()
+            .copied()
+            .eq(writes.iter().map(UnsweptWrite::revision));
     if is_intact && leftover::within(&*live.engine, &extent.span)?.is_empty() {
         live.findings.lock().forget_blocks(&extent.span);
         return Ok(());
@@ -146,7 +152,7 @@ fn repair_block(
     let mut records = Vec::new();
     let mut missing = Vec::new();
     for write in writes {
-        let at = write.at();
+        let at = write.revision();
         let matches = |encoded: &Bytes| {
             RecordView::decode(encoded).is_ok_and(|view| write.matches(view.head()))
         };
@@ -161,10 +167,12 @@ fn repair_block(
         }
     }
     if let (Some(first), Some(last)) = (missing.first(), missing.last()) {
-        progress.wanted.push(first.at()..only(last.at()).end);
+        progress
+            .wanted
+            .push(first.revision()..only(last.revision()).end);
         let keys = missing
             .iter()
-            .filter(|write| write.is_kept)
+            .filter(|write| write.is_retained)
             .map(|write| write.key.clone());
         progress
             .keys
@@ -189,16 +197,16 @@ fn own_records(live: &Live, extent: &BlockExtent) -> Result<BTreeMap<Revision, B
 
 /// Encodes a record without reading its block: a deletion from the key index, or a put from the
 /// value cache.
-fn from_memory(live: &Live, write: &Unswept) -> Option<Bytes> {
+fn from_memory(live: &Live, write: &UnsweptWrite) -> Option<Bytes> {
     let record = if write.is_deletion() {
         Record::Delete {
             key: write.key.clone(),
         }
     } else {
-        Record::Put(live.cached(write.at())?)
+        Record::Put(live.cached(write.revision())?)
     };
     let mut encoded = Vec::new();
-    record::encode(write.at(), &record, &mut encoded);
+    record::encode(write.revision(), &record, &mut encoded);
     Some(encoded.into())
 }
 

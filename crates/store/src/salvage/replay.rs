@@ -131,7 +131,7 @@ impl Salvage {
 
     /// Applies the next entry. One that needs a lost value is left out.
     pub fn apply(&mut self, logged: &LogCommand<'_>) -> Result<()> {
-        let command = &*logged.command_in(&self.state);
+        let command = &*logged.resolve_command(&self.state);
         self.has_seen_user |= matches!(command.split().0, Caller::User { .. });
         // What a standby accepts depends on its revision.
         if self.uncertain_entries > 0 && matches!(command.bare(), Command::Standby(_)) {

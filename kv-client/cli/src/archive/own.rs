@@ -34,7 +34,7 @@ pub(crate) async fn read_own(
         .cloned();
     // The last revision of a timeline that the cluster has had too.
     let shared = |timeline: &Timeline| match timeline.lineage() {
-        Some(theirs) => own.as_ref()?.shares_through(theirs.id),
+        Some(theirs) => own.as_ref()?.last_shared_revision(theirs.id),
         None => (timeline.cluster_id() == u64::from_str_radix(&cluster.cluster_id, 16).ok())
             .then_some(i64::MAX),
     };

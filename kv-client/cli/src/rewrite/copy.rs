@@ -4,7 +4,7 @@ use std::path::Path;
 
 use kv_backup::{Backup, etcd::Database};
 use kv_client::{Client, When};
-use kv_core::{Record, internals::Selector};
+use kv_core::{Record, internals::KeySelector};
 use kv_process::{errln, plain::Plain, words::count};
 
 use super::{job::Job, spool::Spool};
@@ -19,7 +19,7 @@ pub(super) async fn read(
     client: &Client,
     place: &str,
     read: &ReadFlags,
-    keys: Selector,
+    keys: KeySelector,
     to: Option<When>,
 ) -> Result<Job, Failure> {
     let path = Path::new(place);
@@ -78,7 +78,7 @@ fn database(file: std::fs::File, path: &Path) -> Result<Database<std::fs::File>,
 fn from_backup(
     database: &Database<std::fs::File>,
     path: &Path,
-    keys: &Selector,
+    keys: &KeySelector,
     to: Option<When>,
     spool: &mut Spool,
 ) -> Result<i64, Failure> {
@@ -123,7 +123,7 @@ fn from_backup(
 }
 
 /// Applies a record, if its key is wanted.
-fn follow(spool: &mut Spool, keys: &Selector, record: &Record) -> Result<(), Failure> {
+fn follow(spool: &mut Spool, keys: &KeySelector, record: &Record) -> Result<(), Failure> {
     match record {
         _ if !keys.contains(record.key()) => {}
         Record::Delete { key } => spool.remove(key),

@@ -10,7 +10,7 @@ use std::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use encoding_rs_io::DecodeReaderBytesBuilder;
-use kv_core::internals::Selector;
+use kv_core::internals::KeySelector;
 use kv_proto::rewrite::{DUMP_BYTES_MAX, Data, Entry};
 use serde::{
     Deserialize, Deserializer,
@@ -80,7 +80,7 @@ pub(super) fn import(path: &Path, prune: bool, prefix: Option<&Bytes>) -> Result
                 "read them without --limit, or do not prune",
             ));
         }
-        prefix => prefix.map(|text| Selector {
+        prefix => prefix.map(|text| KeySelector {
             text,
             is_prefix: true,
             is_glob: false,
@@ -101,7 +101,7 @@ pub(super) fn import(path: &Path, prune: bool, prefix: Option<&Bytes>) -> Result
 }
 
 /// The node refuses such a key as well, but cannot name its line.
-fn key_outside(pruned: &Selector, spool: &Spool, text: &str) -> Option<String> {
+fn key_outside(pruned: &KeySelector, spool: &Spool, text: &str) -> Option<String> {
     let key = spool.keys().find(|key| !pruned.contains(key))?;
     let line =
         line_of(text, &Data(Bytes::copy_from_slice(key))).map(|line| format!(" at line {line}"));

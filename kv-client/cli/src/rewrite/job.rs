@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kv_client::Rewrite;
-use kv_core::internals::Selector;
+use kv_core::internals::KeySelector;
 use kv_proto::rewrite::{DUMP_BYTES_MAX, Data, Dump};
 
 use super::spool::Spool;
@@ -17,14 +17,14 @@ pub(super) enum Job {
         all_parts: bool,
     },
     Revert {
-        keys: Selector,
+        keys: KeySelector,
         to: i64,
     },
     /// With `is_restore`, the keys also get their leases back, or lose those that they have got
     /// since.
     Import {
         spool: Spool,
-        pruned: Option<Selector>,
+        pruned: Option<KeySelector>,
         is_restore: bool,
     },
 }

@@ -12,7 +12,7 @@ mod spool;
 
 use bytes::Bytes;
 use kv_client::HistoryRequest;
-use kv_core::internals::Selector;
+use kv_core::internals::KeySelector;
 use kv_process::errln;
 use kv_proto::{
     etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op::Request},
@@ -118,7 +118,7 @@ impl Session {
     }
 
     async fn revert(&self, args: &RevertArgs) -> Result<Job, Failure> {
-        let keys = Selector {
+        let keys = KeySelector {
             text: args.key.clone(),
             is_prefix: args.prefix,
             is_glob: args.glob,

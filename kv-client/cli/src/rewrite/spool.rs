@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, fs::File, io, ops::Bound, os::unix::fs::FileExt};
 
 use bytes::Bytes;
-use kv_core::internals::separator;
+use kv_core::internals::shortest_separator;
 use kv_proto::rewrite::{Data, Dump, Entry, Leased};
 
 use crate::exit::{Exit, Failure};
@@ -131,7 +131,7 @@ impl Spool {
         {
             bytes += key.len() + place.bytes + KEY_COST_BYTES;
             if let Some(last) = dump.keys.last().filter(|_| bytes > bytes_max) {
-                let end = separator(&last.key.0, key);
+                let end = shortest_separator(&last.key.0, key);
                 return Ok((dump, Some(end)));
             }
             let key = Data(Bytes::copy_from_slice(key));

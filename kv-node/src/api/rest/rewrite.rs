@@ -7,7 +7,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{Request, Uri};
-use kv_core::{Request as Asked, internals::Selector};
+use kv_core::{Request as Asked, internals::KeySelector};
 use kv_proto::rewrite::{DUMP_BYTES_MAX, Data, Report};
 
 use super::query::{Query, RewriteQuery};
@@ -214,15 +214,15 @@ async fn undo_next_part(
 
 async fn revert(session: &Session, query: Query) -> Result<Report, Problem> {
     let text = query.key.clone().xor(query.prefix.clone());
-    let keys = Selector {
+    let keys = KeySelector {
         text: text.ok_or_else(|| bad("the query needs either key or prefix"))?,
         is_prefix: query.prefix.is_some(),
         is_glob: query.rewrite.glob,
     };
-    if keys.is_glob && keys.text.len() > Selector::GLOB_BYTES_MAX {
+    if keys.is_glob && keys.text.len() > KeySelector::GLOB_BYTES_MAX {
         return Err(bad(format!(
             "a pattern can have up to {} bytes",
-            Selector::GLOB_BYTES_MAX
+            KeySelector::GLOB_BYTES_MAX
         )));
     }
     let to = query.rev.ok_or_else(|| bad("the query needs to"))?;

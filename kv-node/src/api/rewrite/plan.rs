@@ -1,7 +1,7 @@
 //! Determines the target state of each key of a rewrite.
 
 use bytes::Bytes;
-use kv_core::{Caller, Command, Error, KeyValue, Put, Revision, internals::Trail};
+use kv_core::{Caller, Command, Error, KeyValue, Put, Revision, internals::KeyWrites};
 use kv_proto::rewrite::{Data, REWRITE_BYTES_MAX, Report};
 use kv_store::Store;
 
@@ -236,11 +236,10 @@ impl Planner<'_> {
         // If the undone revision attached a lease to the key, a deletion by that lease does not
         // count as a later change.
         let mistake = self.store.with_state(|state| {
-            let trail = Trail::of(state, &candidate.key);
-            let writes =
-                trail.writes_through(candidate.last_write) - trail.writes_through(revision);
+            let trail = KeyWrites::new(state, &candidate.key);
+            let writes = trail.count_through(candidate.last_write) - trail.count_through(revision);
             trail
-                .at(revision)
+                .value_at(revision)
                 .filter(|_| writes == 1 && candidate.now.is_none())
         });
         let mistake = mistake

@@ -1,7 +1,7 @@
 //! The parameters of an undo, revert or import.
 
 use bytes::Bytes;
-use kv_core::internals::Selector;
+use kv_core::internals::KeySelector;
 
 use super::error::quoted;
 
@@ -11,12 +11,12 @@ pub(in crate::api) enum Rewrite {
     /// The keys of this revision become what they were before it.
     Undo { revision: i64, later: Later },
     /// The selected keys return to their state at a revision.
-    Revert { keys: Selector, to: i64 },
+    Revert { keys: KeySelector, to: i64 },
     /// The keys get these values. Other keys of `pruned` are deleted, unless they have a lease.
     Import {
         /// Ordered by key, and without duplicates.
         entries: Vec<Entry>,
-        pruned: Option<Selector>,
+        pruned: Option<KeySelector>,
         /// Whether the entries come from a backup or an archive.
         is_restore: bool,
     },

@@ -6,7 +6,7 @@ use std::{cell::Cell, collections::BTreeSet};
 use bytes::Bytes;
 use kv_core::{
     Caller, Error, KeyRange, Range, Request,
-    internals::{Selector, Stored, Trail, separator},
+    internals::{KeySelector, KeyWrites, ValueLocation, shortest_separator},
 };
 use kv_proto::rewrite::{OPERATION_BYTES, REWRITE_BYTES_MAX};
 use kv_store::{HistoryError, HistoryLimits, Store};
@@ -26,7 +26,7 @@ const KEY_COST_BYTES: usize = 256;
 #[derive(Debug)]
 pub(super) struct Candidate<'a> {
     pub(super) key: Bytes,
-    pub(super) now: Option<Stored>,
+    pub(super) now: Option<ValueLocation>,
     /// The revision of its last put or deletion; 0 if there is none.
     pub(super) last_write: i64,
     pub(super) source: Source<'a>,
@@ -36,7 +36,7 @@ pub(super) struct Candidate<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Source<'a> {
     /// The key's earlier value; `None` if it did not exist.
-    Earlier(Option<Stored>),
+    Earlier(Option<ValueLocation>),
     Given(&'a Entry),
     /// The key is missing from an import that prunes.
     Surplus,
@@ -102,8 +102,8 @@ impl Selecting<'_> {
     fn undo(&self, revision: i64, selection: &mut Selection<'_>) -> Result<(), RewriteError> {
         self.check_revision(revision)
             .and(self.check_revision(revision - 1))?;
-        let undone = |key: &[u8], trail: Trail<'_>| {
-            self.candidate(key, trail, Source::Earlier(trail.at(revision - 1)))
+        let undone = |key: &[u8], trail: KeyWrites<'_>| {
+            self.candidate(key, trail, Source::Earlier(trail.value_at(revision - 1)))
         };
         if self.part.is_none() {
             for key in self.written_at(revision)? {
@@ -112,14 +112,14 @@ impl Selecting<'_> {
                 self.add(
                     selection,
                     self.store
-                        .with_state(|state| undone(&key, Trail::of(state, &key))),
+                        .with_state(|state| undone(&key, KeyWrites::new(state, &key))),
                 );
             }
             return Ok(());
         }
         // The records of a revision are not ordered by key, and reading them all for each part
         // would take quadratic time.
-        let written = |key: &[u8], trail: Trail<'_>| {
+        let written = |key: &[u8], trail: KeyWrites<'_>| {
             (trail.last_write_through(revision) == revision).then(|| undone(key, trail))
         };
         self.walk(&[0], &[0], written, |candidate| {
@@ -158,15 +158,15 @@ impl Selecting<'_> {
 
     fn revert(
         &self,
-        keys: &Selector,
+        keys: &KeySelector,
         to: i64,
         selection: &mut Selection<'_>,
     ) -> Result<(), RewriteError> {
         let (start, end) = self.readable_range(keys)?;
         self.check_revision(to)?;
-        let selected = |key: &[u8], trail: Trail<'_>| {
-            let earlier = trail.at(to);
-            let now = trail.at(self.now);
+        let selected = |key: &[u8], trail: KeyWrites<'_>| {
+            let earlier = trail.value_at(to);
+            let now = trail.value_at(self.now);
             // An atomic rewrite also depends on the unchanged keys. A rewrite in parts does not.
             let matters = earlier != now || (now.is_some() && self.part.is_none());
             (matters && keys.contains(key))
@@ -180,7 +180,7 @@ impl Selecting<'_> {
     fn import<'r>(
         &self,
         entries: &'r [Entry],
-        pruned: Option<&Selector>,
+        pruned: Option<&KeySelector>,
         selection: &mut Selection<'r>,
     ) -> Result<(), RewriteError> {
         let given = |entry: &'r Entry| {
@@ -188,7 +188,7 @@ impl Selecting<'_> {
             let candidate = |state: &_| {
                 self.candidate(
                     &entry.key,
-                    Trail::of(state, &entry.key),
+                    KeyWrites::new(state, &entry.key),
                     Source::Given(entry),
                 )
             };
@@ -197,8 +197,8 @@ impl Selecting<'_> {
         let mut entries = entries.iter().peekable();
         if let Some(keys) = pruned {
             let (start, end) = self.readable_range(keys)?;
-            let existing = |key: &[u8], trail: Trail<'_>| {
-                (trail.at(self.now).is_some() && keys.contains(key))
+            let existing = |key: &[u8], trail: KeyWrites<'_>| {
+                (trail.value_at(self.now).is_some() && keys.contains(key))
                     .then(|| self.candidate(key, trail, Source::Surplus))
             };
             self.walk(&start, &end, existing, |mut existing| {
@@ -216,10 +216,10 @@ impl Selecting<'_> {
         Ok(())
     }
 
-    fn candidate<'r>(&self, key: &[u8], trail: Trail<'_>, source: Source<'r>) -> Candidate<'r> {
+    fn candidate<'r>(&self, key: &[u8], trail: KeyWrites<'_>, source: Source<'r>) -> Candidate<'r> {
         Candidate {
             key: Bytes::copy_from_slice(key),
-            now: trail.at(self.now),
+            now: trail.value_at(self.now),
             last_write: trail.last_write_through(self.now),
             source,
         }
@@ -242,7 +242,7 @@ impl Selecting<'_> {
             .filter(|_| selection.bytes > bytes_max)
         {
             Some(last) => {
-                selection.next = Some(separator(&last.key, &candidate.key));
+                selection.next = Some(shortest_separator(&last.key, &candidate.key));
                 selection.is_full = true;
             }
             None => selection.candidates.push(candidate),
@@ -256,7 +256,7 @@ impl Selecting<'_> {
         &self,
         start: &[u8],
         end: &[u8],
-        pick: impl Fn(&[u8], Trail<'_>) -> Option<Candidate<'r>>,
+        pick: impl Fn(&[u8], KeyWrites<'_>) -> Option<Candidate<'r>>,
         mut take: impl FnMut(Candidate<'r>) -> Result<bool, RewriteError>,
     ) -> Result<(), RewriteError> {
         let (from, before) = self
@@ -268,11 +268,11 @@ impl Selecting<'_> {
         let mut next = Some(Bytes::copy_from_slice(start.max(from)));
         while let Some(first) = next.filter(|first| is_in_part(first)) {
             let mut picked = Vec::new();
-            let visit = |key: &[u8], trail: Trail<'_>| {
+            let visit = |key: &[u8], trail: KeyWrites<'_>| {
                 picked.extend(is_in_part(key).then(|| pick(key, trail)).flatten())
             };
             next = self.store.with_state(|state| {
-                Trail::visit(state, KeyRange::new(&first, end), KEYS_PER_SLICE, visit)
+                KeyWrites::visit(state, KeyRange::new(&first, end), KEYS_PER_SLICE, visit)
             });
             for candidate in picked {
                 if !take(candidate)? {
@@ -283,7 +283,7 @@ impl Selecting<'_> {
         Ok(())
     }
 
-    fn readable_range(&self, keys: &Selector) -> Result<(Bytes, Bytes), RewriteError> {
+    fn readable_range(&self, keys: &KeySelector) -> Result<(Bytes, Bytes), RewriteError> {
         let (key, range_end) = keys.range();
         let range = Range {
             key,
@@ -303,7 +303,8 @@ impl Selecting<'_> {
 impl Candidate<'_> {
     /// The bytes of its old and its new value, each with the key.
     fn bytes(&self) -> usize {
-        let bytes = |stored: Option<Stored>| stored.map_or(self.key.len(), |stored| stored.bytes);
+        let bytes =
+            |stored: Option<ValueLocation>| stored.map_or(self.key.len(), |stored| stored.bytes);
         bytes(self.now)
             + match self.source {
                 Source::Earlier(earlier) => bytes(earlier),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kv_core::{
     Caller, Command, DeleteRange, LeaseGrant, LeaseRevoke, Op, Put, Range, Response, Txn,
-    internals::Selector,
+    internals::KeySelector,
 };
 use kv_proto::rewrite::REWRITE_BYTES_MAX;
 use kv_store::{Options, Store};
@@ -102,8 +102,8 @@ fn succeeds(store: &Store, txn: Txn) -> bool {
     )
 }
 
-fn below_a() -> Selector {
-    Selector {
+fn below_a() -> KeySelector {
+    KeySelector {
         text: "a".into(),
         is_prefix: true,
         is_glob: false,

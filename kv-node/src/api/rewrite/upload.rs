@@ -3,7 +3,7 @@
 
 use std::{borrow::Cow, fmt};
 
-use kv_core::{Caller, KeyRange, Request, internals::Selector};
+use kv_core::{Caller, KeyRange, Request, internals::KeySelector};
 use kv_proto::rewrite::{self, Dump, OPERATION_BYTES, REWRITE_BYTES_MAX};
 use kv_store::Store;
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
@@ -63,7 +63,7 @@ impl Import<'_> {
     pub(in crate::api) fn of(&self, dump: Dump) -> Result<Rewrite, Problem> {
         let pruned = match (dump.prefix, self.prune) {
             (None, true) => return Err(bad("pruning needs a prefix")),
-            (prefix, _) => prefix.filter(|_| self.prune).map(|text| Selector {
+            (prefix, _) => prefix.filter(|_| self.prune).map(|text| KeySelector {
                 text: text.0,
                 is_prefix: self.is_prefix,
                 is_glob: self.is_glob,
@@ -71,11 +71,11 @@ impl Import<'_> {
         };
         if pruned
             .as_ref()
-            .is_some_and(|keys| keys.is_glob && keys.text.len() > Selector::GLOB_BYTES_MAX)
+            .is_some_and(|keys| keys.is_glob && keys.text.len() > KeySelector::GLOB_BYTES_MAX)
         {
             return Err(bad(format!(
                 "a pattern can have up to {} bytes",
-                Selector::GLOB_BYTES_MAX
+                KeySelector::GLOB_BYTES_MAX
             )));
         }
         let lease = self.is_restore.then_some(0);
@@ -112,7 +112,7 @@ impl Import<'_> {
         })
     }
 
-    fn fault_of(&self, key: &[u8], pruned: Option<&Selector>) -> Option<&'static str> {
+    fn fault_of(&self, key: &[u8], pruned: Option<&KeySelector>) -> Option<&'static str> {
         let is_outside = |part: &Part| {
             key < part.from || part.before.as_ref().is_some_and(|before| key >= before)
         };

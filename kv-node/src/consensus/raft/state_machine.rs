@@ -295,7 +295,7 @@ impl StateMachine {
         if entries
             .iter()
             .flat_map(|(_, logged)| logged)
-            .any(LogCommand::is_of_standby)
+            .any(LogCommand::is_standby_change)
         {
             self.publish_copied(&records)
         } else {

@@ -18,8 +18,9 @@ const SECOND_READ_AFTER: Duration = Duration::from_secs(5);
 /// the end of the timeline that the cluster writes.
 fn applies(fence: Fence, history: Option<&Lineage>, head: Option<&Head>, revision: i64) -> bool {
     planted!("stale-fence-obeyed" => return true);
-    let is_same_epoch =
-        head.is_some_and(|head| Epoch::of(head.header.to.revision) == Epoch::of(revision));
+    let is_same_epoch = head.is_some_and(|head| {
+        Epoch::from_revision(head.header.to.revision) == Epoch::from_revision(revision)
+    });
     match fence.successor {
         // The cluster acknowledges the fence through its timeline, so it must have one in this
         // epoch.
@@ -89,7 +90,7 @@ impl Archiver<'_> {
                 revision,
             )
         });
-        let epoch = Epoch::of(revision);
+        let epoch = Epoch::from_revision(revision);
         // Without a lineage, a large --bump-revision looks like a forced promotion.
         let may_be_practice = cluster_config.history.is_none() && node.inner.restored.is_some();
         if let Some(fence) = fence.and_then(|fence| fence.successor.fence(revision, source)) {

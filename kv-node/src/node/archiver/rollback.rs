@@ -54,7 +54,7 @@ impl Archiver<'_> {
             "This cluster is missing changes that it has archived, so its disks are older copies. It begins a new lineage after revision {shared}"
         ));
         let amendment = seen.amended(None, |cluster_config| {
-            let history = Lineage::founded(rand::random(), self.node.store().revision());
+            let history = Lineage::new(rand::random(), self.node.store().revision());
             cluster_config.history =
                 Some(history.forked_from(seen.history.as_ref(), shared, false));
         });

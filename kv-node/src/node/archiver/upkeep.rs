@@ -114,8 +114,9 @@ impl Archiver<'_> {
         let was_seeding = node.is_seeding();
         let (position, pieces) = backup::stream_at(node.store().clone(), UPLOAD_PAUSE_MAX).await;
         let unix_ms = node.unix_ms();
-        let is_of_timeline =
-            |at: &Position| Epoch::of(at.revision) == Epoch::of(head.header.to.revision);
+        let is_of_timeline = |at: &Position| {
+            Epoch::from_revision(at.revision) == Epoch::from_revision(head.header.to.revision)
+        };
         let position =
             position.filter(|at| is_of_timeline(at) && !was_seeding && !node.is_seeding());
         let position = position.ok_or_else(|| {

@@ -196,7 +196,7 @@ fn write_view(
         terms: log
             .and_then(terms_of)
             .and_then(|terms| terms.up_to(header.index)),
-        ..origin(lineage_id, Role::of(source, header.revision))
+        ..origin(lineage_id, Role::from_source(source, header.revision))
     };
     // An error without a fault ends the backup early.
     let records = || {
@@ -227,8 +227,10 @@ fn write_view(
 /// What a backup records about a cluster in this role.
 pub(crate) fn origin(lineage_id: Option<u64>, role: Role) -> Origin {
     let incomplete = match role {
-        Role::Seeding { until, .. } => Some(format!(
-            "its cluster was copying another one, and had not reached revision {until}, so keys may be missing or out of date"
+        Role::Seeding {
+            backup_revision, ..
+        } => Some(format!(
+            "its cluster was copying another one, and had not reached revision {backup_revision}, so keys may be missing or out of date"
         )),
         _ => None,
     };

@@ -280,7 +280,8 @@ impl Scheduled {
                 .map(|(terms, end)| terms.evidence_of(end));
             if self.node.store().revision() < revision
                 || by_log == Some(Evidence::Contradicts)
-                || Evidence::of_times(self.written_ms(revision)?, unix_ms) == Evidence::Contradicts
+                || Evidence::from_timestamps(self.written_ms(revision)?, unix_ms)
+                    == Evidence::Contradicts
             {
                 diverged.push(entry);
             }

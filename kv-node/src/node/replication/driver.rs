@@ -102,8 +102,8 @@ impl Driver<'_> {
         };
         View {
             own_id: node.identity().cluster_id,
-            role: Role::of(source, revision),
-            promotion: Promotion::of(source),
+            role: Role::from_source(source, revision),
+            promotion: Promotion::from_source(source),
             revision,
             is_unused,
             source: self.upstream.map(kind),
@@ -194,7 +194,7 @@ impl Driver<'_> {
             }
             let is_promoting = before.promotion.is_some();
             let is_changed = |source| {
-                (Promotion::of(source).is_some(), source.is_some())
+                (Promotion::from_source(source).is_some(), source.is_some())
                     != (is_promoting, before.role != Role::Primary)
             };
             tokio::select! {
@@ -227,7 +227,7 @@ impl Driver<'_> {
         let leader = self.leader;
         match (action, replicator) {
             (Action::BecomeStandby, _) => {
-                let source = Role::Unidentified.source().expect("it is a standby");
+                let source = Role::Unidentified.to_source().expect("it is a standby");
                 leader.change(StandbyChange::redirect(source)).await?;
             }
             (Action::Guard, Some(replicator)) => {

@@ -90,7 +90,7 @@ impl<'a> Replicator<'a> {
         let node = self.leader.node;
         let role = node.role();
         let revision = node.store().revision();
-        let Some(cluster_id) = role.other() else {
+        let Some(cluster_id) = role.remote_cluster_id() else {
             return self.identify().await.map(|()| SourceStatus::default());
         };
         // The successor of a fenced cluster is about to begin a timeline.
@@ -141,7 +141,7 @@ impl<'a> Replicator<'a> {
                     cursor.held = Some(changes);
                 } else {
                     let evidence = self.evidence(&changes, revision)?;
-                    if evidence == Evidence::Lacking
+                    if evidence == Evidence::Inconclusive
                         && self.needs_comparison(&changes, wanted, revision)
                     {
                         return self
@@ -178,9 +178,12 @@ impl<'a> Replicator<'a> {
         if of == self.own_id() {
             return Err(ReplicationError::SameId);
         }
-        let source = Role::Following { of, seeded: 0 }
-            .source()
-            .expect("it is a standby");
+        let source = Role::Following {
+            of,
+            backup_revision: 0,
+        }
+        .to_source()
+        .expect("it is a standby");
         self.leader.change(StandbyChange::redirect(source)).await
     }
 
@@ -195,7 +198,7 @@ impl<'a> Replicator<'a> {
         let their_ms = changes
             .from_ms
             .filter(|_| changes.from.revision == revision);
-        Ok(Evidence::of_times(
+        Ok(Evidence::from_timestamps(
             own.first().map(|own| own.unix_ms),
             their_ms,
         ))
@@ -207,7 +210,7 @@ impl<'a> Replicator<'a> {
     fn has_lost_revision(&self, changes: &Changes, revision: i64) -> bool {
         planted!("source-rollback-forgotten" => return false);
         matches!(self.upstream, Upstream::Cluster(..))
-            && self.leader.node.role().other() == Some(changes.cluster_id)
+            && self.leader.node.role().remote_cluster_id() == Some(changes.cluster_id)
             && changes.source.is_none()
             && changes.newest < revision
     }
@@ -231,7 +234,7 @@ impl<'a> Replicator<'a> {
         let evidence = if has_lost_revision {
             Evidence::Contradicts
         } else {
-            Evidence::Lacking
+            Evidence::Inconclusive
         };
         let theirs = SourceHistory::parse(history.as_deref())?;
         self.leader.check_source_log(theirs.as_ref()).await?;
@@ -268,7 +271,7 @@ impl<'a> Replicator<'a> {
         let disputed = match evidence {
             Evidence::Contradicts => shared.or(seen.disputed),
             Evidence::Confirms => None,
-            Evidence::Lacking => seen.disputed,
+            Evidence::Inconclusive => seen.disputed,
         };
         if disputed != seen.disputed {
             let amendment = seen.amended(None, |cluster_config| cluster_config.disputed = disputed);
@@ -291,7 +294,7 @@ impl<'a> Replicator<'a> {
         evidence: Evidence,
     ) -> Result<(), ReplicationError> {
         // Without lineages or timestamps to compare, contiguous revisions are accepted as evidence.
-        let is_unnamed = evidence == Evidence::Lacking && wanted.history.zip(theirs).is_none();
+        let is_unnamed = evidence == Evidence::Inconclusive && wanted.history.zip(theirs).is_none();
         if changes.cluster_id != wanted.cluster_id
             || !(is_unnamed || is_same_history(wanted.history, theirs, evidence))
         {
@@ -413,19 +416,22 @@ impl<'a> Replicator<'a> {
         let summary = block_in_place(|| database.check())?;
         self.transfer.add(1);
         let own = node.store().revision();
-        let until = match node.role() {
-            Role::Seeding { until, .. } => until,
+        let backup_revision = match node.role() {
+            Role::Seeding {
+                backup_revision, ..
+            } => backup_revision,
             _ => own,
         };
         let evidence = block_in_place(|| seed::evidence(node, database, &summary))?;
         // A source in a later epoch was promoted by force, and may lack writes that this cluster
         // has.
-        let is_same = Epoch::of(summary.revision) <= Epoch::of(until)
+        let is_same = Epoch::from_revision(summary.revision)
+            <= Epoch::from_revision(backup_revision)
             && !are_different(wanted.history, history.as_ref())
             && is_same_history(wanted.history, history.as_ref(), evidence);
         planted!("compacted-counts-as-same-history" => let is_same = true);
         // An older backup than the one that was partly copied may differ only in what is compacted.
-        if evidence == Evidence::Contradicts && summary.revision > until {
+        if evidence == Evidence::Contradicts && summary.revision > backup_revision {
             self.record_dispute(evidence, history.as_ref()).await?;
         }
         if self.is_disputed(history.as_ref()) || (own > State::FIRST_REVISION && !is_same) {
@@ -462,7 +468,7 @@ impl<'a> Replicator<'a> {
 
     fn source(&self) -> Wanted<'_> {
         Wanted {
-            cluster_id: self.leader.node.role().other().unwrap_or(0),
+            cluster_id: self.leader.node.role().remote_cluster_id().unwrap_or(0),
             history: self.source_history.as_ref(),
         }
     }
@@ -481,7 +487,7 @@ impl<'a> Replicator<'a> {
             Upstream::Archive(archive) => {
                 let node = self.leader.node;
                 let cluster_config = node.cluster_config();
-                let epoch = Epoch::of(node.store().revision());
+                let epoch = Epoch::from_revision(node.store().revision());
                 archive
                     .replace_ancestors(self.own_id(), cluster_config.history.as_ref(), epoch)
                     .await?;
@@ -508,7 +514,7 @@ fn is_same_history(own: Option<&Lineage>, theirs: Option<&Lineage>, evidence: Ev
         // A cluster whose disks were put back to before its configuration records the same ID
         // again, at another revision.
         (Some(own), Some(theirs), _) if own.id == theirs.id => own.since == theirs.since,
-        (Some(_), Some(theirs), _) if !theirs.may_be_renamed() => false,
+        (Some(_), Some(theirs), _) if !theirs.may_have_another_id() => false,
         (None, None, _) => true,
         _ => evidence == Evidence::Confirms,
     }
@@ -522,7 +528,7 @@ fn is_same_history(own: Option<&Lineage>, theirs: Option<&Lineage>, evidence: Ev
 fn may_be_outdated(changes: &Changes, role: Role, revision: i64, has_taken_over: bool) -> bool {
     planted!("fenced-primary-copies-from-successor" => let has_taken_over = true);
     let is_nothing_new =
-        Some(changes.cluster_id) == role.other() && changes.to.revision <= revision;
+        Some(changes.cluster_id) == role.remote_cluster_id() && changes.to.revision <= revision;
     is_nothing_new
         && (!changes.are_current() || (matches!(role, Role::Fenced { .. }) && !has_taken_over))
 }

@@ -32,7 +32,7 @@ pub(super) async fn fence_loser(
     let cluster_config = node.cluster_config();
     let own = Primary {
         cluster_id: node.identity().cluster_id,
-        epoch: Epoch::of(node.store().revision()),
+        epoch: Epoch::from_revision(node.store().revision()),
         lineage: cluster_config.history.clone(),
         is_rolled_back: false,
     };
@@ -78,7 +78,7 @@ async fn other_primary(
                 .map(|(history, copied)| history.evidence_of(copied));
             Ok(Some(Primary {
                 cluster_id: upstream.cluster_id().await?,
-                epoch: Epoch::of(other.revision),
+                epoch: Epoch::from_revision(other.revision),
                 lineage: history.map(|history| history.lineage),
                 is_rolled_back: evidence == Some(Evidence::Contradicts),
             }))
@@ -111,7 +111,11 @@ impl Primary {
     /// Whether it may have taken over by force under release 0.1.2, which left no evidence but the
     /// epoch.
     fn may_succeed_without_lineage(&self, other: &Primary) -> bool {
-        self.epoch > other.epoch && self.lineage.as_ref().is_none_or(Lineage::may_be_renamed)
+        self.epoch > other.epoch
+            && self
+                .lineage
+                .as_ref()
+                .is_none_or(Lineage::may_have_another_id)
     }
 
     /// Whether the other cluster is the former primary although its lineage does not show that, as

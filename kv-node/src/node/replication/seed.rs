@@ -48,7 +48,7 @@ pub(super) fn evidence(
     let store = node.store();
     let own = store.revision();
     if summary.revision < own {
-        return Ok(Evidence::Lacking);
+        return Ok(Evidence::Inconclusive);
     }
     // The keys whose latest record so far is not what the standby has.
     let mut differing = HashSet::new();
@@ -74,7 +74,7 @@ pub(super) fn evidence(
     Ok(match (differs, has_match) {
         (true, _) => Evidence::Contradicts,
         (false, true) => Evidence::Confirms,
-        (false, false) => Evidence::Lacking,
+        (false, false) => Evidence::Inconclusive,
     })
 }
 
@@ -97,7 +97,11 @@ fn has_last(node: &Node, at: Revision, record: &Record) -> Result<bool, Replicat
 }
 
 /// Makes the cluster a seeding standby. Returns whether it keeps its last complete state.
-async fn begin(leader: Leader<'_>, of: u64, until: i64) -> Result<bool, ReplicationError> {
+async fn begin(
+    leader: Leader<'_>,
+    of: u64,
+    backup_revision: i64,
+) -> Result<bool, ReplicationError> {
     let node = leader.node;
     let complete = (!node.store().with_state(State::is_unused)).then(|| node.store().revision());
     let fallback = if node.is_seeding() {
@@ -107,9 +111,12 @@ async fn begin(leader: Leader<'_>, of: u64, until: i64) -> Result<bool, Replicat
     };
     planted!("seeding-gives-up-old-state" => let fallback = None);
     let seeding = StandbyChange::redirect(
-        Role::Seeding { of, until }
-            .source()
-            .expect("it is a standby"),
+        Role::Seeding {
+            of,
+            backup_revision,
+        }
+        .to_source()
+        .expect("it is a standby"),
     );
     match fallback {
         None if node.cluster_config().fallback.is_none() => leader.change(seeding).await?,

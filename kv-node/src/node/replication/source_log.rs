@@ -96,17 +96,17 @@ impl SourceHistory {
 
     /// Whether the source still has the entry at an earlier position.
     pub(super) fn evidence_of(&self, position: CopiedPosition) -> Evidence {
-        planted!("source-rollback-forgotten" => return Evidence::Lacking);
+        planted!("source-rollback-forgotten" => return Evidence::Inconclusive);
         // A cluster that was rolled back as a standby has copied everything again before its
         // promotion.
         if self.lineage.promotions > position.promotions {
-            return Evidence::Lacking;
+            return Evidence::Inconclusive;
         }
         match &self.log {
             Some(log) if log.incarnation == position.incarnation => {
                 log.terms().evidence_of(position.entry)
             }
-            _ => Evidence::Lacking,
+            _ => Evidence::Inconclusive,
         }
     }
 }
@@ -133,7 +133,7 @@ impl Leader<'_> {
         let is_lost = match source.evidence_of(position) {
             Evidence::Contradicts => true,
             Evidence::Confirms => false,
-            Evidence::Lacking => was_lost,
+            Evidence::Inconclusive => was_lost,
         };
         if is_lost != was_lost {
             let amendment = seen.amended(None, |cluster_config| {
@@ -184,7 +184,7 @@ mod tests {
 
     fn source(incarnation: u64, terms: &[(u64, u64, Option<u64>)]) -> SourceHistory {
         SourceHistory {
-            lineage: Lineage::founded(u64::MAX, 9).forked_from(None, 9, false),
+            lineage: Lineage::new(u64::MAX, 9).forked_from(None, 9, false),
             log: Some(SourceLog {
                 incarnation,
                 terms: terms.to_vec(),
@@ -201,9 +201,9 @@ mod tests {
             (7, vec![first], Evidence::Confirms),
             (7, vec![first, (2, 30, Some(22))], Evidence::Contradicts),
             (7, vec![(1, 1, Some(12))], Evidence::Contradicts),
-            (8, vec![(1, 1, Some(12))], Evidence::Lacking),
-            (7, vec![(1, 1, None)], Evidence::Lacking),
-            (7, vec![], Evidence::Lacking),
+            (8, vec![(1, 1, Some(12))], Evidence::Inconclusive),
+            (7, vec![(1, 1, None)], Evidence::Inconclusive),
+            (7, vec![], Evidence::Inconclusive),
         ] {
             assert_eq!(
                 source(incarnation, &terms).evidence_of(position),
@@ -218,7 +218,7 @@ mod tests {
         let position = source(7, &[(1, 1, Some(11))]).position().unwrap();
         let mut promoted = source(7, &[(1, 1, Some(12))]);
         promoted.lineage.promotions += 2;
-        assert_eq!(promoted.evidence_of(position), Evidence::Lacking);
+        assert_eq!(promoted.evidence_of(position), Evidence::Inconclusive);
     }
 
     #[test]
@@ -235,7 +235,7 @@ mod tests {
         assert_eq!(earlier.lineage, current.lineage);
         assert_eq!(
             earlier.evidence_of(current.position().unwrap()),
-            Evidence::Lacking
+            Evidence::Inconclusive
         );
     }
 }

@@ -22,7 +22,9 @@ impl Leader<'_> {
             .node
             .store()
             .with_state(|state| state.source().copied());
-        let id = Promotion::of(source).unwrap_or(Promotion::Forced).id();
+        let id = Promotion::from_source(source)
+            .unwrap_or(Promotion::Forced)
+            .id();
         self.change(StandbyChange::Cutover { id })
             .await
             .map(|()| id)
@@ -59,12 +61,13 @@ impl Leader<'_> {
             .fallback
             .filter(|_| matches!(role, Role::Seeding { .. }));
         // The cluster that has replaced a diverged one is in the next epoch.
-        let epoch = Epoch::of(revision).0 + 1 + i64::from(matches!(role, Role::Diverged { .. }));
+        let epoch =
+            Epoch::from_revision(revision).0 + 1 + i64::from(matches!(role, Role::Diverged { .. }));
         let mut skip = Copied::era(epoch);
         if fallback.is_some() {
             skip.compacted = 0;
         }
-        let history = Lineage::founded(rand::random(), skip.revision);
+        let history = Lineage::new(rand::random(), skip.revision);
         let fork = |cluster_config: &mut crate::format::types::ClusterConfig| {
             cluster_config.history = Some(history.forked_from(
                 cluster_config.history.as_ref(),
@@ -73,7 +76,7 @@ impl Leader<'_> {
             ));
             cluster_config.fallback = fallback;
             cluster_config.is_forcing = true;
-            cluster_config.replaced_cluster = role.other();
+            cluster_config.replaced_cluster = role.remote_cluster_id();
         };
         self.node
             .change_role(self.term, StandbyChange::Copy(skip), fork)

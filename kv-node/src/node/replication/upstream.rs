@@ -215,7 +215,7 @@ impl Upstream {
         if let Next::Changes(changes) = &next {
             cursor.role = changes
                 .are_current()
-                .then(|| Role::of(changes.source, changes.to.revision));
+                .then(|| Role::from_source(changes.source, changes.to.revision));
         }
         Ok(next)
     }

@@ -112,7 +112,7 @@ impl Ledger {
             .filter(|(_, fact)| matches!(fact, Fact::Key(_)));
         // What a cluster has written since a forced promotion says nothing about the writes before
         // it.
-        let has_gap = |revision: i64| least < Epoch::of(revision).first_revision();
+        let has_gap = |revision: i64| least < Epoch::from_revision(revision).first_revision();
         let through = keys
             .clone()
             .filter(|(revision, fact)| contents.has(fact) && !has_gap(*revision))

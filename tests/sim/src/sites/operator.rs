@@ -152,7 +152,7 @@ impl World {
         let ended = async || {
             let node = site.current().await?;
             let source = node.store().with_state(|state| state.source().copied());
-            Promotion::of(source)
+            Promotion::from_source(source)
                 .is_none()
                 .then(|| source.is_none().then(|| Contents::of_node(&node)))
         };
@@ -197,7 +197,7 @@ impl World {
                 Ok(false)
             };
         };
-        if Epoch::of(contents.revision) > Epoch::of(revision) {
+        if Epoch::from_revision(contents.revision) > Epoch::from_revision(revision) {
             self.sites[1 - site.number].is_outcast.set(true);
             self.ledger.borrow().check_keys(
                 &contents,

@@ -16,7 +16,7 @@ const OTHER: u64 = 1;
 const TOKEN: u32 = 7;
 const FOLLOWING: Role = Role::Following {
     of: OTHER,
-    seeded: 0,
+    backup_revision: 0,
 };
 
 struct Leader {
@@ -61,7 +61,7 @@ impl Leader {
             "seeding" => {
                 view.role = Role::Seeding {
                     of: OTHER,
-                    until: 1000,
+                    backup_revision: 1000,
                 }
             }
             "fenced" => {

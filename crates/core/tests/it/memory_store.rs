@@ -11,7 +11,7 @@ use kv_core::{
 
 /// Records and metadata. Reads can be made to fail.
 #[derive(Clone, Default)]
-pub(crate) struct Disk {
+pub(crate) struct MemoryStore {
     pub(crate) records: BTreeMap<Revision, Record>,
     pub(crate) metadata: BTreeMap<Bytes, Bytes>,
     /// How many reads succeed before one fails; `None` for all.
@@ -20,17 +20,18 @@ pub(crate) struct Disk {
 
 /// A read that was made to fail.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Unreadable(pub(crate) Revision);
+pub(crate) struct InjectedReadError(pub(crate) Revision);
 
-impl Values for Disk {
-    type Error = Unreadable;
+impl Values for MemoryStore {
+    type Error = InjectedReadError;
 
-    fn get(&self, at: Revision) -> Result<KeyValue, Unreadable> {
+    fn get(&self, at: Revision) -> Result<KeyValue, InjectedReadError> {
         match self.reads_left.get() {
-            Some(0) => return Err(Unreadable(at)),
+            Some(0) => return Err(InjectedReadError(at)),
             Some(left) => self.reads_left.set(Some(left - 1)),
             None => {}
         }
+
         match self.records.get(&at) {
             Some(Record::Put(kv)) => Ok(kv.clone()),
             record => panic!("{at:?} was read, which is {record:?}"),
@@ -38,19 +39,21 @@ impl Values for Disk {
     }
 }
 
-impl Disk {
+impl MemoryStore {
     /// Applies a command and stores its effects.
     pub(crate) fn apply(&mut self, state: &mut State, command: &Command) -> Outcome {
         let mut effects = Effects::default();
         let outcome = state
             .apply(self, command, &mut effects)
             .expect("no read fails");
+
         for (at, record) in effects.records {
             assert!(
                 self.records.insert(at, record).is_none(),
                 "{at:?} is written twice"
             );
         }
+
         for MetadataChange { key, value } in effects.metadata {
             match value {
                 Some(value) => drop(self.metadata.insert(key, value)),
@@ -64,7 +67,7 @@ impl Disk {
     }
 
     /// Deletes the records that a sweep dropped.
-    pub(crate) fn delete(&mut self, swept: &Swept) {
+    pub(crate) fn delete_swept(&mut self, swept: &Swept) {
         for at in &swept.dropped {
             assert!(self.records.remove(at).is_some(), "{at:?} is dropped twice");
         }
@@ -76,7 +79,7 @@ impl Disk {
         let mut slices = 0;
         while slices == 0 || cursor.is_some() {
             let swept = state.sweep(cursor, max_keys);
-            self.delete(&swept);
+            self.delete_swept(&swept);
             cursor = swept.next;
             slices += 1;
         }
@@ -92,34 +95,36 @@ impl Disk {
     pub(crate) fn restore_from(&self, state: &State, slices: &[Vec<u8>], through: i64) -> State {
         let mut restorer = Restorer::new();
         for slice in slices {
-            let keep = |at| self.records.contains_key(&at);
             restorer
-                .push_saved(slice, keep)
+                .push_saved(slice, |at| self.records.contains_key(&at))
                 .expect("the slices are valid");
         }
+
         for (at, record) in self.records.iter().filter(|(at, _)| at.main > through) {
             restorer
                 .push(*at, record.head())
                 .expect("the records are valid");
         }
+
         for (key, value) in &self.metadata {
             let entry = MetadataEntry::from_bytes(key, value).expect("the metadata is valid");
             restorer
                 .push_metadata(entry)
                 .expect("entries come in order");
         }
+
         restorer
             .finish(state.revision(), state.compacted())
             .expect("the revisions are valid")
     }
 }
 
-/// Saves all keys, and calls `between` after each slice.
-pub(crate) fn save(
+/// Saves all keys, and calls `after_slice` after each slice.
+pub(crate) fn save_all_keys(
     state: &mut State,
     through: i64,
     max_keys: usize,
-    mut between: impl FnMut(&mut State),
+    mut after_slice: impl FnMut(&mut State),
 ) -> Vec<Vec<u8>> {
     let mut cursor = None;
     let mut slices = Vec::new();
@@ -127,7 +132,7 @@ pub(crate) fn save(
         let saved = state.save_keys(cursor, through, max_keys);
         slices.push(saved.bytes);
         cursor = saved.next;
-        between(state);
+        after_slice(state);
     }
     slices
 }

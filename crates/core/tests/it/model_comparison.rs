@@ -10,8 +10,8 @@ use proptest::prelude::*;
 use proptest::test_runner::TestCaseResult;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::disk::{Disk, Unreadable};
 use crate::generate::{self, Step};
+use crate::memory_store::{InjectedReadError, MemoryStore};
 use crate::model::Model;
 
 fn round_trip<T: Serialize + DeserializeOwned>(value: &T) -> T {
@@ -21,65 +21,73 @@ fn round_trip<T: Serialize + DeserializeOwned>(value: &T) -> T {
         .expect("values can be decoded")
 }
 
-struct World {
+struct Fixture {
     state: State,
-    disk: Disk,
+    disk: MemoryStore,
     model: Model,
-    cursor: Option<Bytes>,
+    sweep_cursor: Option<Bytes>,
 }
 
-impl World {
-    fn new() -> World {
-        World {
+impl Fixture {
+    fn new() -> Fixture {
+        Fixture {
             state: State::new(),
-            disk: Disk::default(),
+            disk: MemoryStore::default(),
             model: Model::new(),
-            cursor: None,
+            sweep_cursor: None,
         }
     }
 
-    fn step(&mut self, step: &Step) -> TestCaseResult {
+    fn run_step(&mut self, step: &Step) -> TestCaseResult {
         match step {
             Step::Apply(command) => self.apply(command)?,
-            Step::Read(range) => self.read(range)?,
+            Step::Read(range) => self.check_read(range)?,
             Step::Sweep(max_keys) => {
-                let swept = self.state.sweep(self.cursor.take(), *max_keys);
-                self.disk.delete(&swept);
-                self.cursor = swept.next;
+                let swept = self.state.sweep(self.sweep_cursor.take(), *max_keys);
+                self.disk.delete_swept(&swept);
+                self.sweep_cursor = swept.next;
             }
-            Step::CutOff(max_keys, deleted) => {
-                let mut swept = self.state.sweep(self.cursor.take(), *max_keys);
+            Step::InterruptedSweep(max_keys, deleted) => {
+                let mut swept = self.state.sweep(self.sweep_cursor.take(), *max_keys);
                 swept.dropped.truncate(*deleted);
-                self.disk.delete(&swept);
+                self.disk.delete_swept(&swept);
                 self.state = self.disk.restore(&self.state);
             }
             Step::Restart => {
                 let restored = self.disk.restore(&self.state);
                 prop_assert_eq!(&restored, &self.state);
                 self.state = restored;
-                self.cursor = None;
+                self.sweep_cursor = None;
             }
         }
-        self.check_numbers()
+
+        self.check_invariants()
     }
 
     fn apply(&mut self, command: &Command) -> TestCaseResult {
-        self.check_faults(command)?;
+        self.check_read_failures(command)?;
         if let Command::Txn(txn) = command
             && txn.is_read_only()
         {
             let outcome = self.state.read_txn(&self.disk, txn).expect("no read fails");
             prop_assert_eq!(outcome, self.model.clone().apply(command));
         }
-        let last = self.disk.records.last_key_value().map(|(at, _)| *at);
-        let before = self.model.now().clone();
+
+        let last_revision = self.disk.records.last_key_value().map(|(at, _)| *at);
+        let before = self.model.current().clone();
         let outcome = self.disk.apply(&mut self.state, command);
         prop_assert_eq!(&outcome, &self.model.apply(command));
-        let written = self.disk.records.iter().filter(|(at, _)| Some(**at) > last);
+
+        let written = self
+            .disk
+            .records
+            .iter()
+            .filter(|(at, _)| Some(**at) > last_revision);
         self.check_writes(
             before,
             written.map(|(at, record)| (at.main, record)).collect(),
         )?;
+
         prop_assert_eq!(round_trip(&outcome), outcome);
         prop_assert_eq!(&round_trip(command), command);
         Ok(())
@@ -88,18 +96,19 @@ impl World {
     /// Applying the written records to the previous content must result in the new content.
     fn check_writes(
         &self,
-        mut content: crate::model::Content,
+        mut content: crate::model::Snapshot,
         written: Vec<(i64, &Record)>,
     ) -> TestCaseResult {
-        let mut last = None;
+        let mut last_revision = None;
         for (main, record) in written {
             // Only a command that ends several leases has several revisions, and these contain only
             // deletions.
             prop_assert!(main <= self.model.revision());
-            if let (Some(last), Record::Put(_)) = (last, record) {
-                prop_assert_eq!(main, last);
+            if let (Some(last_revision), Record::Put(_)) = (last_revision, record) {
+                prop_assert_eq!(main, last_revision);
             }
-            last = Some(main);
+            last_revision = Some(main);
+
             match record {
                 Record::Put(kv) => {
                     prop_assert_eq!(kv.mod_revision, main);
@@ -110,21 +119,23 @@ impl World {
                 }
             }
         }
-        prop_assert_eq!(&content, self.model.now());
+
+        prop_assert_eq!(&content, self.model.current());
         Ok(())
     }
 
     /// Whichever read fails, the command must not change anything.
-    fn check_faults(&self, command: &Command) -> TestCaseResult {
+    fn check_read_failures(&self, command: &Command) -> TestCaseResult {
         for reads in 0.. {
             let mut state = self.state.clone();
             let mut effects = Effects::default();
             self.disk.reads_left.set(Some(reads));
             let outcome = state.apply(&self.disk, command, &mut effects);
             self.disk.reads_left.set(None);
+
             match outcome {
                 Ok(_) => break,
-                Err(Unreadable(_)) => {
+                Err(InjectedReadError(_)) => {
                     prop_assert_eq!(&state, &self.state);
                     prop_assert_eq!(effects, Effects::default());
                 }
@@ -133,28 +144,30 @@ impl World {
         Ok(())
     }
 
-    fn read(&self, range: &Range) -> TestCaseResult {
-        let answer = self.state.plan(range).map(|plan| {
+    fn check_read(&self, range: &Range) -> TestCaseResult {
+        let actual = self.state.plan(range).map(|plan| {
             let header_revision = plan.header_revision;
             let result = plan.clone().finish(&self.disk).expect("no read fails");
             let with_index = plan.finish_with(|lookup| self.state.look_up(lookup), &self.disk);
             assert_eq!(with_index.as_ref(), Ok(&result));
             (header_revision, result)
         });
-        prop_assert_eq!(answer, self.model.read(range));
+        prop_assert_eq!(actual, self.model.read(range));
         Ok(())
     }
 
-    fn check_numbers(&self) -> TestCaseResult {
+    fn check_invariants(&self) -> TestCaseResult {
         prop_assert_eq!(self.state.revision(), self.model.revision());
         prop_assert_eq!(self.state.compacted(), self.model.compacted);
-        prop_assert_eq!(self.state.keys(), self.model.now().len());
-        let bytes = |record: &Record| match record {
+        prop_assert_eq!(self.state.keys(), self.model.current().len());
+
+        let record_sizes = self.disk.records.values().map(|record| match record {
             Record::Put(kv) => kv.key.len() + kv.value.len(),
             Record::Delete { key } => key.len(),
-        };
-        let sum: usize = self.disk.records.values().map(bytes).sum();
+        });
+        let sum: usize = record_sizes.sum();
         prop_assert_eq!(self.state.live_bytes(), sum as u64);
+
         self.check_memory()?;
         self.check_leases()
     }
@@ -169,6 +182,7 @@ impl World {
             restorer.push_metadata(entry)?;
         }
         let restored = restorer.finish(self.state.revision(), self.state.compacted())?;
+
         let memory_bytes = kv_core::internals::memory_bytes;
         prop_assert_eq!(memory_bytes(&self.state), memory_bytes(&restored));
         Ok(())
@@ -183,24 +197,27 @@ impl World {
             state.leases().collect::<Vec<_>>(),
             model.leases.keys().copied().collect::<Vec<_>>()
         );
-        let mut ends = Vec::new();
-        for (&id, &(ttl_s, end)) in &model.leases {
+
+        let mut expiries = Vec::new();
+        for (&id, &(ttl_s, expiry_ms)) in &model.leases {
             let term = state.lease(id).expect("the lease exists");
-            prop_assert_eq!((term.ttl_s, term.expires_at_ms), (ttl_s, end));
+            prop_assert_eq!((term.ttl_s, term.expires_at_ms), (ttl_s, expiry_ms));
             prop_assert_eq!(
                 state.lease_keys(id).collect::<Vec<_>>(),
                 model.lease_keys(id)
             );
-            ends.push((end, id));
+            expiries.push((expiry_ms, id));
         }
-        ends.sort_unstable();
-        prop_assert_eq!(state.lease_ends().collect::<Vec<_>>(), ends);
-        let leased = model.now().values().filter(|kv| kv.lease != 0);
+        expiries.sort_unstable();
+        prop_assert_eq!(state.lease_ends().collect::<Vec<_>>(), expiries);
+
+        let leased = model.current().values().filter(|kv| kv.lease != 0);
         prop_assert!(
             leased
                 .into_iter()
                 .all(|kv| model.leases.contains_key(&kv.lease))
         );
+
         let listed = state
             .metadata()
             .map(|entry: MetadataEntry| (entry.key().to_bytes(), entry.to_bytes()));
@@ -214,15 +231,16 @@ impl World {
     /// Every revision that is not compacted must be readable. A complete sweep must leave exactly
     /// the records that [`State::kept`] reports. Previous values must be those of the previous
     /// revision.
-    fn check_all(&mut self) -> TestCaseResult {
+    fn check_history(&mut self) -> TestCaseResult {
         for revision in self.model.compacted.max(1)..=self.model.revision() {
-            self.read(&Range {
+            self.check_read(&Range {
                 key: "\0".into(),
                 range_end: "\0".into(),
                 revision,
                 ..Range::default()
             })?;
         }
+
         let kept: Vec<_> = self
             .disk
             .records
@@ -230,23 +248,27 @@ impl World {
             .filter(|(at, record)| self.state.kept(**at, record.key()))
             .map(|(at, _)| *at)
             .collect();
-        self.check_needed(&kept)?;
-        self.check_previous()?;
+        self.check_kept_records(&kept)?;
+        self.check_previous_values()?;
+
         self.disk.sweep(&mut self.state, 3);
         prop_assert_eq!(self.disk.records.keys().copied().collect::<Vec<_>>(), kept);
         Ok(())
     }
 
-    fn check_needed(&self, kept: &[kv_core::Revision]) -> TestCaseResult {
+    /// Exactly the records from the compacted revision on, and those visible at it, must be kept.
+    fn check_kept_records(&self, kept: &[kv_core::Revision]) -> TestCaseResult {
         let compacted = self.model.compacted;
         let at_compacted = usize::try_from(compacted)
             .ok()
-            .map(|revision| &self.model.contents[revision]);
+            .map(|revision| &self.model.snapshots[revision]);
+
         for (at, record) in &self.disk.records {
-            let seen = at_compacted.and_then(|content| content.get(record.key()));
+            let visible = at_compacted.and_then(|content| content.get(record.key()));
             let needed = at.main >= compacted
-                || seen.is_some_and(|seen| {
-                    *record == Record::Put(seen.clone()) && !self.written_later(*at, record)
+                || visible.is_some_and(|visible| {
+                    *record == Record::Put(visible.clone())
+                        && !self.is_overwritten_in_same_txn(*at, record)
                 });
             prop_assert_eq!(
                 kept.contains(at),
@@ -261,41 +283,40 @@ impl World {
     }
 
     /// Whether the same transaction wrote the key again (which no validated one does).
-    fn written_later(&self, at: kv_core::Revision, record: &Record) -> bool {
-        let later = self
-            .disk
+    fn is_overwritten_in_same_txn(&self, at: kv_core::Revision, record: &Record) -> bool {
+        self.disk
             .records
             .range(at..)
             .skip(1)
-            .take_while(|(next, _)| next.main == at.main);
-        later
-            .into_iter()
+            .take_while(|(next, _)| next.main == at.main)
             .any(|(_, next)| next.key() == record.key())
     }
 
-    fn check_previous(&self) -> TestCaseResult {
+    fn check_previous_values(&self) -> TestCaseResult {
         for (at, record) in &self.disk.records {
-            if at.main <= self.model.compacted.max(1) || self.written_earlier(*at, record) {
+            if at.main <= self.model.compacted.max(1)
+                || self.has_earlier_write_in_same_txn(*at, record)
+            {
                 continue;
             }
+
             let previous = self.state.previous(record.key(), *at);
-            let held = self.model.contents[at.main as usize - 1].get(record.key());
+            let expected = self.model.snapshots[at.main as usize - 1].get(record.key());
             let stored = previous.map(|previous| self.disk.records[&previous].clone());
-            prop_assert_eq!(stored, held.map(|kv| Record::Put(kv.clone())));
+            prop_assert_eq!(stored, expected.map(|kv| Record::Put(kv.clone())));
         }
         Ok(())
     }
 
-    fn written_earlier(&self, at: kv_core::Revision, record: &Record) -> bool {
-        let earlier = self.disk.records.range(
-            kv_core::Revision {
-                main: at.main,
-                sub: 0,
-            }..at,
-        );
-        earlier
-            .into_iter()
-            .any(|(_, before)| before.key() == record.key())
+    fn has_earlier_write_in_same_txn(&self, at: kv_core::Revision, record: &Record) -> bool {
+        let txn_start = kv_core::Revision {
+            main: at.main,
+            sub: 0,
+        };
+        self.disk
+            .records
+            .range(txn_start..at)
+            .any(|(_, earlier)| earlier.key() == record.key())
     }
 }
 
@@ -303,30 +324,33 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 600, ..ProptestConfig::default() })]
 
     #[test]
-    fn answers_as_the_model(steps in generate::steps(60)) {
-        let mut world = World::new();
+    fn state_machine_agrees_with_the_model(steps in generate::steps(60)) {
+        let mut fixture = Fixture::new();
         for step in &steps {
-            world.step(step)?;
+            fixture.run_step(step)?;
         }
-        world.check_all()?;
-        let revision = world.model.revision();
-        if world.model.compacted < revision {
-            world.step(&Step::Apply(Command::Compact(Compact { revision })))?;
-            world.check_all()?;
+        fixture.check_history()?;
+
+        let revision = fixture.model.revision();
+        if fixture.model.compacted < revision {
+            fixture.run_step(&Step::Apply(Command::Compact(Compact { revision })))?;
+            fixture.check_history()?;
         }
     }
 
     #[test]
     fn a_valid_transaction_puts_no_key_twice(steps in generate::steps(30)) {
-        let mut world = World::new();
+        let mut fixture = Fixture::new();
         for step in &steps {
             let Step::Apply(command) = step else { continue };
             if command.validate(&Limits::default()).is_err() {
                 continue;
             }
-            let revision = world.state.revision();
-            world.apply(command)?;
-            let written = world.disk.records.iter().filter(|(at, _)| at.main > revision);
+
+            let revision = fixture.state.revision();
+            fixture.apply(command)?;
+
+            let written = fixture.disk.records.iter().filter(|(at, _)| at.main > revision);
             let mut puts = BTreeSet::new();
             for (_, record) in written {
                 if let Record::Put(kv) = record {

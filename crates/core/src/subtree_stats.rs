@@ -1,0 +1,215 @@
+//! Per-subtree statistics of the key index: the number of keys, now and at recent revisions, and
+//! whether there is garbage to sweep.
+//!
+//! Every page of a list reports how many keys are left, at the revision of the first page. So the
+//! current number of keys is not enough, and visiting whatever has changed since would make a list
+//! quadratic again on a busy cluster. Instead, a subtree remembers the revisions of its latest
+//! creations and deletions, and takes those back that came after the read. Updates leave no trace.
+//! For a revision that it no longer remembers, its children are asked, and in the end the keys.
+
+use std::ops::Add;
+
+use thin_vec::ThinVec;
+
+use crate::history::{HistoryEntry, KeyHistory};
+use crate::key_map::Summary;
+
+/// A subtree remembers up to one creation or deletion for this many keys, which is a byte per key
+/// on each level of the tree.
+const KEYS_PER_CHANGE: usize = 8;
+/// Bounds on the number of changes that a subtree remembers. The upper one limits the time that a
+/// write spends discarding old ones.
+const CHANGES_MIN: usize = 256;
+const CHANGES_MAX: usize = 1 << 18;
+
+/// The summary of a subtree. Its numbers hold from the compacted revision on.
+#[derive(Clone, Debug)]
+pub(crate) struct SubtreeStats {
+    /// The number of keys that exist now.
+    live_keys: usize,
+    /// The revision after which `created` and `deleted` are complete.
+    complete_after: i64,
+    /// The revisions at which keys were created, in order, once for each key.
+    created: ThinVec<i64>,
+    deleted: ThinVec<i64>,
+    /// A compaction below this revision leaves nothing to sweep.
+    first_garbage_revision: i64,
+}
+
+/// Writes at one revision.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StatsDelta {
+    revision: i64,
+    /// How many more keys exist.
+    key_delta: isize,
+    /// Whether a compaction will make a write unreachable because of them.
+    makes_garbage: bool,
+}
+
+impl StatsDelta {
+    /// A write of a key after the `previous` one.
+    pub(crate) fn from_write(previous: Option<&HistoryEntry>, entry: &HistoryEntry) -> StatsDelta {
+        let existed_before = previous.is_some_and(|previous| !previous.is_deletion());
+        let key_delta = match (existed_before, entry.is_deletion()) {
+            (false, false) => 1,
+            (true, true) => -1,
+            _ => 0,
+        };
+
+        StatsDelta {
+            revision: entry.main_revision(),
+            key_delta,
+            makes_garbage: previous.is_some() || entry.is_deletion(),
+        }
+    }
+
+    /// The change that cancels this one.
+    pub(crate) fn inverse(self) -> StatsDelta {
+        StatsDelta {
+            key_delta: -self.key_delta,
+            ..self
+        }
+    }
+}
+
+impl Add for StatsDelta {
+    type Output = StatsDelta;
+
+    fn add(self, other: StatsDelta) -> StatsDelta {
+        assert_eq!(self.revision, other.revision);
+        StatsDelta {
+            revision: self.revision,
+            key_delta: self.key_delta + other.key_delta,
+            makes_garbage: self.makes_garbage || other.makes_garbage,
+        }
+    }
+}
+
+impl Default for SubtreeStats {
+    fn default() -> SubtreeStats {
+        SubtreeStats {
+            live_keys: 0,
+            complete_after: 0,
+            created: ThinVec::new(),
+            deleted: ThinVec::new(),
+            first_garbage_revision: i64::MAX,
+        }
+    }
+}
+
+impl SubtreeStats {
+    pub(crate) fn live_keys(&self) -> usize {
+        self.live_keys
+    }
+
+    /// The number of keys at a revision; `None` if that is too long ago.
+    pub(crate) fn live_keys_at(&self, revision: i64) -> Option<usize> {
+        if revision < self.complete_after {
+            return None;
+        }
+
+        let deleted_since = self.deleted.len() - count_through(&self.deleted, revision);
+        let created_since = self.created.len() - count_through(&self.created, revision);
+        Some(self.live_keys + deleted_since - created_since)
+    }
+
+    pub(crate) fn may_have_garbage(&self, compacted: i64) -> bool {
+        self.first_garbage_revision <= compacted
+    }
+
+    /// No key was created or deleted after this revision.
+    fn last_change_revision(&self) -> i64 {
+        let last = self.created.last().max(self.deleted.last());
+        last.map_or(self.complete_after, |last| *last)
+    }
+
+    /// Adds the change to `created` or `deleted`, and discards old changes if there are too many.
+    fn record_change(&mut self, change: StatsDelta) {
+        assert!(change.revision >= self.last_change_revision());
+
+        let changes_max = (self.live_keys / KEYS_PER_CHANGE).clamp(CHANGES_MIN, CHANGES_MAX);
+        let count = change.key_delta.unsigned_abs();
+        if count > changes_max {
+            return self.discard_changes_through(change.revision);
+        }
+
+        let revisions = if change.key_delta > 0 {
+            &mut self.created
+        } else {
+            &mut self.deleted
+        };
+        if revisions.capacity() - revisions.len() < count {
+            // Grow in small steps instead of doubling, to save memory.
+            revisions.reserve_exact(count + 8 + revisions.len() / 4);
+        }
+        revisions.resize(revisions.len() + count, change.revision);
+
+        if self.created.len() + self.deleted.len() > changes_max {
+            // Make room by discarding the oldest quarter of the longer list.
+            let longer =
+                std::cmp::max_by_key(&self.created, &self.deleted, |revisions| revisions.len());
+            self.discard_changes_through(longer[longer.len() / 4]);
+        }
+    }
+
+    fn discard_changes_through(&mut self, revision: i64) {
+        self.complete_after = revision;
+        for revisions in [&mut self.created, &mut self.deleted] {
+            let count = count_through(revisions, revision);
+            revisions.drain(..count);
+        }
+    }
+}
+
+/// How many of these revisions are at or below `revision`.
+fn count_through(revisions: &[i64], revision: i64) -> usize {
+    match revisions.last() {
+        Some(last) if *last > revision => revisions.partition_point(|at| *at <= revision),
+        _ => revisions.len(),
+    }
+}
+
+impl Summary<KeyHistory> for SubtreeStats {
+    type Change = StatsDelta;
+
+    fn from_value(history: &KeyHistory) -> SubtreeStats {
+        SubtreeStats {
+            live_keys: usize::from(history.current_put().is_some()),
+            complete_after: history.latest().main_revision(),
+            first_garbage_revision: history.first_garbage_revision(),
+            ..SubtreeStats::default()
+        }
+    }
+
+    fn merge(&mut self, other: &SubtreeStats) {
+        self.live_keys += other.live_keys;
+        self.complete_after = self.complete_after.max(other.last_change_revision());
+        self.first_garbage_revision = self
+            .first_garbage_revision
+            .min(other.first_garbage_revision);
+    }
+
+    fn apply_change(&mut self, change: StatsDelta, is_leaf: bool) {
+        if change.makes_garbage {
+            self.first_garbage_revision = self.first_garbage_revision.min(change.revision);
+        }
+        if change.key_delta == 0 {
+            return;
+        }
+
+        self.live_keys = self
+            .live_keys
+            .checked_add_signed(change.key_delta)
+            .expect("only existing keys are deleted");
+        if is_leaf {
+            // A leaf keeps no list of changes, because its few keys are cheap to count.
+            self.complete_after = change.revision;
+        } else {
+            self.record_change(change);
+        }
+    }
+
+    fn refresh_bounds(&mut self, recomputed: &SubtreeStats) {
+        self.first_garbage_revision = recomputed.first_garbage_revision;
+    }
+}
