@@ -32,7 +32,8 @@ pub struct Applied {
 /// The values as the next command sees them.
 pub(crate) struct CurrentValues<'a> {
     pub(crate) live: &'a Live,
-    pub(crate) fetched: &'a BTreeMap<Revision, KeyValue>,
+    /// Read from the engine before the state was locked.
+    pub(crate) prefetched: &'a BTreeMap<Revision, KeyValue>,
     /// Written by earlier commands of this call, in order of revision.
     pub(crate) written: &'a [(Revision, Record)],
 }
@@ -40,19 +41,20 @@ pub(crate) struct CurrentValues<'a> {
 impl Values for CurrentValues<'_> {
     type Error = Missing;
 
-    fn get(&self, at: Revision) -> Result<KeyValue, Missing> {
-        if let Ok(place) = self
+    fn get(&self, wanted_revision: Revision) -> Result<KeyValue, Missing> {
+        if let Ok(position) = self
             .written
-            .binary_search_by_key(&at, |(revision, _)| *revision)
+            .binary_search_by_key(&wanted_revision, |(revision, _)| *revision)
         {
-            return match &self.written[place].1 {
+            return match &self.written[position].1 {
                 Record::Put(kv) => Ok(kv.clone()),
-                Record::Delete { .. } => Err(Missing::Gone(at)),
+                Record::Delete { .. } => Err(Missing::Gone(wanted_revision)),
             };
         }
-        match self.fetched.get(&at) {
+
+        match self.prefetched.get(&wanted_revision) {
             Some(kv) => Ok(kv.clone()),
-            None => self.live.get(at),
+            None => self.live.get(wanted_revision),
         }
     }
 }
@@ -63,24 +65,27 @@ pub(crate) fn commands<'a>(
 ) -> impl Iterator<Item = &'a Command> + Clone {
     entries
         .iter()
-        .filter_map(|(_, logged)| logged.as_ref()?.command())
+        .filter_map(|(_, log_command)| log_command.as_ref()?.command())
 }
 
 /// Applies entries to a generation. No other thread may do so at the same time.
+///
+/// `raft` is Raft's own state after the last entry, which is stored as opaque bytes.
 pub(crate) fn apply(
     live: &Live,
     entries: &[LogEntry<'_>],
     raft: Bytes,
 ) -> Result<Applied, StoreFault> {
-    let Some(&(last, _)) = entries.last() else {
+    let Some(&(last_index, _)) = entries.last() else {
         return Ok(Applied {
             outcomes: Vec::new(),
             records: Records::from([]),
         });
     };
+
     assert_contiguous(live, entries);
     live.admit()?;
-    let fetched = prefetch(live, commands(entries)).map_err(|fault| match fault {
+    let prefetched = prefetch(live, commands(entries)).map_err(|fault| match fault {
         // Nothing has changed, so the call can be repeated after the repair.
         StoreFault::Damaged(_) => fault,
         _ => live.note(fault),
@@ -92,27 +97,36 @@ pub(crate) fn apply(
     let mut outcomes = Vec::with_capacity(entries.len());
     let mut authors = Vec::new();
     let mut core = live.core.write();
-    for &(index, ref logged) in entries {
-        let Some(logged) = logged else { continue };
-        let command = &*logged.resolve_command(&core.state);
+    for &(index, ref log_command) in entries {
+        let Some(log_command) = log_command else {
+            continue;
+        };
+
+        let command = &*log_command.resolve_command(&core.state);
         let values = CurrentValues {
             live,
-            fetched: &fetched,
+            prefetched: &prefetched,
             written: &written.records,
         };
+
         let attribution = core.state.attribute(command);
-        let before = core.state.revision();
+        let revision_before = core.state.revision();
         let compacted_before = core.state.compacted();
         match core.state.apply(&values, command, &mut effects) {
             Ok(outcome) => {
                 let revision = outcome.revision;
-                if let Some(given) = logged.copied_authors() {
-                    let is_written =
-                        |one: &&Authorship| (before + 1..=revision).contains(&one.revision);
-                    authors.extend(given.iter().filter(is_written).cloned());
-                } else if let Some(origin) = logged.origin() {
+                if let Some(copied) = log_command.copied_authors() {
+                    let new_revisions = revision_before + 1..=revision;
+                    authors.extend(
+                        copied
+                            .iter()
+                            .filter(|author| new_revisions.contains(&author.revision))
+                            .cloned(),
+                    );
+                } else if let Some(origin) = log_command.origin() {
                     attribution.finish(origin, &outcome, &mut authors);
                 }
+
                 if let Some(step) =
                     MetadataStep::of(Position { revision, index }, command, &effects.metadata)
                 {
@@ -120,15 +134,20 @@ pub(crate) fn apply(
                 }
                 outcomes.push(outcome);
             }
-            Err(missing) => return Err(give_up(live, missing)),
+            Err(missing) => return Err(fail_store(live, missing)),
         }
+
         // A standby may never have received what its source has compacted.
         if core.state.compacted() != compacted_before && core.state.source().is_some() {
             core.give_up_compacted();
         }
         written.append(&mut effects);
     }
-    let point = AppliedPoint { index: last, raft };
+
+    let point = AppliedPoint {
+        index: last_index,
+        raft,
+    };
     core.applied = Some(point.clone());
     let change = Change::Applied {
         point,
@@ -144,29 +163,33 @@ pub(crate) fn apply(
     Ok(Applied { outcomes, records })
 }
 
+/// Stops the store, because a command could not read a value.
+///
 /// The state contains the effects of earlier commands, which will never reach the engine. So even
 /// if only the disk was full, the call must not be repeated: the store has to be reopened.
-fn give_up(live: &Live, missing: Missing) -> StoreFault {
+fn fail_store(live: &Live, missing: Missing) -> StoreFault {
     let fault = match StoreFault::from(missing) {
         full @ StoreFault::NoSpace { .. } => {
             StoreFault::Engine(EngineError::SpaceRanOut(full.to_string()))
         }
         fault => fault,
     };
+
     live.queue.fail(fault.clone());
     fault
 }
 
 fn assert_contiguous(live: &Live, entries: &[LogEntry<'_>]) {
     let applied = live.core.read().applied.as_ref().map(|point| point.index);
-    let first = entries[0].0;
+    let first_index = entries[0].0;
     match applied {
-        Some(applied) => assert_eq!(first, applied + 1, "entries follow the applied one"),
+        Some(applied) => assert_eq!(first_index, applied + 1, "entries follow the applied one"),
         None => assert!(
-            first <= 1,
-            "the first entry ever has index 0 or 1, not {first}"
+            first_index <= 1,
+            "the first entry ever has index 0 or 1, not {first_index}"
         ),
     }
-    let contiguous = entries.windows(2).all(|two| two[1].0 == two[0].0 + 1);
-    assert!(contiguous, "entries follow each other");
+
+    let is_contiguous = entries.windows(2).all(|pair| pair[1].0 == pair[0].0 + 1);
+    assert!(is_contiguous, "entries follow each other");
 }

@@ -21,35 +21,41 @@ use crate::{
 const GROUPS_PER_SLICE: usize = 1024;
 
 /// The key of the group of a revision.
-fn key_of(revision: i64) -> Bytes {
+fn group_key(revision: i64) -> Bytes {
     Key::Authors(revision.max(0).cast_unsigned() / Authorship::GROUP_REVISIONS.cast_unsigned())
         .to_bytes()
 }
 
-fn decode(key: &[u8], value: &Bytes) -> Result<Vec<Authorship>, Damage> {
+fn decode_group(key: &[u8], value: &Bytes) -> Result<Vec<Authorship>, Damage> {
     Authorship::decode(&codec::unseal(key, value)?).ok_or(Damage("invalid authors"))
 }
 
+/// The group under a key; empty if there is none.
+fn read_group(engine: &dyn Engine, key: &[u8]) -> Result<Vec<Authorship>, StoreFault> {
+    match engine.get(key)? {
+        Some(value) => Ok(decode_group(key, &value)?),
+        None => Ok(Vec::new()),
+    }
+}
+
 /// The group under a key; `None` if it is damaged.
-fn intact(engine: &dyn Engine, key: &[u8]) -> Result<Option<Vec<Authorship>>, StoreFault> {
-    let read = || {
-        Ok(engine
-            .get(key)?
-            .map_or(Ok(Vec::new()), |value| decode(key, &value))?)
-    };
-    match read() {
+fn read_intact_group(
+    engine: &dyn Engine,
+    key: &[u8],
+) -> Result<Option<Vec<Authorship>>, StoreFault> {
+    match read_group(engine, key) {
         Err(StoreFault::Damaged(reason)) => {
             tracing::warn!("the authors of some revisions are lost: {reason}");
             Ok(None)
         }
-        read => read.map(Some),
+        result => result.map(Some),
     }
 }
 
 /// Writes a whole group.
 pub(crate) fn put_group(group: &[Authorship], batch: &mut Batch) {
     if let Some(first) = group.first() {
-        let key = key_of(first.revision);
+        let key = group_key(first.revision);
         batch.put(key.clone(), codec::seal(&key, &Authorship::encode(group)));
     }
 }
@@ -57,17 +63,20 @@ pub(crate) fn put_group(group: &[Authorship], batch: &mut Batch) {
 /// Adds authors of revisions that follow those in the engine.
 pub(crate) fn append(
     engine: &dyn Engine,
-    mut new: Vec<Authorship>,
+    mut new_authors: Vec<Authorship>,
     batch: &mut Batch,
 ) -> Result<(), StoreFault> {
-    let Some(first) = new.first().map(|first| first.revision) else {
+    let Some(first_revision) = new_authors.first().map(|author| author.revision) else {
         return Ok(());
     };
-    let mut all = intact(engine, &key_of(first))?.unwrap_or_default();
-    all.retain(|known| known.revision < first);
-    all.append(&mut new);
-    all.chunk_by(|a, b| a.group() == b.group())
-        .for_each(|group| put_group(group, batch));
+
+    let mut authors = read_intact_group(engine, &group_key(first_revision))?.unwrap_or_default();
+    authors.retain(|author| author.revision < first_revision);
+    authors.append(&mut new_authors);
+
+    for group in authors.chunk_by(|a, b| a.group() == b.group()) {
+        put_group(group, batch);
+    }
     Ok(())
 }
 
@@ -77,8 +86,8 @@ pub(crate) fn sweep(
     compacted: i64,
     batch: &mut Batch,
 ) -> Result<(), StoreFault> {
-    let from = key_of(0);
-    let to = key_of(compacted);
+    let from = group_key(0);
+    let to = group_key(compacted);
     for pair in walk::pairs(engine, Bound::Included(from), to.clone()).take(GROUPS_PER_SLICE) {
         let (key, _) = pair?;
         if key < to {
@@ -90,8 +99,8 @@ pub(crate) fn sweep(
 
 /// Reads all groups, and removes the damaged ones.
 pub(crate) fn drop_damaged(engine: &dyn Engine, batch: &mut Batch) -> Result<(), StoreFault> {
-    let from = key_of(0);
-    let to = key_of(i64::MAX);
+    let from = group_key(0);
+    let to = group_key(i64::MAX);
     let mut keys = Vec::new();
     engine.lengths(
         (Bound::Included(&from), Bound::Included(&to)),
@@ -99,8 +108,9 @@ pub(crate) fn drop_damaged(engine: &dyn Engine, batch: &mut Batch) -> Result<(),
             keys.push(Bytes::copy_from_slice(key));
         },
     )?;
+
     for key in keys {
-        if intact(engine, &key)?.is_none() {
+        if read_intact_group(engine, &key)?.is_none() {
             batch.delete(key);
         }
     }
@@ -108,17 +118,18 @@ pub(crate) fn drop_damaged(engine: &dyn Engine, batch: &mut Batch) -> Result<(),
 }
 
 /// The authors of these revisions that are in the engine, group by group. No group is empty.
-pub(crate) fn groups(
+pub(crate) fn scan_groups(
     engine: &dyn Engine,
     revisions: RangeInclusive<i64>,
 ) -> impl Iterator<Item = Result<Vec<Authorship>, StoreFault>> + Send {
-    let from = key_of(*revisions.start());
-    let to = key_of(*revisions.end());
+    let from = group_key(*revisions.start());
+    let to = group_key(*revisions.end());
     let pairs = engine.scan((Bound::Included(&from), Bound::Included(&to)));
+
     let groups = pairs.map(move |pair| {
         let (key, value) = pair?;
-        let mut group = decode(&key, &value)?;
-        group.retain(|one| revisions.contains(&one.revision));
+        let mut group = decode_group(&key, &value)?;
+        group.retain(|author| revisions.contains(&author.revision));
         Ok(group)
     });
     groups.filter(|group| !group.as_ref().is_ok_and(Vec::is_empty))

@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl Store {
-    /// The puts at these places, in the given order. The state has named them for a read at
+    /// The puts at these revisions, in the given order. The state has named them for a read at
     /// `revision`. About `bytes_max` of them are read at once, and the others when they are needed.
     /// None is cached. May block on the disk.
     ///
@@ -22,53 +22,73 @@ impl Store {
     /// [`ReadError::Refused`] if the revision has been compacted since.
     pub fn puts_at(
         &self,
-        places: Vec<Revision>,
+        put_revisions: Vec<Revision>,
         revision: i64,
         bytes_max: usize,
     ) -> Result<impl Iterator<Item = Result<KeyValue, ReadError>> + use<>, ReadError> {
         let live = self.live();
-        let first = &places[..places.len().min(bytes_max / size_of::<KeyValue>())];
-        let ahead =
-            read_ahead(&live, first, bytes_max).map_err(|fault| live.record_damage(fault))?;
-        let read = move |at| match live.read(at, false) {
-            Ok(Some(kv)) => Ok(kv),
-            Ok(None) if live.core.read().state.compacted() > revision => {
-                Err(Error::Compacted.into())
-            }
-            Ok(None) => Err(live.record_damage(Missing::Gone(at).into()).into()),
-            Err(fault) => Err(live.record_damage(fault).into()),
-        };
-        let all = places
-            .into_iter()
-            .zip(ahead.into_iter().chain(std::iter::repeat(None)));
-        Ok(all.map(move |(at, kv)| kv.map_or_else(|| read(at), Ok)))
+        let first_revisions =
+            &put_revisions[..put_revisions.len().min(bytes_max / size_of::<KeyValue>())];
+        let prefetched = read_ahead(&live, first_revisions, bytes_max)
+            .map_err(|fault| live.record_damage(fault))?;
+
+        let prefetched = prefetched.into_iter().chain(std::iter::repeat(None));
+        let puts = put_revisions.into_iter().zip(prefetched);
+        Ok(puts.map(move |(put_revision, kv)| match kv {
+            Some(kv) => Ok(kv),
+            None => read_uncached(&live, put_revision, revision),
+        }))
+    }
+}
+
+/// Reads one put for a read at `read_revision`, without adding it to the cache.
+fn read_uncached(
+    live: &Live,
+    put_revision: Revision,
+    read_revision: i64,
+) -> Result<KeyValue, ReadError> {
+    match live.read(put_revision, false) {
+        Ok(Some(kv)) => Ok(kv),
+        Ok(None) if live.core.read().state.compacted() > read_revision => {
+            Err(Error::Compacted.into())
+        }
+        Ok(None) => Err(live
+            .record_damage(Missing::Gone(put_revision).into())
+            .into()),
+        Err(fault) => Err(live.record_damage(fault).into()),
     }
 }
 
 /// For each revision, its put, if the engine has it and it fits within `bytes_max`.
 fn read_ahead(
     live: &Live,
-    places: &[Revision],
+    put_revisions: &[Revision],
     bytes_max: usize,
 ) -> Result<Vec<Option<KeyValue>>, StoreFault> {
-    let mut order: Vec<usize> = (0..places.len()).collect();
-    order.sort_unstable_by_key(|&position| places[position]);
-    let sorted: Vec<Revision> = order.iter().map(|&position| places[position]).collect();
-    let mut found = vec![None; places.len()];
-    let mut done = 0;
+    let mut positions_by_revision: Vec<usize> = (0..put_revisions.len()).collect();
+    positions_by_revision.sort_unstable_by_key(|&position| put_revisions[position]);
+    let sorted: Vec<Revision> = positions_by_revision
+        .iter()
+        .map(|&position| put_revisions[position])
+        .collect();
+
+    let mut values = vec![None; put_revisions.len()];
+    let mut next = 0;
     let mut bytes = 0;
     // The queue has the newest records, and reading those is cheap.
-    while done < sorted.len() && bytes < bytes_max && live.queue.find(sorted[done]).is_none() {
-        let kvs = match Block::find(&*live.engine, sorted[done])? {
-            Some(block) => block.values(&sorted[done..], &live.dictionaries)?,
+    while next < sorted.len() && bytes < bytes_max && live.queue.find(sorted[next]).is_none() {
+        let kvs = match Block::find(&*live.engine, sorted[next])? {
+            Some(block) => block.read_values(&sorted[next..], &live.dictionaries)?,
             None => Vec::new(),
         };
-        let positions = &order[done..];
-        done += kvs.len().max(1);
+
+        let positions = &positions_by_revision[next..];
+        // Skip a revision that the block does not have.
+        next += kvs.len().max(1);
         for (&position, kv) in positions.iter().zip(kvs) {
             bytes += kv.key.len() + kv.value.len();
-            found[position] = Some(kv);
+            values[position] = Some(kv);
         }
     }
-    Ok(found)
+    Ok(values)
 }

@@ -22,6 +22,7 @@ impl Store {
         self.visible_changes(from, bytes_max, Visibility::Uncompacted)
     }
 
+    /// Like [`Store::changes`]; `visibility` selects the oldest revision that can be read.
     pub(crate) fn visible_changes(
         &self,
         mut from: Position,
@@ -37,52 +38,65 @@ impl Store {
                 index: core.applied.as_ref().map_or(0, |point| point.index),
             };
             changes.compacted = core.state.compacted();
-            let known = core
+
+            // `steps` is the journal after `from`, or `Err` with all metadata if that is
+            // unavailable.
+            let journal_steps = core
                 .journal
                 .after(from.index)
                 .filter(|_| from.index <= end.index);
-            let steps = known.ok_or_else(|| core.state.metadata().collect::<Vec<_>>());
+            let steps = journal_steps.ok_or_else(|| core.state.metadata().collect::<Vec<_>>());
             (end, core.state.source().copied(), steps)
         };
+
         from.revision = from.revision.clamp(0, end.revision);
         let limits = HistoryLimits {
             bytes_max,
             records_max: RECORDS_MAX,
         };
         let mut history = self.visible_history(from.revision + 1, |_| true, limits, visibility)?;
-        let last = history.through.min(end.revision);
-        history.records.retain(|(at, _)| at.main <= last);
+        let last_revision = history.through.min(end.revision);
+        history
+            .records
+            .retain(|(revision, _)| revision.main <= last_revision);
         changes.records = history.records;
-        let first = live
+
+        // The author of `from` itself is read only for its time.
+        let first_revision = live
             .core
             .read()
             .oldest_revision(visibility)
             .max(from.revision);
-        changes.authors = stored_authors(&live, first..=last, usize::MAX)
+        changes.authors = stored_authors(&live, first_revision..=last_revision, usize::MAX)
             .map_err(|fault| live.record_damage(fault))?;
         if changes
             .authors
             .first()
-            .is_some_and(|first| first.revision == from.revision)
+            .is_some_and(|author| author.revision == from.revision)
         {
             changes.from_ms = Some(changes.authors.remove(0).unix_ms);
         }
+
         changes.cluster_id = live.cluster_id.unwrap_or(0);
         changes.from = from;
         changes.newest = end.revision;
-        if last == end.revision {
-            changes.metadata = steps.unwrap_or_else(|all| vec![MetadataStep::complete(end, all)]);
+
+        if last_revision == end.revision {
+            changes.metadata = steps
+                .unwrap_or_else(|all_metadata| vec![MetadataStep::complete(end, all_metadata)]);
             changes.to = end;
             changes.source = source;
         } else {
             changes.metadata = steps.unwrap_or_default();
-            changes.metadata.retain(|step| step.at.revision <= last);
+            changes
+                .metadata
+                .retain(|step| step.at.revision <= last_revision);
             let index = changes
                 .metadata
                 .last()
                 .map_or(from.index, |step| step.at.index);
             changes.to = Position {
-                revision: last,
+                revision: last_revision,
                 index,
             };
         }

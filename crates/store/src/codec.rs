@@ -35,7 +35,7 @@ pub(crate) enum Key<'a> {
     Authors(u64),
     /// A piece of the second copy of a dictionary, see `compression::replicas`.
     DictionaryPiece { number: u32, piece: u32 },
-    /// What has been erased, see `erasure`.
+    /// What has been erased, see `erase_state`.
     Erasure,
     /// A metadata entry, with its key from kv-core.
     Metadata(&'a [u8]),
@@ -94,38 +94,39 @@ impl<'a> Key<'a> {
             .into(),
             Key::Erasure => Bytes::from_static(&[ERASURE_PREFIX]),
             Key::Metadata(key) => [&[METADATA_PREFIX], key].concat().into(),
-            Key::Block(revision) => Bytes::copy_from_slice(&Key::block_bytes(revision)),
+            Key::Block(revision) => Bytes::copy_from_slice(&Key::encode_block_key(revision)),
         }
     }
 
     /// The bytes of [`Key::Block`], without an allocation.
-    pub(crate) fn block_bytes(revision: Revision) -> [u8; 1 + Revision::BYTES] {
+    pub(crate) fn encode_block_key(revision: Revision) -> [u8; 1 + Revision::BYTES] {
         let mut bytes = [BLOCK_PREFIX; 1 + Revision::BYTES];
         bytes[1..].copy_from_slice(&revision.to_bytes());
         bytes
     }
 
     pub(crate) fn from_bytes(bytes: &'a [u8]) -> Result<Key<'a>, Damage> {
-        let revision =
+        let decode_revision =
             |bytes| Revision::from_bytes(bytes).ok_or(Damage("a key that is not a revision"));
-        let number = |bytes: &[u8]| {
+        let decode_u32 = |bytes: &[u8]| {
             let bytes = bytes
                 .try_into()
                 .map_err(|_| Damage("a key that is not a number"))?;
             Ok(u32::from_be_bytes(bytes))
         };
+
         match bytes.split_first() {
             Some((&META_PREFIX, [])) => Ok(Key::Meta),
-            Some((&DICTIONARY_PREFIX, rest)) => number(rest).map(Key::Dictionary),
+            Some((&DICTIONARY_PREFIX, rest)) => decode_u32(rest).map(Key::Dictionary),
             Some((&INDEX_PART_PREFIX, rest)) => {
                 let (copy, part) = rest
                     .split_first_chunk()
                     .ok_or(Damage("a key that is too short"))?;
                 let copy = u64::from_be_bytes(*copy);
-                let part = number(part)?;
+                let part = decode_u32(part)?;
                 Ok(Key::IndexPart { copy, part })
             }
-            Some((&DROPPED_PREFIX, rest)) => revision(rest).map(Key::Dropped),
+            Some((&DROPPED_PREFIX, rest)) => decode_revision(rest).map(Key::Dropped),
             Some((&AUTHORS_PREFIX, rest)) => {
                 let group = rest
                     .try_into()
@@ -135,13 +136,13 @@ impl<'a> Key<'a> {
             Some((&DICTIONARY_PIECE_PREFIX, rest)) => {
                 let (dictionary, piece) = rest.split_at(rest.len() / 2);
                 Ok(Key::DictionaryPiece {
-                    number: number(dictionary)?,
-                    piece: number(piece)?,
+                    number: decode_u32(dictionary)?,
+                    piece: decode_u32(piece)?,
                 })
             }
             Some((&ERASURE_PREFIX, [])) => Ok(Key::Erasure),
             Some((&METADATA_PREFIX, key)) => Ok(Key::Metadata(key)),
-            Some((&BLOCK_PREFIX, rest)) => revision(rest).map(Key::Block),
+            Some((&BLOCK_PREFIX, rest)) => decode_revision(rest).map(Key::Block),
             _ => Err(Damage("an unknown key")),
         }
     }
@@ -152,13 +153,13 @@ impl<'a> Key<'a> {
 #[error("{0}")]
 pub(crate) struct Damage(pub(crate) &'static str);
 
-/// Wraps a payload for storing under `key`.
+/// Wraps a payload in an envelope (version and checksum), for storing under `key`.
 pub(crate) fn seal(key: &[u8], payload: &[u8]) -> Bytes {
-    seal_as(Layout::Plain, key, payload)
+    seal_with_layout(Layout::Plain, key, payload)
 }
 
 /// Like [`seal`], with any layout.
-pub(crate) fn seal_as(layout: Layout, key: &[u8], payload: &[u8]) -> Bytes {
+pub(crate) fn seal_with_layout(layout: Layout, key: &[u8], payload: &[u8]) -> Bytes {
     let mut value = BytesMut::with_capacity(ENVELOPE_BYTES + payload.len());
     value.put_u8(layout as u8);
     value.put_u32_le(checksum(layout, key, payload));
@@ -166,21 +167,23 @@ pub(crate) fn seal_as(layout: Layout, key: &[u8], payload: &[u8]) -> Bytes {
     value.freeze()
 }
 
-/// The payload of a value found under `key`.
+/// Verifies the envelope of a value found under `key`, and returns its payload.
 pub(crate) fn unseal(key: &[u8], value: &Bytes) -> Result<Bytes, Damage> {
-    unseal_any(key, value).map(|(_, payload)| payload)
+    unseal_with_layout(key, value).map(|(_, payload)| payload)
 }
 
 /// Like [`unseal`], with the layout.
-pub(crate) fn unseal_any(key: &[u8], value: &Bytes) -> Result<(Layout, Bytes), Damage> {
-    let Some((head, payload)) = value.split_first_chunk::<ENVELOPE_BYTES>() else {
+pub(crate) fn unseal_with_layout(key: &[u8], value: &Bytes) -> Result<(Layout, Bytes), Damage> {
+    let Some((envelope, payload)) = value.split_first_chunk::<ENVELOPE_BYTES>() else {
         return Err(Damage("a value that is too short"));
     };
-    let [version, crc @ ..] = *head;
+
+    let [version, crc @ ..] = *envelope;
     let layout = [Layout::Plain, Layout::Frames]
         .into_iter()
         .find(|layout| *layout as u8 == version);
     let layout = layout.ok_or(Damage("a value of an unknown version"))?;
+
     if u32::from_le_bytes(crc) != checksum(layout, key, payload) {
         return Err(Damage("a value whose checksum does not match"));
     }
@@ -210,7 +213,9 @@ pub(crate) fn take_varint(input: &mut &[u8]) -> Result<u64, Damage> {
             return Err(Damage("a truncated number"));
         };
         *input = rest;
+
         let bits = u64::from(byte & 0x7f);
+        // Stop if the shift would lose bits.
         if (bits << shift) >> shift != bits {
             break;
         }
@@ -243,7 +248,7 @@ mod tests {
 
     use super::*;
 
-    fn key() -> impl Strategy<Value = Key<'static>> {
+    fn arbitrary_key() -> impl Strategy<Value = Key<'static>> {
         let number = prop_oneof![0..300_i64, 0..=i64::MAX];
         let metadata: [&[u8]; 5] = [b"", b"\0", b"a", b"ab", b"\xff"];
         prop_oneof![
@@ -263,7 +268,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn keys_keep_their_order_and_come_back(a in key(), b in key()) {
+        fn keys_round_trip_and_keep_their_order(a in arbitrary_key(), b in arbitrary_key()) {
             let a_bytes = a.to_bytes();
             let b_bytes = b.to_bytes();
             prop_assert_eq!(a.cmp(&b), a_bytes.cmp(&b_bytes));
@@ -271,28 +276,35 @@ mod tests {
         }
 
         #[test]
-        fn numbers_come_back(number: u64, tail: Vec<u8>) {
+        fn varints_round_trip(number: u64, tail: Vec<u8>) {
             let mut bytes = Vec::new();
             put_varint(&mut bytes, number);
             bytes.extend_from_slice(&tail);
+
             let mut input = &bytes[..];
             prop_assert_eq!(take_varint(&mut input), Ok(number));
             prop_assert_eq!(input, &tail[..]);
         }
 
         #[test]
-        fn any_flipped_bit_is_found(key: Vec<u8>, payload: Vec<u8>, at: prop::sample::Index, bit in 0..8_u8) {
+        fn any_flipped_bit_is_detected(
+            key: Vec<u8>,
+            payload: Vec<u8>,
+            offset: prop::sample::Index,
+            bit in 0..8_u8,
+        ) {
             let sealed = seal(&key, &payload);
             prop_assert_eq!(unseal(&key, &sealed), Ok(Bytes::from(payload)));
+
             let mut flipped = sealed.to_vec();
-            let at = at.index(flipped.len());
-            flipped[at] ^= 1_u8 << bit;
+            let offset = offset.index(flipped.len());
+            flipped[offset] ^= 1_u8 << bit;
             prop_assert!(unseal(&key, &Bytes::from(flipped)).is_err());
         }
     }
 
     #[test]
-    fn a_number_beyond_64_bits_is_damage() {
+    fn oversized_or_truncated_varint_is_rejected() {
         assert!(take_varint(&mut &[0xff; 11][..]).is_err());
         assert!(
             take_varint(&mut &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02][..])
@@ -302,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_under_another_key_is_damage() {
+    fn value_under_another_key_is_rejected() {
         assert!(unseal(b"b", &seal(b"a", b"payload")).is_err());
     }
 }

@@ -29,18 +29,19 @@ impl<'a> Provenance<'a> {
     }
 }
 
-/// Joins each entry with the provenance at the same place, if there is one.
-pub(crate) fn log_entries<'a>(
+/// Joins each entry with the provenance at the same position, if there is one.
+pub(crate) fn to_log_entries<'a>(
     entries: &[Entry],
     provenances: &[Provenance<'a>],
 ) -> Vec<LogEntry<'a>> {
-    let convert = |(place, (index, command)): (usize, Entry)| {
-        let command = command.map(|command| match provenances.get(place).cloned() {
+    let mut converted = Vec::with_capacity(entries.len());
+    for (position, (index, command)) in entries.iter().cloned().enumerate() {
+        let command = command.map(|command| match provenances.get(position).cloned() {
             None | Some(Provenance::InCommand) => LogCommand::Plain(command),
             Some(Provenance::Sent(origin)) => LogCommand::Write { command, origin },
             Some(Provenance::Copied(authors)) => LogCommand::Copy { command, authors },
         });
-        (index, command)
-    };
-    entries.iter().cloned().enumerate().map(convert).collect()
+        converted.push((index, command));
+    }
+    converted
 }

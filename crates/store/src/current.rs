@@ -20,13 +20,13 @@ pub(crate) const PLAIN_FORMAT: u32 = 3;
 pub(crate) const SLED_FORMAT: u32 = 2;
 
 /// Whether a store has the current format, and may therefore contain what release 0.1.1 cannot
-/// read. Clones share the answer.
+/// read. Clones share the flag.
 #[derive(Debug, Clone)]
-pub(crate) struct Format(Arc<AtomicBool>);
+pub(crate) struct StoreFormat(Arc<AtomicBool>);
 
-impl Format {
-    pub(crate) fn new(is_current: bool) -> Format {
-        Format(Arc::new(is_current.into()))
+impl StoreFormat {
+    pub(crate) fn new(is_current: bool) -> StoreFormat {
+        StoreFormat(Arc::new(is_current.into()))
     }
 
     pub(crate) fn is_current(&self) -> bool {
@@ -48,20 +48,22 @@ impl Format {
 
 /// The contents of `CURRENT`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Current {
+pub(crate) struct CurrentGeneration {
     /// The live generation.
     pub(crate) generation: u64,
     /// The log index up to which it is durable, 0 at first.
     pub(crate) durable_index: u64,
 }
 
-pub(crate) const FIRST: Current = Current {
+/// The contents of `CURRENT` in a new store.
+pub(crate) const FIRST_GENERATION: CurrentGeneration = CurrentGeneration {
     generation: 1,
     durable_index: 0,
 };
 
-pub(crate) fn text(format: u32, current: Current) -> String {
-    let Current {
+/// The text of a `CURRENT` file.
+pub(crate) fn encode_current(format: u32, current: CurrentGeneration) -> String {
+    let CurrentGeneration {
         generation,
         durable_index,
     } = current;
@@ -71,34 +73,42 @@ pub(crate) fn text(format: u32, current: Current) -> String {
     format!("{body}checksum {crc:08x}\n")
 }
 
-pub(crate) fn write(dir: &Path, format: u32, current: Current) -> io::Result<()> {
+/// Replaces the `CURRENT` file of a directory, atomically and durably.
+pub(crate) fn write_current(dir: &Path, format: u32, current: CurrentGeneration) -> io::Result<()> {
     let temporary = dir.join("CURRENT.new");
     let mut file = File::create(&temporary)?;
-    file.write_all(text(format, current).as_bytes())?;
+    file.write_all(encode_current(format, current).as_bytes())?;
     file.sync_all()?;
+
     fs::rename(temporary, dir.join("CURRENT"))?;
     File::open(dir)?.sync_all()
 }
 
 /// Returns the format and the contents of a `CURRENT` file.
-pub(crate) fn parse(dir: &Path, bytes: &[u8]) -> Result<(u32, Current), OpenError> {
-    let damaged = || OpenError::Damaged {
+pub(crate) fn parse_current(
+    dir: &Path,
+    bytes: &[u8],
+) -> Result<(u32, CurrentGeneration), OpenError> {
+    let damage_error = || OpenError::Damaged {
         dir: dir.to_owned(),
         reason: "the file CURRENT is damaged".into(),
     };
-    let found = std::str::from_utf8(bytes).map_err(|_| damaged())?;
-    let (body, checksum) = found.rsplit_once("checksum ").ok_or_else(damaged)?;
-    let crc = u32::from_str_radix(checksum.trim_end(), 16).map_err(|_| damaged())?;
+
+    let contents = std::str::from_utf8(bytes).map_err(|_| damage_error())?;
+    let (body, checksum) = contents.rsplit_once("checksum ").ok_or_else(damage_error)?;
+    let crc = u32::from_str_radix(checksum.trim_end(), 16).map_err(|_| damage_error())?;
     if crc != crc32c::crc32c(body.as_bytes()) {
-        return Err(damaged());
+        return Err(damage_error());
     }
+
     let mut lines = body.lines();
-    let mut field = |name: &str| {
+    let mut next_field = |name: &str| {
         lines
             .next()
             .and_then(|line| line.strip_prefix(name)?.parse::<u64>().ok())
     };
-    let format = field("quorate store ").ok_or_else(damaged)?;
+
+    let format = next_field("quorate store ").ok_or_else(damage_error)?;
     let format = u32::try_from(format).unwrap_or(u32::MAX);
     if format > FORMAT {
         return Err(OpenError::NewerVersion {
@@ -113,13 +123,14 @@ pub(crate) fn parse(dir: &Path, bytes: &[u8]) -> Result<(u32, Current), OpenErro
             reason: format!("it has format {format}, which is no longer supported"),
         });
     }
-    let current = Current {
-        generation: field("generation ").ok_or_else(damaged)?,
-        durable_index: field("durable ").ok_or_else(damaged)?,
+
+    let current = CurrentGeneration {
+        generation: next_field("generation ").ok_or_else(damage_error)?,
+        durable_index: next_field("durable ").ok_or_else(damage_error)?,
     };
     // The text must be exactly what this version writes, so that every flipped bit is detected.
-    if found != text(format, current) {
-        return Err(damaged());
+    if contents != encode_current(format, current) {
+        return Err(damage_error());
     }
     Ok((format, current))
 }
@@ -129,37 +140,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn current_comes_back_and_flips_are_found() {
+    fn current_file_round_trips_and_flipped_bits_are_detected() {
         let dir = Path::new("d");
-        let current = Current {
+        let current = CurrentGeneration {
             generation: 12,
             durable_index: 34_567,
         };
-        let text = text(FORMAT, current);
+        let text = encode_current(FORMAT, current);
         assert_eq!(
-            parse(dir, text.as_bytes()).expect("parses"),
+            parse_current(dir, text.as_bytes()).expect("parses"),
             (FORMAT, current)
         );
-        for at in 0..text.len() {
+
+        for offset in 0..text.len() {
             for bit in 0..8 {
                 let mut flipped = text.clone().into_bytes();
-                flipped[at] ^= 1 << bit;
-                let result = parse(dir, &flipped);
+                flipped[offset] ^= 1 << bit;
+                let result = parse_current(dir, &flipped);
                 assert!(
                     matches!(result, Err(OpenError::Damaged { .. })),
-                    "byte {at} bit {bit}: {result:?}"
+                    "byte {offset} bit {bit}: {result:?}"
                 );
             }
         }
-        assert!(parse(dir, &text.as_bytes()[..text.len() / 2]).is_err());
-        assert!(parse(dir, b"").is_err());
+
+        assert!(parse_current(dir, &text.as_bytes()[..text.len() / 2]).is_err());
+        assert!(parse_current(dir, b"").is_err());
     }
 
     #[test]
-    fn a_newer_format_is_named() {
+    fn newer_format_is_reported_with_its_version() {
         let body = "quorate store 7\nsomething else\n";
         let text = format!("{body}checksum {:08x}\n", crc32c::crc32c(body.as_bytes()));
-        let result = parse(Path::new("d"), text.as_bytes());
+
+        let result = parse_current(Path::new("d"), text.as_bytes());
         assert!(matches!(
             result,
             Err(OpenError::NewerVersion {

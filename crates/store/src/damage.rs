@@ -14,76 +14,81 @@ const PIECES_MAX: usize = 1 << 16;
 
 /// The damaged pieces of a store.
 #[derive(Debug, Default)]
-pub(crate) struct Findings {
+pub(crate) struct DamageTracker {
     /// The error message of each piece, by engine key. A block can be listed under any of its
     /// revisions.
     pieces: BTreeMap<Bytes, String>,
     /// The error message of a reader that could not tell which piece is damaged.
-    unlocated: Option<String>,
+    unlocated_error: Option<String>,
     /// Set by the first finding. Damage tends to affect several pieces, so the whole store should
     /// be verified.
-    wants_search: bool,
+    needs_full_scan: bool,
 }
 
-impl Findings {
-    pub(crate) fn note(&mut self, key: Bytes, why: &str) {
-        self.wants_search |= self.pieces.is_empty();
-        self.unlocated = None;
+impl DamageTracker {
+    pub(crate) fn record(&mut self, key: Bytes, reason: &str) {
+        self.needs_full_scan |= self.pieces.is_empty();
+        self.unlocated_error = None;
         if self.pieces.len() < PIECES_MAX {
-            self.pieces.entry(key).or_insert_with(|| why.to_owned());
+            self.pieces.entry(key).or_insert_with(|| reason.to_owned());
         }
     }
 
-    pub(crate) fn note_block(&mut self, at: Revision, why: &str) {
-        self.note(Key::Block(at).to_bytes(), why);
+    pub(crate) fn record_block(&mut self, revision: Revision, reason: &str) {
+        self.record(Key::Block(revision).to_bytes(), reason);
     }
 
     /// Records damage at an unknown location, unless a known piece may explain it.
-    pub(crate) fn suspect(&mut self, why: &str) {
+    pub(crate) fn record_unlocated(&mut self, reason: &str) {
         if self.pieces.is_empty() {
-            self.wants_search = true;
-            self.unlocated = Some(why.to_owned());
+            self.needs_full_scan = true;
+            self.unlocated_error = Some(reason.to_owned());
         }
     }
 
-    pub(crate) fn wants_search(&self) -> bool {
-        self.wants_search
+    pub(crate) fn needs_full_scan(&self) -> bool {
+        self.needs_full_scan
     }
 
-    /// Records that a full search has finished, so that all damage is located.
-    pub(crate) fn searched(&mut self) {
-        self.wants_search = false;
-        self.unlocated = None;
+    /// Records that a full scan has finished, so that all damage is located.
+    pub(crate) fn finish_full_scan(&mut self) {
+        self.needs_full_scan = false;
+        self.unlocated_error = None;
     }
 
-    pub(crate) fn forget(&mut self, key: &[u8]) {
+    pub(crate) fn remove(&mut self, key: &[u8]) {
         self.pieces.remove(key);
     }
 
-    pub(crate) fn forget_blocks(&mut self, span: &Span) {
+    pub(crate) fn remove_blocks(&mut self, span: &Span) {
         let range = Key::Block(span.start).to_bytes()..Key::Block(span.end).to_bytes();
         let keys: Vec<_> = self
             .pieces
             .range(range)
             .map(|(key, _)| key.clone())
             .collect();
-        keys.iter().for_each(|key| self.forget(key));
+        for key in &keys {
+            self.remove(key);
+        }
     }
 
     /// Ascending revisions whose blocks are damaged.
-    pub(crate) fn blocks(&self) -> impl Iterator<Item = Revision> {
+    pub(crate) fn block_revisions(&self) -> impl Iterator<Item = Revision> {
         self.pieces
             .keys()
             .filter_map(|key| match Key::from_bytes(key) {
-                Ok(Key::Block(at)) => Some(at),
+                Ok(Key::Block(revision)) => Some(revision),
                 _ => None,
             })
     }
 
     /// The keys of the pieces that are not blocks.
-    pub(crate) fn others(&self) -> Vec<Bytes> {
-        let is_other = |key: &&Bytes| !matches!(Key::from_bytes(key), Ok(Key::Block(_)));
-        self.pieces.keys().filter(is_other).cloned().collect()
+    pub(crate) fn non_block_keys(&self) -> Vec<Bytes> {
+        self.pieces
+            .keys()
+            .filter(|key| !matches!(Key::from_bytes(key), Ok(Key::Block(_))))
+            .cloned()
+            .collect()
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -91,7 +96,10 @@ impl Findings {
     }
 
     /// The error message of the first piece, or else of damage that is not located yet.
-    pub(crate) fn first(&self) -> Option<&String> {
-        self.pieces.values().next().or(self.unlocated.as_ref())
+    pub(crate) fn first_error(&self) -> Option<&String> {
+        self.pieces
+            .values()
+            .next()
+            .or(self.unlocated_error.as_ref())
     }
 }

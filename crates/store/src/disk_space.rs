@@ -8,10 +8,10 @@ use std::{io, path::Path};
 /// # Errors
 /// If `statvfs` fails.
 pub fn free_bytes(dir: &Path) -> io::Result<u64> {
-    let disk = rustix::fs::statvfs(dir)?;
-    Ok(match disk.f_blocks {
+    let stats = rustix::fs::statvfs(dir)?;
+    Ok(match stats.f_blocks {
         0 => u64::MAX,
-        _ => disk.f_bavail.saturating_mul(disk.f_frsize),
+        _ => stats.f_bavail.saturating_mul(stats.f_frsize),
     })
 }
 

@@ -36,7 +36,7 @@ impl From<EngineError> for StoreFault {
                 free_bytes,
                 needed_bytes,
             },
-            EngineError::Corrupt(what) => StoreFault::Damaged(what),
+            EngineError::Corrupt(reason) => StoreFault::Damaged(reason),
             other => StoreFault::Engine(other),
         }
     }

@@ -10,11 +10,12 @@ use kv_core::{
 use quorate_fuzzing::{join, pieces};
 
 use crate::{
-    Drive, HistoryLimits, Options, SnapshotHeader, Store, SweepStep,
-    block::Unpacked,
+    Drive, HistoryLimits, Options, PreparedSnapshot, SnapshotError, SnapshotHeader, Store,
+    SweepStep,
+    block::UnpackedBlock,
     codec::{self, Key, Layout, take_bytes, take_i64, take_varint},
     compression::Dictionaries,
-    current::{self, Current, FIRST},
+    current::{self, CurrentGeneration, FIRST_GENERATION},
     engine::{Batch, KeyRange},
     meta::{Meta, MetadataTally, Tally},
     sim::SimDir,
@@ -29,7 +30,7 @@ pub use crate::{
 
 /// Approximate size of a chunk. Small, so that there are several.
 const CHUNK_BYTES: usize = 200;
-const EVERYTHING: KeyRange<'static> = (Bound::Unbounded, Bound::Unbounded);
+const ALL_KEYS: KeyRange<'static> = (Bound::Unbounded, Bound::Unbounded);
 
 fn options() -> Options {
     Options {
@@ -55,8 +56,9 @@ pub fn engine(input: &[u8]) {
         .chunks_exact(2)
         .map(|pair| (pair[0].clone(), pair[1].clone()))
         .collect();
-    open(&pairs);
-    open(&seal_pairs(pairs));
+
+    open_and_exercise(&pairs);
+    open_and_exercise(&seal_pairs(pairs));
 }
 
 /// Installs a snapshot from these parts (the header, then the chunks), first unchanged, then with
@@ -66,12 +68,13 @@ pub fn engine(input: &[u8]) {
 /// If a snapshot is accepted, but the store cannot be read, written, or sent.
 pub fn snapshot(input: &[u8]) {
     let mut parts = pieces(input).into_iter();
-    let Some(header) = parts.next().and_then(read_header) else {
+    let Some(header) = parts.next().and_then(decode_header) else {
         return;
     };
     let chunks: Vec<Bytes> = parts.map(Bytes::copy_from_slice).collect();
-    install(&header, &chunks);
-    install(&header, &seal_chunks(&header, &chunks));
+
+    install_and_exercise(&header, &chunks);
+    install_and_exercise(&header, &seal_chunks(&header, &chunks));
 }
 
 /// Parses these bytes as `CURRENT`, first unchanged, then with a correct checksum.
@@ -79,11 +82,14 @@ pub fn snapshot(input: &[u8]) {
 /// # Panics
 /// If they are accepted, although this release would not write them.
 pub fn current(input: &[u8]) {
-    let check = |text: &[u8]| match current::parse(Path::new("d"), text) {
-        Ok((format, current)) => assert_eq!(current::text(format, current).as_bytes(), text),
+    let check = |text: &[u8]| match current::parse_current(Path::new("d"), text) {
+        Ok((format, current)) => {
+            assert_eq!(current::encode_current(format, current).as_bytes(), text)
+        }
         Err(error) => assert!(!error.to_string().is_empty()),
     };
     check(input);
+
     let body = String::from_utf8_lossy(input);
     let body = body
         .rsplit_once("checksum ")
@@ -93,49 +99,51 @@ pub fn current(input: &[u8]) {
 
 /// The engine pairs of some stores.
 pub fn engine_seeds() -> Vec<Vec<u8>> {
-    let pairs = |(_, dir): (Store, SimDir)| {
-        let engine = dir.engine(FIRST.generation);
-        let pairs = engine
-            .scan(EVERYTHING)
-            .map(|pair| pair.expect("it is in memory"));
-        join(pairs.flat_map(|(key, value)| [key, value]))
-    };
-    histories().map(pairs).into()
+    sample_stores()
+        .map(|(_, dir)| {
+            let engine = dir.engine(FIRST_GENERATION.generation);
+            let pairs = engine
+                .scan(ALL_KEYS)
+                .map(|pair| pair.expect("it is in memory"));
+            join(pairs.flat_map(|(key, value)| [key, value]))
+        })
+        .into()
 }
 
 /// The snapshots of some stores.
 pub fn snapshot_seeds() -> Vec<Vec<u8>> {
-    let parts = |(store, _): (Store, SimDir)| {
-        let view = store.snapshot().expect("nothing fails in memory");
-        [SnapshotEncoding::Plain, SnapshotEncoding::Packed].map(|encoding| {
-            let chunks = view
-                .chunks_in(encoding, None, CHUNK_BYTES)
-                .expect("nothing fails in memory");
-            let chunks = chunks.map(|chunk| chunk.expect("nothing fails in memory"));
-            join(
-                [write_header(view.header()).into()]
-                    .into_iter()
-                    .chain(chunks),
-            )
+    sample_stores()
+        .map(|(store, _)| {
+            let view = store.snapshot().expect("nothing fails in memory");
+            [SnapshotEncoding::Plain, SnapshotEncoding::Packed].map(|encoding| {
+                let chunks = view
+                    .chunks_in(encoding, None, CHUNK_BYTES)
+                    .expect("nothing fails in memory");
+                let chunks = chunks.map(|chunk| chunk.expect("nothing fails in memory"));
+                join(
+                    [encode_header(view.header()).into()]
+                        .into_iter()
+                        .chain(chunks),
+                )
+            })
         })
-    };
-    histories().map(parts).concat()
+        .concat()
 }
 
 /// Valid contents of `CURRENT`.
 pub fn current_seeds() -> Vec<Vec<u8>> {
-    let later = Current {
+    let later = CurrentGeneration {
         generation: 12,
         durable_index: 34_567,
     };
-    [FIRST, later]
-        .map(|current| current::text(current::FORMAT, current).into_bytes())
+    [FIRST_GENERATION, later]
+        .map(|current| current::encode_current(current::FORMAT, current).into_bytes())
         .into()
 }
 
 /// Four stores: an empty one; one with keys, superseded values and deletions; one with leases and
 /// users; a compacted one.
-fn histories() -> [(Store, SimDir); 4] {
+fn sample_stores() -> [(Store, SimDir); 4] {
     let put = |key: &str, value: &str, lease| {
         Command::Put(Put {
             key: key.to_owned().into(),
@@ -157,7 +165,8 @@ fn histories() -> [(Store, SimDir); 4] {
             now_ms: 5_000,
         })
     };
-    let both = Command::Txn(Txn {
+
+    let two_puts = Command::Txn(Txn {
         success: vec![
             Op::Put(Put {
                 key: "a".into(),
@@ -171,10 +180,11 @@ fn histories() -> [(Store, SimDir); 4] {
         ],
         ..Txn::default()
     });
+
     let keys = vec![
         put("a", "1", 0),
         put("b", "two", 0),
-        both,
+        two_puts,
         delete("a"),
         put("a", "again", 0),
     ];
@@ -194,41 +204,46 @@ fn histories() -> [(Store, SimDir); 4] {
         vec![Command::Compact(Compact { revision: 5 }), delete("b")],
     ]
     .concat();
-    [Vec::new(), keys, metadata, compacted].map(|commands| {
-        let dir = SimDir::new();
-        let store = Store::open_simulated(&dir, options()).expect("an empty directory");
-        for (index, command) in (1..).zip(commands) {
-            let applied = store.apply(&[(index, Some(command))], Bytes::from_static(b"raft"));
-            applied.expect("nothing fails in memory");
-        }
-        store.sync().expect("nothing fails in memory");
-        (store, dir)
-    })
+
+    [Vec::new(), keys, metadata, compacted].map(store_from_commands)
 }
 
-fn open(pairs: &[(Bytes, Bytes)]) {
+fn store_from_commands(commands: Vec<Command>) -> (Store, SimDir) {
+    let dir = SimDir::new();
+    let store = Store::open_simulated(&dir, options()).expect("an empty directory");
+    for (index, command) in (1..).zip(commands) {
+        let applied = store.apply(&[(index, Some(command))], Bytes::from_static(b"raft"));
+        applied.expect("nothing fails in memory");
+    }
+    store.sync().expect("nothing fails in memory");
+    (store, dir)
+}
+
+fn open_and_exercise(pairs: &[(Bytes, Bytes)]) {
     let dir = SimDir::new();
     let mut batch = Batch::default();
     for (key, value) in pairs {
         batch.put(key.clone(), value.clone());
     }
-    let engine = dir.engine(FIRST.generation);
+    let engine = dir.engine(FIRST_GENERATION.generation);
     engine.batch(&batch).expect("nothing fails in memory");
     engine.sync().expect("nothing fails in memory");
+
     match Store::open_simulated(&dir, options()) {
         // A store opens with a damaged block if it misses no key, and then says so.
         Ok(store) if store.damage().is_some() => {}
         Ok(store) => {
             exercise(&store);
+
             // The writes may have exceeded the largest numbers that are accepted when a store
             // opens.
-            let last = store.applied().map_or(0, |point| point.index);
-            let is_beyond = last > u64::MAX / 2 || store.revision() > i64::MAX / 2;
+            let applied_index = store.applied().map_or(0, |point| point.index);
+            let exceeds_limits = applied_index > u64::MAX / 2 || store.revision() > i64::MAX / 2;
             drop(store);
             match Store::open_simulated(&dir, options()) {
                 Ok(_) => {}
                 Err(error) => assert!(
-                    is_beyond,
+                    exceeds_limits,
                     "a store does not open again after writes: {error}"
                 ),
             }
@@ -241,50 +256,50 @@ fn open(pairs: &[(Bytes, Bytes)]) {
 fn seal_pairs(mut pairs: Vec<(Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
     pairs.sort();
     pairs.dedup_by(|later, first| later.0 == first.0);
+
     let mut tally = Tally::default();
     let mut metadata = MetadataTally::default();
     let mut meta = None;
     for (key, value) in &mut pairs {
         let payload = value.slice(codec::ENVELOPE_BYTES.min(value.len())..);
         let is_framed = value.first() == Some(&(Layout::Frames as u8));
-        *value = codec::seal_as(
-            if is_framed {
-                Layout::Frames
-            } else {
-                Layout::Plain
-            },
-            key,
-            &payload,
-        );
+        let layout = if is_framed {
+            Layout::Frames
+        } else {
+            Layout::Plain
+        };
+        *value = codec::seal_with_layout(layout, key, &payload);
+
         match Key::from_bytes(key) {
             Ok(Key::Metadata(key)) => metadata.add(key, &payload),
             Ok(Key::Block(_)) => {
-                let Ok(block) = Unpacked::of(key, value, &Dictionaries::default()) else {
+                let Ok(block) = UnpackedBlock::decode(key, value, &Dictionaries::default()) else {
                     continue;
                 };
                 let revisions = block.records().map_while(|entry| Some(entry.ok()?.0));
-                revisions.for_each(|at| tally.add(at));
+                revisions.for_each(|revision| tally.add(revision));
             }
             Ok(Key::Meta) => meta = Some(value),
             Ok(_) | Err(_) => {}
         }
     }
+
     if let Some(value) = meta
-        && let Ok(found) = Meta::decode(value)
+        && let Ok(decoded) = Meta::decode(value)
     {
         *value = Meta {
             tally,
             metadata,
             // Only its checksums tie a saved index to the keys in the blocks.
             saved: None,
-            ..found
+            ..decoded
         }
         .encode();
     }
     pairs
 }
 
-fn write_header(header: &SnapshotHeader) -> Vec<u8> {
+fn encode_header(header: &SnapshotHeader) -> Vec<u8> {
     let numbers = [
         header.revision,
         header.compacted,
@@ -299,7 +314,7 @@ fn write_header(header: &SnapshotHeader) -> Vec<u8> {
     .concat()
 }
 
-fn read_header(part: &[u8]) -> Option<SnapshotHeader> {
+fn decode_header(part: &[u8]) -> Option<SnapshotHeader> {
     let (&[cluster_id], rest) = part.split_first_chunk()?;
     let (revision, rest) = rest.split_first_chunk()?;
     let (compacted, rest) = rest.split_first_chunk()?;
@@ -319,8 +334,8 @@ fn read_header(part: &[u8]) -> Option<SnapshotHeader> {
 /// matches them.
 fn seal_chunks(header: &SnapshotHeader, chunks: &[Bytes]) -> Vec<Bytes> {
     let mut hasher = header.hasher();
-    let mut metadata = 0;
-    let mut records = 0;
+    let mut metadata_count = 0;
+    let mut record_count = 0;
     let mut sealed = Vec::new();
     for (number, chunk) in (0..).zip(chunks) {
         let kind = chunk.first().copied().unwrap_or(TRAILER);
@@ -330,31 +345,34 @@ fn seal_chunks(header: &SnapshotHeader, chunks: &[Bytes]) -> Vec<Bytes> {
         if kind == TRAILER {
             break;
         }
-        metadata += if kind == METADATA {
-            count(payload, take_metadata_entry)
-        } else {
-            0
-        };
-        records += match kind {
-            RECORDS => count(payload, take_record),
-            PACKED => crate::block::packed::items(&Bytes::copy_from_slice(payload)).count() as u64,
+
+        if kind == METADATA {
+            metadata_count += count_items(payload, take_metadata_entry);
+        }
+        record_count += match kind {
+            RECORDS => count_items(payload, take_record),
+            PACKED => {
+                crate::block::packed::decode_items(&Bytes::copy_from_slice(payload)).count() as u64
+            }
             _ => 0,
         };
+
         let chunk = seal_chunk(kind, number, payload);
         hasher.update(&chunk);
         sealed.push(chunk);
     }
+
     let mut trailer = Vec::new();
-    codec::put_varint(&mut trailer, metadata);
-    codec::put_varint(&mut trailer, records);
+    codec::put_varint(&mut trailer, metadata_count);
+    codec::put_varint(&mut trailer, record_count);
     trailer.extend_from_slice(hasher.finalize().as_bytes());
     sealed.push(seal_chunk(TRAILER, sealed.len() as u64, &trailer));
     sealed
 }
 
-fn count(mut payload: &[u8], take: fn(&mut &[u8]) -> Result<(), codec::Damage>) -> u64 {
+fn count_items(mut payload: &[u8], take_item: fn(&mut &[u8]) -> Result<(), codec::Damage>) -> u64 {
     let mut count = 0;
-    while !payload.is_empty() && take(&mut payload).is_ok() {
+    while !payload.is_empty() && take_item(&mut payload).is_ok() {
         count += 1;
     }
     count
@@ -375,14 +393,21 @@ fn take_record(payload: &mut &[u8]) -> Result<(), codec::Damage> {
     take_bytes(payload, length).map(|_| ())
 }
 
-fn install(header: &SnapshotHeader, chunks: &[Bytes]) {
+fn receive_snapshot(
+    store: &Store,
+    header: &SnapshotHeader,
+    chunks: &[Bytes],
+) -> Result<PreparedSnapshot, SnapshotError> {
+    let mut install = store.begin_install(header.clone())?;
+    for chunk in chunks {
+        install.push(chunk)?;
+    }
+    install.finish()
+}
+
+fn install_and_exercise(header: &SnapshotHeader, chunks: &[Bytes]) {
     let store = Store::in_memory(options()).expect("an empty store");
-    let prepared = (|| {
-        let mut install = store.begin_install(header.clone())?;
-        chunks.iter().try_for_each(|chunk| install.push(chunk))?;
-        install.finish()
-    })();
-    match prepared {
+    match receive_snapshot(&store, header, chunks) {
         Ok(prepared) => {
             store.install(prepared).expect("the store is empty");
             exercise(&store);
@@ -393,21 +418,28 @@ fn install(header: &SnapshotHeader, chunks: &[Bytes]) {
 
 /// Uses a store in every way. It was accepted as intact, so nothing may fail.
 fn exercise(store: &Store) {
-    let before = hash(store);
-    read(store);
-    let sent = Store::in_memory(options()).expect("an empty store");
-    send(store, &sent);
-    assert_eq!(hash(&sent), before, "the copy has the same contents");
-    write(store);
-    read(store);
+    let hash_before = fingerprint(store);
+    exercise_reads(store);
+
+    let copy = Store::in_memory(options()).expect("an empty store");
+    send_snapshot(store, &copy);
+    assert_eq!(
+        fingerprint(&copy),
+        hash_before,
+        "the copy has the same contents"
+    );
+
+    exercise_writes(store);
+    exercise_reads(store);
 }
 
-fn hash(store: &Store) -> (i64, i64, Option<u32>) {
+/// The revision, the compacted revision, and the hash of the history between them.
+fn fingerprint(store: &Store) -> (i64, i64, Option<u32>) {
     let hashed = store.hash_kv(0).expect("the store is intact");
     (hashed.revision, hashed.compacted, Some(hashed.hash))
 }
 
-fn read(store: &Store) {
+fn exercise_reads(store: &Store) {
     for sort_target in [SortTarget::Key, SortTarget::Value] {
         // Starts at the empty key, which no validated command writes.
         let range = Range {
@@ -416,11 +448,12 @@ fn read(store: &Store) {
             sort_target,
             ..Range::default()
         };
-        let found = store
+        let response = store
             .range_by(&Caller::Node, &range)
             .expect("the store is intact");
-        assert_eq!(found.result.kvs.len(), store.keys());
+        assert_eq!(response.result.kvs.len(), store.keys());
     }
+
     let limits = HistoryLimits {
         bytes_max: 1 << 20,
         records_max: 10_000,
@@ -430,11 +463,11 @@ fn read(store: &Store) {
     let writes = history
         .records
         .iter()
-        .map(|(at, record)| (&record.key()[..], at.main));
+        .map(|(revision, record)| (&record.key()[..], revision.main));
     store.previous(writes).expect("the store is intact");
 }
 
-fn send(from: &Store, to: &Store) {
+fn send_snapshot(from: &Store, to: &Store) {
     let view = from.snapshot().expect("the store is intact");
     let mut install = to
         .begin_install(view.header().clone())
@@ -443,19 +476,21 @@ fn send(from: &Store, to: &Store) {
         let chunk = chunk.expect("the store is intact");
         install.push(&chunk).expect("the snapshot is intact");
     }
+
     let prepared = install.finish().expect("the snapshot is intact");
     to.install(prepared).expect("the other store is empty");
 }
 
 /// Writes, compacts and sweeps.
-fn write(store: &Store) {
+fn exercise_writes(store: &Store) {
     let apply = |command: Command| -> Outcome {
         let index = store.applied().map_or(1, |point| point.index + 1);
         let applied = store.apply(&[(index, Some(command.by(Caller::Node)))], Bytes::new());
         let mut applied = applied.expect("the store is intact");
         applied.outcomes.pop().expect("one command has one outcome")
     };
-    let everything = DeleteRange {
+
+    let delete_all = DeleteRange {
         key: Bytes::from_static(b"\0"),
         range_end: Bytes::from_static(b"\0"),
         prev_kv: true,
@@ -466,13 +501,15 @@ fn write(store: &Store) {
         ..Put::default()
     };
     apply(Command::Put(put.clone()));
-    apply(Command::DeleteRange(everything));
+    apply(Command::DeleteRange(delete_all));
     apply(Command::Put(put));
+
     let leases: Vec<i64> = store.with_state(|state| state.leases().collect());
     apply(Command::LeaseExpire(kv_core::LeaseExpire {
         ids: leases,
         now_ms: u64::MAX,
     }));
+
     apply(Command::Compact(Compact {
         revision: store.revision(),
     }));
@@ -485,17 +522,17 @@ mod tests {
     use quorate_fuzzing::twin;
 
     #[test]
-    fn engine() {
+    fn engine_target_passes_on_seeds_and_mutations() {
         twin("store", super::engine_seeds(), super::engine);
     }
 
     #[test]
-    fn block() {
+    fn block_target_passes_on_seeds_and_mutations() {
         twin("block", super::block_seeds(), super::block);
     }
 
     #[test]
-    fn saved_index() {
+    fn saved_index_target_passes_on_seeds_and_mutations() {
         twin(
             "saved-index",
             super::saved_index_seeds(),
@@ -504,12 +541,12 @@ mod tests {
     }
 
     #[test]
-    fn snapshot() {
+    fn snapshot_target_passes_on_seeds_and_mutations() {
         twin("snapshot", super::snapshot_seeds(), super::snapshot);
     }
 
     #[test]
-    fn current() {
+    fn current_file_target_passes_on_seeds_and_mutations() {
         twin("current", super::current_seeds(), super::current);
     }
 }

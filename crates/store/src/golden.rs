@@ -1,6 +1,6 @@
 //! What a store of format 4 contains must stay readable. `golden/format-4` has the pairs of its
-//! engine after [`write`]: blocks with and without a dictionary, a saved index, and what was swept
-//! and written since. It never changes.
+//! engine after [`write_golden_history`]: blocks with and without a dictionary, a saved index, and
+//! what was swept and written since. It never changes.
 
 use std::{collections::BTreeSet, ops::Bound};
 
@@ -10,12 +10,12 @@ use quorate_fuzzing::pieces;
 
 use crate::{
     Batch, Drive, Options, Store, SweepStep,
-    current::FIRST,
+    current::FIRST_GENERATION,
     load::{Reading, load},
     sim::SimDir,
 };
 
-fn open(dir: &SimDir) -> Store {
+fn open_store(dir: &SimDir) -> Store {
     let options = Options {
         drive: Drive::Caller,
         ..Options::default()
@@ -23,7 +23,7 @@ fn open(dir: &SimDir) -> Store {
     Store::open_simulated(dir, options).unwrap()
 }
 
-fn write(store: &Store) {
+fn write_golden_history(store: &Store) {
     let apply = |command| {
         let index = store.applied().map_or(1, |point| point.index + 1);
         store
@@ -40,6 +40,7 @@ fn write(store: &Store) {
             ..Put::default()
         })
     };
+
     apply(Command::LeaseGrant(LeaseGrant {
         id: 1,
         ttl_s: 60,
@@ -47,41 +48,52 @@ fn write(store: &Store) {
     }));
     (0..100).map(put).for_each(apply);
     assert!(store.save_index().unwrap());
+
     (100..110).map(put).for_each(apply);
     apply(Command::DeleteRange(DeleteRange {
         key: "/objects/7".into(),
         ..DeleteRange::default()
     }));
+
     apply(Command::Compact(Compact { revision: 105 }));
     while store.sweep_step().unwrap() == SweepStep::Removed {}
     store.sync().unwrap();
 }
 
 #[test]
-fn a_store_of_format_4_opens_whole() {
+fn golden_store_of_format_4_opens_with_all_its_data() {
     let dir = SimDir::new();
     let mut batch = Batch::default();
     for pair in pieces(include_bytes!("golden/format-4")).chunks(2) {
         batch.put(Bytes::from_static(pair[0]), Bytes::from_static(pair[1]));
     }
-    let engine = dir.engine(FIRST.generation);
+    let engine = dir.engine(FIRST_GENERATION.generation);
     engine.batch(&batch).unwrap();
-    let kinds = engine
+
+    let key_prefixes = engine
         .scan((Bound::Unbounded, Bound::Unbounded))
         .map(|pair| pair.unwrap().0[0]);
-    assert_eq!(kinds.collect::<BTreeSet<_>>().len(), 6, "every kind of key");
+    assert_eq!(
+        key_prefixes.collect::<BTreeSet<_>>().len(),
+        6,
+        "every kind of key"
+    );
     let contents = load(&*engine, 0, Reading::Quick).unwrap();
     assert!(contents.meta.saved.is_some(), "the saved index is used");
 
-    let store = open(&dir);
-    let twin = open(&SimDir::new());
-    write(&twin);
-    assert!(twin.with_state(|state| *state == contents.state));
-    assert_eq!(store.hash_kv(0).unwrap(), twin.hash_kv(0).unwrap());
-    let all = Range {
+    let store = open_store(&dir);
+    let reference = open_store(&SimDir::new());
+    write_golden_history(&reference);
+
+    assert!(reference.with_state(|state| *state == contents.state));
+    assert_eq!(store.hash_kv(0).unwrap(), reference.hash_kv(0).unwrap());
+    let all_keys = Range {
         key: "/".into(),
         range_end: "0".into(),
         ..Range::default()
     };
-    assert_eq!(store.range(&all).unwrap(), twin.range(&all).unwrap());
+    assert_eq!(
+        store.range(&all_keys).unwrap(),
+        reference.range(&all_keys).unwrap()
+    );
 }

@@ -10,7 +10,7 @@ use kv_core::{Error, Revision};
 
 use crate::{
     Store,
-    block::Unpacked,
+    block::UnpackedBlock,
     codec::Key,
     engine::Engine,
     error::{ReadError, StoreFault},
@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Maximum number of attempts. Each compaction restarts the hash.
-const TRIES: u32 = 10;
+const ATTEMPTS_MAX: u32 = 10;
 /// Blocks that are compared with the state under one lock.
 const BLOCKS_PER_LOCK: usize = 64;
 /// Limits the total size of the blocks compared under one lock, because all of them are in memory.
@@ -45,12 +45,12 @@ impl Store {
     /// [`ReadError::Refused`] for a revision that is compacted or in the future;
     /// [`ReadError::Overtaken`] if compactions interrupted it too often.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
-        self.hash_with(|current, compacted| {
+        self.hash_with_retries(|current, compacted| {
             let revision = if revision == 0 { current } else { revision };
             if revision < compacted {
                 return Err(Error::Compacted);
             }
-            Ok(Hashing::new(0..=revision, u64::MAX, compacted))
+            Ok(HistoryHasher::new(0..=revision, u64::MAX, compacted))
         })
     }
 
@@ -65,44 +65,50 @@ impl Store {
         revisions: RangeInclusive<i64>,
         bytes_max: u64,
     ) -> Result<HashKv, ReadError> {
-        self.hash_with(|_, compacted| Ok(Hashing::new(revisions.clone(), bytes_max, compacted)))
+        self.hash_with_retries(|_, compacted| {
+            Ok(HistoryHasher::new(revisions.clone(), bytes_max, compacted))
+        })
     }
 
-    /// `begin` gets the current and the compacted revision of each attempt.
-    fn hash_with(
+    /// `new_hasher` gets the current and the compacted revision of each attempt.
+    fn hash_with_retries(
         &self,
-        begin: impl Fn(i64, i64) -> Result<Hashing, Error>,
+        new_hasher: impl Fn(i64, i64) -> Result<HistoryHasher, Error>,
     ) -> Result<HashKv, ReadError> {
-        for _ in 0..TRIES {
+        for _ in 0..ATTEMPTS_MAX {
             let live = self.live();
-            match Store::try_hash(&live, &begin) {
+            match Store::try_hash(&live, &new_hasher) {
                 Ok(None) => {}
                 Ok(Some(hash)) => return Ok(hash),
                 Err(ReadError::StoreFault(fault)) => return Err(live.record_damage(fault).into()),
                 Err(error) => return Err(error),
             }
         }
-        Err(ReadError::Overtaken { tries: TRIES })
+        Err(ReadError::Overtaken {
+            tries: ATTEMPTS_MAX,
+        })
     }
 
     /// `None` if there was a compaction meanwhile.
     fn try_hash(
         live: &Arc<Live>,
-        begin: impl Fn(i64, i64) -> Result<Hashing, Error>,
+        new_hasher: impl Fn(i64, i64) -> Result<HistoryHasher, Error>,
     ) -> Result<Option<HashKv>, ReadError> {
-        let (pin, (current, compacted, items)) = Pin::new(live.clone(), |core| {
+        let (pin, (current, compacted, queue_position)) = Pin::new(live.clone(), |core| {
             (
                 core.state.revision(),
                 core.state.compacted(),
                 live.queue.pushed(),
             )
         });
-        let mut hash = begin(current, compacted)?;
-        if hash.revision > current {
+
+        let mut hasher = new_hasher(current, compacted)?;
+        if hasher.last_revision > current {
             return Err(Error::FutureRevision.into());
         }
-        live.wait_written(items)?;
-        let (from, to) = hash.keys(&*live.engine)?;
+
+        live.wait_written(queue_position)?;
+        let (from, to) = hasher.block_key_range(&*live.engine)?;
         let mut blocks = Vec::with_capacity(BLOCKS_PER_LOCK);
         let mut bytes = 0;
         for pair in pin
@@ -111,69 +117,76 @@ impl Store {
             .scan((Bound::Included(&from), Bound::Included(&to)))
         {
             let (key, value) = pair.map_err(StoreFault::from)?;
-            let block = Unpacked::of(&key, &value, &live.dictionaries).map_err(StoreFault::from)?;
-            bytes += block.bytes();
+            let block = UnpackedBlock::decode(&key, &value, &live.dictionaries)
+                .map_err(StoreFault::from)?;
+            bytes += block.plain_bytes();
             blocks.push(block);
+
             if blocks.len() == BLOCKS_PER_LOCK || bytes >= BYTES_PER_LOCK {
-                if !hash.add(pin.live(), &mut blocks)? {
+                if !hasher.add_blocks(pin.live(), &mut blocks)? {
                     return Ok(None);
                 }
-                if hash.is_complete {
+                if hasher.is_complete {
                     break;
                 }
                 bytes = 0;
             }
         }
-        Ok(hash.add(pin.live(), &mut blocks)?.then(|| hash.finish()))
+
+        if !hasher.add_blocks(pin.live(), &mut blocks)? {
+            return Ok(None);
+        }
+        Ok(Some(hasher.finish()))
     }
 }
 
 /// A hash that is being computed.
-struct Hashing {
+struct HistoryHasher {
     hash: u32,
     compacted: i64,
     /// The first and the last revision to hash.
-    from: i64,
-    revision: i64,
+    first_revision: i64,
+    last_revision: i64,
     /// Once so many more bytes have been read, the revision reached is the last one.
     bytes_left: u64,
     /// Whether a record after the last revision has been seen.
     is_complete: bool,
 }
 
-impl Hashing {
-    fn new(revisions: RangeInclusive<i64>, bytes_max: u64, compacted: i64) -> Hashing {
-        Hashing {
+impl HistoryHasher {
+    fn new(revisions: RangeInclusive<i64>, bytes_max: u64, compacted: i64) -> HistoryHasher {
+        HistoryHasher {
             hash: 0,
             compacted,
-            from: (*revisions.start()).max(0),
-            revision: (*revisions.end()).max(0),
+            first_revision: (*revisions.start()).max(0),
+            last_revision: (*revisions.end()).max(0),
             bytes_left: bytes_max,
             is_complete: false,
         }
     }
 
     /// The keys of the first and the last block that may be needed.
-    fn keys(&self, engine: &dyn Engine) -> Result<(Bytes, Bytes), StoreFault> {
+    fn block_key_range(&self, engine: &dyn Engine) -> Result<(Bytes, Bytes), StoreFault> {
         let key = |main, sub| Key::Block(Revision { main, sub }).to_bytes();
         let lowest = Key::FIRST_BLOCK.to_bytes();
-        let start = key(self.from.min(self.revision), 0);
+        let start = key(self.first_revision.min(self.last_revision), 0);
         let first = engine.last((Bound::Included(&lowest), Bound::Included(&start)))?;
         Ok((
             first.map_or(start, |(key, _)| key),
-            key(self.revision, i64::MAX),
+            key(self.last_revision, i64::MAX),
         ))
     }
 
     /// Counts a record as read. Returns whether it is one of the revisions to hash.
-    fn admit(&mut self, at: Revision, bytes: usize) -> bool {
-        self.is_complete |= at.main > self.revision;
-        if self.is_complete || at.main < self.from {
+    fn visit_record(&mut self, revision: Revision, bytes: usize) -> bool {
+        self.is_complete |= revision.main > self.last_revision;
+        if self.is_complete || revision.main < self.first_revision {
             return false;
         }
+
         self.bytes_left = self.bytes_left.saturating_sub(bytes as u64);
         if self.bytes_left == 0 {
-            self.revision = at.main;
+            self.last_revision = revision.main;
         }
         true
     }
@@ -182,23 +195,32 @@ impl Hashing {
         HashKv {
             hash: self.hash,
             compacted: self.compacted,
-            revision: self.revision,
+            revision: self.last_revision,
         }
     }
 
     /// Adds the records of some blocks that the compaction keeps; false if there was another
     /// compaction meanwhile.
-    fn add(&mut self, live: &Live, blocks: &mut Vec<Unpacked>) -> Result<bool, StoreFault> {
+    fn add_blocks(
+        &mut self,
+        live: &Live,
+        blocks: &mut Vec<UnpackedBlock>,
+    ) -> Result<bool, StoreFault> {
         let core = live.core.read();
         if core.state.compacted() != self.compacted {
             return Ok(false);
         }
+
         for block in blocks.drain(..) {
             for entry in block.records() {
-                let (at, encoded) = entry?;
-                let in_range = self.admit(at, encoded.len());
-                if in_range && core.state.kept(at, RecordView::decode(encoded)?.key()) {
-                    self.hash = crc32c::crc32c_append(self.hash, &at.to_bytes());
+                let (revision, encoded) = entry?;
+                let in_range = self.visit_record(revision, encoded.len());
+                if in_range
+                    && core
+                        .state
+                        .kept(revision, RecordView::decode(encoded)?.key())
+                {
+                    self.hash = crc32c::crc32c_append(self.hash, &revision.to_bytes());
                     self.hash =
                         crc32c::crc32c_append(self.hash, &(encoded.len() as u64).to_le_bytes());
                     self.hash = crc32c::crc32c_append(self.hash, encoded);

@@ -7,7 +7,7 @@ use kv_core::{KeyValue, Record, Revision};
 
 use crate::{
     Store,
-    block::{Block, Unpacked},
+    block::{Block, UnpackedBlock},
     codec::Key,
     error::StoreFault,
     live::{Live, Visibility},
@@ -50,8 +50,8 @@ pub enum HistoryError {
 }
 
 impl Store {
-    /// Reads the records whose keys are `wanted`, starting at revision `from`, until a limit is
-    /// reached.
+    /// Reads the records whose keys satisfy `is_wanted`, starting at revision `from`, until a limit
+    /// is reached.
     ///
     /// # Errors
     /// [`HistoryError::Compacted`] if `from` is below the compacted revision before or after the
@@ -59,49 +59,52 @@ impl Store {
     pub fn history(
         &self,
         from: i64,
-        wanted: impl Fn(&[u8]) -> bool,
+        is_wanted: impl Fn(&[u8]) -> bool,
         limits: HistoryLimits,
     ) -> Result<History, HistoryError> {
-        self.visible_history(from, wanted, limits, Visibility::Uncompacted)
+        self.visible_history(from, is_wanted, limits, Visibility::Uncompacted)
     }
 
+    /// Like [`Store::history`]; `visibility` selects the oldest revision that can be read.
     pub(crate) fn visible_history(
         &self,
         from: i64,
-        wanted: impl Fn(&[u8]) -> bool,
+        is_wanted: impl Fn(&[u8]) -> bool,
         limits: HistoryLimits,
         visibility: Visibility,
     ) -> Result<History, HistoryError> {
         let live = self.live();
-        let current = self.readable(&live, from, visibility)?;
-        let mut reading = Reading {
+        let current = self.check_readable(&live, from, visibility)?;
+        let mut reader = HistoryReader {
             records: Vec::new(),
-            through: None,
-            examined: 0,
+            end_revision: None,
+            examined_count: 0,
             bytes: 0,
-            last: 0,
+            last_revision: 0,
             limits,
         };
+
         // The queue first: a record leaves it only once the engine has it.
-        let queued = live.queue.from(first_of(from));
-        let start = first_of(from);
-        let end = first_of(current.saturating_add(1));
+        let queued = live.queue.from(revision_start(from));
+        let start = revision_start(from);
+        let end = revision_start(current.saturating_add(1));
         let engine_end = queued.first().map_or(end, |records| records[0].0.min(end));
-        reading
-            .engine(&live, start..engine_end, &wanted)
+        reader
+            .read_from_engine(&live, start..engine_end, &is_wanted)
             .map_err(|fault| live.record_damage(fault))?;
-        reading.queued(&queued, start..end, &wanted);
+        reader.read_from_queue(&queued, start..end, &is_wanted);
+
         // A sweep may have removed records during the read, but only below the current compacted
         // revision.
-        self.readable(&live, from, visibility)?;
+        self.check_readable(&live, from, visibility)?;
         Ok(History {
-            records: reading.records,
-            through: reading.through.unwrap_or(current.max(from - 1)),
+            records: reader.records,
+            through: reader.end_revision.unwrap_or(current.max(from - 1)),
         })
     }
 
     /// The current revision, or an error if `from` is compacted.
-    fn readable(
+    fn check_readable(
         &self,
         live: &Live,
         from: i64,
@@ -114,6 +117,7 @@ impl Store {
             Role::Seeding { .. } => core.state.revision(),
             _ => core.oldest_revision(visibility),
         };
+
         if from < compacted {
             return Err(HistoryError::Compacted(compacted));
         }
@@ -130,19 +134,28 @@ impl Store {
         writes: impl IntoIterator<Item = (&'a [u8], i64)>,
     ) -> Result<Vec<Option<KeyValue>>, StoreFault> {
         let live = self.live();
-        let places: Vec<Option<Revision>> = {
+        let revisions: Vec<Option<Revision>> = {
             let core = live.core.read();
-            let place = |(key, main): (&[u8], i64)| {
-                let readable = main > core.state.compacted();
-                readable
-                    .then(|| core.state.previous(key, first_of(main)))
-                    .flatten()
-            };
-            writes.into_iter().map(place).collect()
+            writes
+                .into_iter()
+                .map(|(key, main)| {
+                    if main > core.state.compacted() {
+                        core.state.previous(key, revision_start(main))
+                    } else {
+                        None
+                    }
+                })
+                .collect()
         };
+
         // These values have been replaced, so caching them would only evict current ones.
-        let value = |place: Option<Revision>| place.map_or(Ok(None), |at| live.read(at, false));
-        let values: Result<_, _> = places.into_iter().map(value).collect();
+        let values: Result<_, _> = revisions
+            .into_iter()
+            .map(|revision| match revision {
+                Some(revision) => live.read(revision, false),
+                None => Ok(None),
+            })
+            .collect();
         values.map_err(|fault| live.record_damage(fault))
     }
 
@@ -151,15 +164,15 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreFault`] if it cannot be read.
-    pub fn put_at(&self, at: Revision) -> Result<Option<KeyValue>, StoreFault> {
+    pub fn put_at(&self, revision: Revision) -> Result<Option<KeyValue>, StoreFault> {
         let live = self.live();
-        live.read(at, false)
+        live.read(revision, false)
             .map_err(|fault| live.record_damage(fault))
     }
 }
 
 /// The first write of a revision.
-fn first_of(main: i64) -> Revision {
+fn revision_start(main: i64) -> Revision {
     Revision {
         main: main.max(0),
         sub: 0,
@@ -167,81 +180,86 @@ fn first_of(main: i64) -> Revision {
 }
 
 /// A read in progress.
-struct Reading {
+struct HistoryReader {
     records: Vec<(Revision, Record)>,
     /// The last revision to return, once a limit is reached.
-    through: Option<i64>,
-    examined: usize,
+    end_revision: Option<i64>,
+    examined_count: usize,
     bytes: usize,
     /// The revision of the last examined record.
-    last: i64,
+    last_revision: i64,
     limits: HistoryLimits,
 }
 
-impl Reading {
-    /// Whether to examine the record at `at`. Ends the read at a limit.
-    fn admit(&mut self, at: Revision) -> bool {
-        let full = self.examined >= self.limits.records_max || self.bytes >= self.limits.bytes_max;
-        if at.main != self.last && full {
-            self.through.get_or_insert(at.main - 1);
+impl HistoryReader {
+    /// Counts a record, and returns whether to examine it. Ends the read at a limit.
+    fn visit_record(&mut self, revision: Revision) -> bool {
+        let is_at_limit =
+            self.examined_count >= self.limits.records_max || self.bytes >= self.limits.bytes_max;
+        if revision.main != self.last_revision && is_at_limit {
+            self.end_revision.get_or_insert(revision.main - 1);
         }
-        self.last = at.main;
-        self.examined += 1;
-        self.through.is_none()
+
+        self.last_revision = revision.main;
+        self.examined_count += 1;
+        self.end_revision.is_none()
     }
 
-    fn take(&mut self, at: Revision, record: Record) {
+    fn push_record(&mut self, revision: Revision, record: Record) {
         self.bytes += match &record {
             Record::Put(kv) => kv.key.len() + kv.value.len(),
             Record::Delete { key } => key.len(),
         };
-        self.records.push((at, record));
+        self.records.push((revision, record));
     }
 
-    fn engine(
+    fn read_from_engine(
         &mut self,
         live: &Live,
-        within: Range<Revision>,
-        wanted: impl Fn(&[u8]) -> bool,
+        revisions: Range<Revision>,
+        is_wanted: impl Fn(&[u8]) -> bool,
     ) -> Result<(), StoreFault> {
-        let first = Block::find(&*live.engine, within.start)?;
-        let first = Key::Block(first.map_or(within.start, |block| block.first())).to_bytes();
-        let end = Key::Block(within.end).to_bytes();
+        let first = Block::find(&*live.engine, revisions.start)?;
+        let first =
+            Key::Block(first.map_or(revisions.start, |block| block.first_revision())).to_bytes();
+        let end = Key::Block(revisions.end).to_bytes();
         let range = (Bound::Included(&first[..]), Bound::Excluded(&end[..]));
+
         for pair in live.engine.scan(range) {
             let (key, value) = pair?;
-            for entry in Unpacked::of(&key, &value, &live.dictionaries)?.records() {
-                let (at, encoded) = entry?;
-                if !within.contains(&at) {
+            for entry in UnpackedBlock::decode(&key, &value, &live.dictionaries)?.records() {
+                let (revision, encoded) = entry?;
+                if !revisions.contains(&revision) {
                     continue;
                 }
-                if !self.admit(at) {
+                if !self.visit_record(revision) {
                     return Ok(());
                 }
+
                 let view = RecordView::decode(encoded)?;
-                if wanted(view.key()) {
-                    self.take(at, view.to_record(at));
+                if is_wanted(view.key()) {
+                    self.push_record(revision, view.to_record(revision));
                 }
             }
         }
         Ok(())
     }
 
-    fn queued(
+    fn read_from_queue(
         &mut self,
         queued: &[Records],
-        within: Range<Revision>,
-        wanted: impl Fn(&[u8]) -> bool,
+        revisions: Range<Revision>,
+        is_wanted: impl Fn(&[u8]) -> bool,
     ) {
-        for (at, record) in queued.iter().flat_map(|records| records.iter()) {
-            if !within.contains(at) {
+        for (revision, record) in queued.iter().flat_map(|records| records.iter()) {
+            if !revisions.contains(revision) {
                 continue;
             }
-            if !self.admit(*at) {
+            if !self.visit_record(*revision) {
                 return;
             }
-            if wanted(record.key()) {
-                self.take(*at, record.clone());
+            if is_wanted(record.key()) {
+                self.push_record(*revision, record.clone());
             }
         }
     }

@@ -9,14 +9,14 @@ use kv_core::{Authorship, MetadataEntry, Record, Revision};
 use crate::{
     AppliedPoint, SnapshotHeader, Store, authors,
     block::{
-        Builder, Draft, Frame,
-        packed::{self, Item},
+        BlockBuilder, BlockDraft, Frame,
+        packed::{self, PackedItem},
     },
     codec::{self, Damage, Key, Layout, take_bytes, take_i64, take_varint},
     compression::{Coding, Dictionaries},
+    directory::Generation,
     engine::{Batch, Engine},
     error::{SnapshotError, StoreFault},
-    home::Generation,
     live::Live,
     load::{Contents, Reading, load},
     meta::{Meta, MetadataTally, Tally},
@@ -54,7 +54,7 @@ pub struct Install {
     last: Revision,
     tally: Tally,
     metadata: MetadataTally,
-    builder: Builder,
+    builder: BlockBuilder,
     tuning: Tuning,
     batch: Batch,
     ended: bool,
@@ -99,7 +99,7 @@ impl Store {
         self.check_not_stale(&header)?;
         let cluster_id = header.cluster_id.or(self.live().cluster_id);
         let home = &self.inner.home;
-        let (engine, generation) = home.create_next()?;
+        let (engine, generation) = home.create_next_generation()?;
         Ok(Install {
             hasher: header.hasher(),
             header,
@@ -111,7 +111,7 @@ impl Store {
             last: Revision::default(),
             tally: Tally::default(),
             metadata: MetadataTally::default(),
-            builder: Builder::new(home.format(), Arc::default(), home.tuning().sample_bytes),
+            builder: BlockBuilder::new(home.format(), Arc::default(), home.tuning().sample_bytes),
             tuning: home.tuning(),
             batch: Batch::default(),
             ended: false,
@@ -202,7 +202,9 @@ impl Store {
             engine,
             generation,
         } = prepared;
-        self.inner.home.switch(&generation, header.index)?;
+        self.inner
+            .home
+            .switch_generation(&generation, header.index)?;
         let live = Live::start(
             engine,
             generation,
@@ -351,11 +353,11 @@ impl Install {
     }
 
     fn take_packed(&mut self, payload: &Bytes) -> Result<(), SnapshotError> {
-        for item in packed::items(payload) {
+        for item in packed::decode_items(payload) {
             match item? {
-                Item::Record(at, encoded) => self.put_record(at, encoded)?,
-                Item::Dictionary(dictionary) => self.put_dictionary(dictionary)?,
-                Item::Frame(frame) => self.put_frame(frame)?,
+                PackedItem::Record(at, encoded) => self.put_record(at, encoded)?,
+                PackedItem::Dictionary(dictionary) => self.put_dictionary(dictionary)?,
+                PackedItem::Frame(frame) => self.put_frame(frame)?,
             }
             self.items += 1;
             self.write_if_due()?;
@@ -367,7 +369,11 @@ impl Install {
         let dictionary = Bytes::copy_from_slice(dictionary);
         self.dictionaries.add(dictionary.clone())?;
         let number = match self.builder.layout() {
-            Layout::Frames => Some(self.builder.compressor.adopt(&*self.engine, &dictionary)?),
+            Layout::Frames => Some(
+                self.builder
+                    .compressor
+                    .add_dictionary(&*self.engine, &dictionary)?,
+            ),
             Layout::Plain => None,
         };
         self.adopted.push(number);
@@ -394,7 +400,7 @@ impl Install {
             }
             return Ok(());
         };
-        if frame.first <= self.last {
+        if frame.first_revision <= self.last {
             return Err(Damage("a frame out of order").into());
         }
         for at in frame.revisions(&self.dictionaries)? {
@@ -425,7 +431,7 @@ impl Install {
         Ok(())
     }
 
-    fn put_block(&mut self, draft: &Draft) {
+    fn put_block(&mut self, draft: &BlockDraft) {
         let (key, value) = draft.seal();
         self.batch.put(key, value);
     }
@@ -452,7 +458,7 @@ impl Install {
         if self.batch.bytes() >= BATCH_BYTES {
             self.write()?;
         }
-        Ok(self.builder.compressor.learn(&*self.engine)?)
+        Ok(self.builder.compressor.train_if_due(&*self.engine)?)
     }
 
     fn write(&mut self) -> Result<(), SnapshotError> {

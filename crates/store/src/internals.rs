@@ -10,7 +10,8 @@ pub use crate::disk_space::free_bytes;
 pub use crate::erase::{EraseStep, erase, erase_step, free_space};
 pub use crate::times::{AmbiguousTime, Times};
 use crate::{
-    Applied, Drive, OpenError, Options, Store, StoreFault, apply::commands, home::Home, sim::SimDir,
+    Applied, Drive, OpenError, Options, Store, StoreFault, apply::commands, directory::StoreDir,
+    sim::SimDir,
 };
 
 /// Reads what is left of a damaged store.
@@ -22,7 +23,7 @@ pub mod salvage {
 /// later.
 pub fn open(dir: &Path, options: Options, new_format: u32) -> Result<Store, OpenError> {
     Store::open_in(
-        Home::open(dir, options.sled.clone(), new_format)?,
+        StoreDir::open(dir, options.sled.clone(), new_format)?,
         options,
         dir,
     )
@@ -41,7 +42,7 @@ pub mod repair {
 /// Like [`open`], but a store whose state cannot be built comes back as [`repair::unloaded()`].
 pub fn open_for_repair(dir: &Path, options: Options, new_format: u32) -> Result<Store, OpenError> {
     crate::repair::open(
-        Home::open(dir, options.sled.clone(), new_format)?,
+        StoreDir::open(dir, options.sled.clone(), new_format)?,
         options,
         dir,
     )
@@ -66,7 +67,7 @@ pub fn is_simulated_damaged(dir: &SimDir) -> bool {
 pub fn open_simulated(dir: &SimDir, options: Options, new_format: u32) -> Result<Store, OpenError> {
     dir.create_in(new_format);
     crate::repair::open(
-        Home::Simulated(dir.mount()),
+        StoreDir::Simulated(dir.mount()),
         options,
         Path::new("simulated"),
     )

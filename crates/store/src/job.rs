@@ -4,7 +4,7 @@
 use std::{fmt, sync::Arc};
 
 use crate::{
-    block::Builder,
+    block::BlockBuilder,
     engine::{Batch, Engine},
     meta::Meta,
 };
@@ -13,7 +13,7 @@ use crate::{
 pub(crate) struct Edit<'a> {
     pub(crate) engine: &'a dyn Engine,
     /// Empty before and after a job.
-    pub(crate) builder: &'a mut Builder,
+    pub(crate) builder: &'a mut BlockBuilder,
     /// The meta record, which is written with the batch.
     pub(crate) meta: &'a mut Meta,
     pub(crate) batch: &'a mut Batch,

@@ -31,10 +31,11 @@ mod compat;
 mod compression;
 mod current;
 mod damage;
+mod directory;
 mod disk_space;
 mod engine;
 mod erase;
-mod erasure;
+mod erase_state;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
@@ -42,7 +43,6 @@ pub mod fuzz;
 mod golden;
 mod hash;
 mod history;
-mod home;
 mod install;
 #[doc(hidden)]
 pub mod internals;

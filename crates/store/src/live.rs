@@ -25,13 +25,13 @@ use quick_cache::{
 
 use crate::{
     AppliedPoint, Drive, Options,
-    block::{Block, Builder},
+    block::{Block, BlockBuilder},
     compression::Dictionaries,
-    damage::Findings,
+    damage::DamageTracker,
+    directory::{Generation, StoreDir},
     engine::{Engine, EngineError},
-    erasure::Erasure,
+    erase_state::EraseState,
     error::{ReadError, StoreFault},
-    home::{Generation, Home},
     job::{Edit, Job},
     journal::Journal,
     load::Contents,
@@ -104,13 +104,13 @@ pub(crate) struct Live {
     cache: Cache<Revision, KeyValue, Weight, FixedState>,
     pub(crate) dictionaries: Arc<Dictionaries>,
     /// Locked before `upkeep`.
-    pub(crate) erasure: Mutex<Erasure>,
+    pub(crate) erasure: Mutex<EraseState>,
     pub(crate) upkeep: Mutex<Upkeep>,
     pub(crate) staleness: Arc<Staleness>,
     /// Number of [`Pin`]s, which prevent sweeps. Changed with the core locked.
     pins: AtomicUsize,
     /// Locked last, and only briefly.
-    pub(crate) findings: Arc<Mutex<Findings>>,
+    pub(crate) findings: Arc<Mutex<DamageTracker>>,
     /// Why this is only an empty stand-in for the generation on disk, see `repair::unloaded`.
     pub(crate) unloaded: Option<String>,
     pub(crate) was_distrusted: bool,
@@ -133,7 +133,7 @@ impl Live {
         engine: Arc<dyn Engine>,
         generation: Generation,
         contents: Contents,
-        home: &Home,
+        home: &StoreDir,
         options: &Options,
     ) -> Result<Live, StoreFault> {
         let staleness = Arc::new(contents.staleness(home.tuning()));
@@ -155,7 +155,7 @@ impl Live {
         };
         let sweep = Sweep::new(meta.swept);
         let cluster_id = meta.cluster_id;
-        let builder = Builder::new(
+        let builder = BlockBuilder::new(
             home.format(),
             dictionaries.clone(),
             home.tuning().sample_bytes,
@@ -246,7 +246,7 @@ impl Live {
         }
         self.read_stored(at, is_cached).inspect_err(|fault| {
             if let StoreFault::Damaged(why) = fault {
-                self.findings.lock().note_block(at, why);
+                self.findings.lock().record_block(at, why);
             }
         })
     }
@@ -259,7 +259,7 @@ impl Live {
         let Some(block) = Block::find(&*self.engine, at)? else {
             return Ok(None);
         };
-        let kv = block.value(at, &self.dictionaries)?;
+        let kv = block.read_value(at, &self.dictionaries)?;
         if is_cached && let Some(kv) = &kv {
             self.cache.insert(at, kv.clone());
         }

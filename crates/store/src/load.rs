@@ -24,8 +24,8 @@ use crate::{
     block::Block,
     codec::{self, Damage, Key},
     compression::Dictionaries,
-    damage::Findings,
-    engine::{Batch, Engine, EngineError, Schema},
+    damage::DamageTracker,
+    engine::{Batch, Engine, EngineError, EngineSchema},
     error::StoreFault,
     leftover,
     meta::{BlockTally, Meta, MetadataTally, SavedIndex, Tally},
@@ -40,9 +40,9 @@ use crate::{
 const INDEX_MAX: u64 = u64::MAX / 2;
 
 /// What an engine on disk has to know about a store.
-pub(crate) const SCHEMA: Schema = Schema {
+pub(crate) const SCHEMA: EngineSchema = EngineSchema {
     progress: applied_index,
-    is_vital: |key| matches!(Key::from_bytes(key), Ok(Key::Meta | Key::Metadata(_))),
+    is_critical: |key| matches!(Key::from_bytes(key), Ok(Key::Meta | Key::Metadata(_))),
 };
 
 /// The last log index that an engine claims to have; 0 if it does not say.
@@ -71,7 +71,7 @@ pub(crate) struct Contents {
     pub(crate) replay_ns: u64,
     pub(crate) loaded: Loaded,
     /// The damaged blocks that were met.
-    pub(crate) findings: Findings,
+    pub(crate) findings: DamageTracker,
     /// What the engine is to forget, see [`Contents::tidy`].
     discarded: Batch,
 }
@@ -231,7 +231,7 @@ struct Restoring {
     restorer: Restorer,
     tally: Tally,
     replay_ns: u64,
-    findings: Findings,
+    findings: DamageTracker,
     /// The revisions of the damaged blocks that the saved index does not have.
     gaps: Vec<Span>,
 }
@@ -243,14 +243,14 @@ impl Source<'_> {
         saved: Option<SavedIndex>,
         copies: &RepairRecords,
         gaps: &mut Vec<Span>,
-    ) -> Result<(State, u64, Findings), StoreFault> {
+    ) -> Result<(State, u64, DamageTracker), StoreFault> {
         let mut restoring = self.restore(saved, copies)?;
         gaps.clone_from(&restoring.gaps);
         if restoring.tally.records > self.meta.tally.records && copies.count() > 0 {
             restoring = self.restore(saved, &self.without_swept(restoring, copies)?)?;
         }
         if restoring.tally != self.meta.tally {
-            return Err(damaged(match restoring.findings.first() {
+            return Err(damaged(match restoring.findings.first_error() {
                 Some(why) => format!("{why}, and the keys in it are unknown"),
                 None => format!(
                     "its {} records do not match the tally of {}",
@@ -259,7 +259,7 @@ impl Source<'_> {
             }));
         }
         if let Some(&at) = self.leftovers.first() {
-            restoring.findings.note_block(at, leftover::WHY);
+            restoring.findings.record_block(at, leftover::WHY);
         }
         Ok((
             self.finish(restoring.restorer)?,
@@ -342,7 +342,7 @@ impl Source<'_> {
                 Ok(block) => block,
                 Err(why) if self.reading == Reading::Everything => return Err(damaged(why)),
                 Err(why) => {
-                    restoring.findings.note(key, &why);
+                    restoring.findings.record(key, &why);
                     gap.get_or_insert(first.max(next));
                     continue;
                 }

@@ -10,9 +10,9 @@ use kv_core::Revision;
 use parking_lot::Mutex;
 
 use crate::{
-    block::{Block, Builder, Draft},
+    block::{Block, BlockBuilder, BlockDraft},
     codec::{Damage, Key, Layout},
-    damage::Findings,
+    damage::DamageTracker,
     engine::{Batch, Engine},
     error::StoreFault,
     leftover,
@@ -21,19 +21,19 @@ use crate::{
 };
 
 /// Adds a block to a batch and to the tally.
-pub(crate) fn put_block(draft: &Draft, meta: &mut Meta, batch: &mut Batch) {
+pub(crate) fn put_block(draft: &BlockDraft, meta: &mut Meta, batch: &mut Batch) {
     let (key, value) = draft.seal();
-    meta.blocks.add(draft.first(), value.len() as u64);
+    meta.blocks.add(draft.first_revision(), value.len() as u64);
     batch.put(key, value);
 }
 
 /// The removal of some records, in one batch.
 pub(crate) struct Removal<'a> {
     pub(crate) engine: &'a dyn Engine,
-    pub(crate) builder: &'a mut Builder,
+    pub(crate) builder: &'a mut BlockBuilder,
     pub(crate) meta: &'a mut Meta,
     pub(crate) batch: &'a mut Batch,
-    pub(crate) findings: &'a Mutex<Findings>,
+    pub(crate) findings: &'a Mutex<DamageTracker>,
 }
 
 /// The last block that lost records.
@@ -41,7 +41,7 @@ struct Previous {
     /// The block's key in the engine.
     first: Revision,
     /// The block that has the rest of its records, unless none is left. It is not in the batch yet.
-    draft: Option<Draft>,
+    draft: Option<BlockDraft>,
 }
 
 impl Removal<'_> {
@@ -60,7 +60,9 @@ impl Removal<'_> {
             let gone;
             (gone, dropped) = dropped.split_at(count);
             gone.iter().for_each(|&at| self.meta.tally.remove(at));
-            self.meta.blocks.remove(block.first(), block.stored_bytes());
+            self.meta
+                .blocks
+                .remove(block.first_revision(), block.stored_bytes());
             // A damaged neighbour is left alone.
             let host = intact(self.host(&draft, &mut previous))?.unwrap_or(None);
             let draft = match host {
@@ -70,8 +72,11 @@ impl Removal<'_> {
                 }
                 None => Some(draft).filter(|draft| !draft.is_empty()),
             };
-            let first = block.first();
-            if draft.as_ref().is_none_or(|draft| draft.first() != first) {
+            let first = block.first_revision();
+            if draft
+                .as_ref()
+                .is_none_or(|draft| draft.first_revision() != first)
+            {
                 self.batch.delete(Key::Block(first).to_bytes());
             }
             self.put(previous.replace(Previous { first, draft }));
@@ -85,7 +90,7 @@ impl Removal<'_> {
     fn remove_from_block(
         &mut self,
         dropped: &[Revision],
-    ) -> Result<(Block, Draft, usize), StoreFault> {
+    ) -> Result<(Block, BlockDraft, usize), StoreFault> {
         let missing = Damage("a record to be removed is missing");
         let block = Block::find(self.engine, dropped[0])?.ok_or(missing)?;
         let mut draft = block.to_draft(self.builder.layout())?;
@@ -102,18 +107,18 @@ impl Removal<'_> {
         dropped: &'r [Revision],
         why: &str,
     ) -> Result<&'r [Revision], StoreFault> {
-        let [from, to] = [dropped[0], dropped[dropped.len() - 1]].map(Key::block_bytes);
+        let [from, to] = [dropped[0], dropped[dropped.len() - 1]].map(Key::encode_block_key);
         let next = first_key(self.engine, (Bound::Excluded(&from), Bound::Included(&to)))?;
         let is_here = |at: &Revision| {
             next.as_ref()
-                .is_none_or(|next| Key::block_bytes(*at)[..] < next[..])
+                .is_none_or(|next| Key::encode_block_key(*at)[..] < next[..])
         };
         let (left, later) = dropped.split_at(dropped.partition_point(is_here));
         for &at in left {
             self.meta.tally.remove(at);
             leftover::mark(at, self.batch);
         }
-        self.findings.lock().note_block(dropped[0], why);
+        self.findings.lock().record_block(dropped[0], why);
         Ok(later)
     }
 
@@ -126,22 +131,23 @@ impl Removal<'_> {
     /// The block before `draft`, if the two should become one.
     fn host(
         &mut self,
-        draft: &Draft,
+        draft: &BlockDraft,
         previous: &mut Option<Previous>,
-    ) -> Result<Option<Draft>, StoreFault> {
+    ) -> Result<Option<BlockDraft>, StoreFault> {
         if self.builder.layout() == Layout::Plain || !draft.is_small() {
             return Ok(None);
         }
-        let last = draft.last(self.builder.compressor.dictionaries())?;
+        let last = draft.last_revision(self.builder.compressor.dictionaries())?;
         if last.is_none_or(|last| last.main >= self.meta.compacted) {
             return Ok(None);
         }
-        let Some(before) = Block::last(self.engine, Bound::Excluded(draft.first()))? else {
+        let Some(before) = Block::find_last(self.engine, Bound::Excluded(draft.first_revision()))?
+        else {
             return Ok(None);
         };
         if let Some(previous) = previous
             .as_mut()
-            .filter(|previous| previous.first == before.first())
+            .filter(|previous| previous.first == before.first_revision())
         {
             return Ok(previous.draft.take_if(|host| host.has_room_for(draft)));
         }
@@ -153,7 +159,7 @@ impl Removal<'_> {
         }
         self.meta
             .blocks
-            .remove(before.first(), before.stored_bytes());
+            .remove(before.first_revision(), before.stored_bytes());
         Ok(Some(host))
     }
 }

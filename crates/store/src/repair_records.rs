@@ -11,7 +11,7 @@ use bytes::Bytes;
 use kv_core::{RecordHead, Revision};
 
 use crate::{
-    block::{Block, Unpacked},
+    block::{Block, UnpackedBlock},
     codec::{self, Damage, put_varint, take_bytes, take_varint},
     compression::Dictionaries,
     engine::Engine,
@@ -51,7 +51,7 @@ impl Page {
             let Ok(Some(block)) = intact(unpack(engine, dictionaries, extent.span.start))? else {
                 continue;
             };
-            read_bytes += block.bytes();
+            read_bytes += block.plain_bytes();
             for entry in block.records() {
                 let (at, encoded) = entry?;
                 if overlap(spans, &only(at)) {
@@ -71,7 +71,7 @@ pub(crate) fn unpack(
     engine: &dyn Engine,
     dictionaries: &Dictionaries,
     at: Revision,
-) -> Result<Option<Unpacked>, StoreFault> {
+) -> Result<Option<UnpackedBlock>, StoreFault> {
     let block = Block::find(engine, at)?;
     Ok(block.map(|block| block.unpack(dictionaries)).transpose()?)
 }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use crate::{
     Store,
-    block::Unpacked,
+    block::UnpackedBlock,
     codec::{self, Damage, Key},
     engine::Engine,
     error::StoreFault,
@@ -103,7 +103,7 @@ impl Store {
         scrub.step(&*live.engine, bytes_max, |key, value| {
             checksum(key, value).inspect_err(|fault| {
                 if let StoreFault::Damaged(why) = fault {
-                    live.findings.lock().note(key.clone(), why);
+                    live.findings.lock().record(key.clone(), why);
                 }
             })
         })
@@ -117,7 +117,7 @@ impl Store {
         let live = self.live();
         match live.queue.fault() {
             Some(StoreFault::Damaged(what)) => Some(what),
-            _ => live.findings.lock().first().cloned(),
+            _ => live.findings.lock().first_error().cloned(),
         }
     }
 }
@@ -129,7 +129,7 @@ fn checksum(key: &Bytes, value: Result<Bytes, StoreFault>) -> Result<(), StoreFa
 /// Whether new damage was found, so that a [`search`] should determine its extent. Never blocks on
 /// the disk.
 pub fn wants_search(store: &Store) -> bool {
-    store.live().findings.lock().wants_search()
+    store.live().findings.lock().needs_full_scan()
 }
 
 /// Like [`Store::scrub_step`], but records damage without failing. Also decompresses blocks, to
@@ -141,18 +141,20 @@ pub fn search(store: &Store, scrub: &mut Scrub, bytes_max: u64) -> Result<bool, 
     let live = store.live();
     let has_more = scrub.step(&*live.engine, bytes_max, |key, value| {
         let verified = match (Key::from_bytes(key), value) {
-            (Ok(Key::Block(_)), Ok(value)) => Unpacked::of(key, &value, &live.dictionaries)
-                .map(drop)
-                .map_err(Into::into),
+            (Ok(Key::Block(_)), Ok(value)) => {
+                UnpackedBlock::decode(key, &value, &live.dictionaries)
+                    .map(drop)
+                    .map_err(Into::into)
+            }
             (_, value) => checksum(key, value),
         };
         if let Err(why) = intact(verified)? {
-            live.findings.lock().note(key.clone(), &why);
+            live.findings.lock().record(key.clone(), &why);
         }
         Ok(())
     })?;
     if !has_more {
-        live.findings.lock().searched();
+        live.findings.lock().finish_full_scan();
     }
     Ok(has_more)
 }
@@ -163,9 +165,12 @@ impl Live {
         let left = leftover::all(&*self.engine)?.pop_first();
         let mut findings = self.findings.lock();
         if let Some(at) = left {
-            findings.note_block(at, leftover::WHY);
+            findings.record_block(at, leftover::WHY);
         }
-        let why = findings.blocks().next().and(findings.first());
+        let why = findings
+            .block_revisions()
+            .next()
+            .and(findings.first_error());
         why.map_or(Ok(()), |why| Err(StoreFault::Damaged(why.clone())))
     }
 
@@ -173,7 +178,7 @@ impl Live {
     /// [`Store::damage`].
     pub(crate) fn record_damage(&self, fault: StoreFault) -> StoreFault {
         if let StoreFault::Damaged(what) = &fault {
-            self.findings.lock().suspect(what);
+            self.findings.lock().record_unlocated(what);
         }
         fault
     }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::{
     codec::{self, Key},
-    current::{Current, FIRST, FORMAT, Format},
+    current::{CurrentGeneration, FIRST_GENERATION, FORMAT, StoreFormat},
     engine::{Batch, Engine, EngineError, KeyRange, MemEngine, Scan, Size},
 };
 
@@ -28,8 +28,8 @@ pub struct SimDir {
 #[derive(Debug)]
 struct World {
     boot: u64,
-    current: Current,
-    format: Format,
+    current: CurrentGeneration,
+    format: StoreFormat,
     generations: BTreeMap<u64, EngineContents>,
     is_distrusted: bool,
     is_full: bool,
@@ -49,8 +49,8 @@ impl Default for SimDir {
     fn default() -> SimDir {
         let world = World {
             boot: 0,
-            current: FIRST,
-            format: Format::new(true),
+            current: FIRST_GENERATION,
+            format: StoreFormat::new(true),
             generations: BTreeMap::new(),
             is_distrusted: false,
             is_full: false,
@@ -167,19 +167,19 @@ impl SimDir {
     pub(crate) fn create_in(&self, format: u32) {
         let mut world = self.world.lock();
         if world.generations.is_empty() {
-            world.format = Format::new(format == FORMAT);
+            world.format = StoreFormat::new(format == FORMAT);
         }
     }
 
-    pub(crate) fn format(&self) -> Format {
+    pub(crate) fn format(&self) -> StoreFormat {
         self.world.lock().format.clone()
     }
 
-    pub(crate) fn current(&self) -> Current {
+    pub(crate) fn current(&self) -> CurrentGeneration {
         self.world.lock().current
     }
 
-    pub(crate) fn set_current(&self, current: Current) -> Result<(), EngineError> {
+    pub(crate) fn set_current(&self, current: CurrentGeneration) -> Result<(), EngineError> {
         let mut world = self.world.lock();
         world.powered(self.boot)?;
         world.current = current;
@@ -254,7 +254,7 @@ impl EngineContents {
     fn crash(&mut self, kept: usize) {
         self.sync(kept.min(self.unsynced.len()));
         self.unsynced.clear();
-        self.visible = Arc::new(MemEngine::of(self.durable.clone()));
+        self.visible = Arc::new(MemEngine::from_pairs(self.durable.clone()));
     }
 }
 

@@ -33,9 +33,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Store, authors,
-    block::{Block, packed::Packer},
+    block::{Block, packed::BlockPacker},
     codec::{self, Damage, Key, put_varint},
-    compression::{Dictionaries, Hold},
+    compression::{Dictionaries, DictionaryPin},
     error::{SnapshotError, StoreFault},
     live::{Live, Pin},
     record::RecordView,
@@ -116,7 +116,7 @@ pub struct SnapshotProgress {
 /// drop it as soon as it has been read.
 pub struct SnapshotView {
     pin: Pin,
-    _hold: Hold,
+    _hold: DictionaryPin,
     header: SnapshotHeader,
     metadata: Vec<MetadataEntry>,
     /// Positions between the chunks that were read so far.
@@ -133,7 +133,7 @@ impl Store {
     pub fn snapshot(&self) -> Result<SnapshotView, StoreFault> {
         let live: Arc<Live> = self.live();
         // A job that misses the hold is among the items that are awaited below.
-        let hold = live.dictionaries.hold();
+        let hold = live.dictionaries.pin();
         let (pin, (header, metadata, items)) = Pin::new(live.clone(), |core| {
             let (index, raft) = match &core.applied {
                 Some(point) => (point.index, point.raft.clone()),
@@ -207,7 +207,8 @@ impl SnapshotView {
     /// takes them. They are the same every time. Ends at the first error.
     pub fn authors(&self) -> impl Iterator<Item = Result<Vec<Authorship>, StoreFault>> {
         let live = self.pin.live();
-        let groups = authors::groups(&*live.engine, self.header.compacted..=self.header.revision);
+        let groups =
+            authors::scan_groups(&*live.engine, self.header.compacted..=self.header.revision);
         groups.map(|group| group.map_err(|fault| live.record_damage(fault)))
     }
 
@@ -272,7 +273,7 @@ impl SnapshotView {
     fn beginning(&self, encoding: SnapshotEncoding) -> Cursor {
         Cursor {
             encoding,
-            packer: Packer::default(),
+            packer: BlockPacker::default(),
             metadata: 0,
             from: Bound::Included(Key::FIRST_BLOCK.to_bytes()),
             authors_from: self.header.compacted,
@@ -313,7 +314,7 @@ impl SnapshotView {
 #[derive(Clone)]
 struct Cursor {
     encoding: SnapshotEncoding,
-    packer: Packer,
+    packer: BlockPacker,
     /// Number of metadata entries, and of records or items before it.
     metadata: usize,
     records: u64,
@@ -393,7 +394,7 @@ impl Chunks<'_> {
             self.at.records +=
                 self.at
                     .packer
-                    .put_block(&block, through, &live.dictionaries, &mut payload)?;
+                    .pack_block(&block, through, &live.dictionaries, &mut payload)?;
             self.at.from = Bound::Excluded(key);
         }
         Ok(payload)
@@ -402,7 +403,7 @@ impl Chunks<'_> {
     /// The next groups of authors, until there are enough; empty at the end.
     fn authors_payload(&mut self) -> Result<Vec<u8>, StoreFault> {
         let left = self.at.authors_from..=self.view.header.revision;
-        let mut groups = authors::groups(&*self.view.pin.live().engine, left);
+        let mut groups = authors::scan_groups(&*self.view.pin.live().engine, left);
         let mut payload = Vec::new();
         while payload.len() < self.max_bytes
             && let Some(group) = groups.next().transpose()?

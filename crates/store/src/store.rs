@@ -21,9 +21,9 @@ use crate::{
     apply::{self, Applied, CurrentValues, LogEntry},
     compat::{self, Entry, Provenance},
     current::FORMAT,
+    directory::{self, StoreDir, open_error},
     engine::{Engine, EngineError, Size},
     error::{OpenError, ReadError, StoreFault},
-    home::{self, Home, open_error},
     live::{Live, Missing},
     load::{self, Contents, Reading},
     options::Options,
@@ -63,7 +63,7 @@ pub(crate) struct Inner {
     pub(crate) sweep_limit: AtomicI64,
     loaded: Loaded,
     /// Dropped last, so that everything in the directory is closed before it is unlocked.
-    pub(crate) home: Home,
+    pub(crate) home: StoreDir,
 }
 
 impl Store {
@@ -73,7 +73,11 @@ impl Store {
     /// # Errors
     /// [`OpenError`]. For [`OpenError::Damaged`], see [`Store::set_aside`].
     pub fn open(dir: &Path, options: Options) -> Result<Store, OpenError> {
-        Store::open_in(Home::open(dir, options.sled.clone(), FORMAT)?, options, dir)
+        Store::open_in(
+            StoreDir::open(dir, options.sled.clone(), FORMAT)?,
+            options,
+            dir,
+        )
     }
 
     /// Opens a store in memory. Its contents are lost when it is closed.
@@ -81,7 +85,7 @@ impl Store {
     /// # Errors
     /// [`OpenError::Io`] if no thread can be started.
     pub fn in_memory(options: Options) -> Result<Store, OpenError> {
-        Store::open_in(Home::Memory, options, Path::new("memory"))
+        Store::open_in(StoreDir::Memory, options, Path::new("memory"))
     }
 
     /// Opens the store in a simulated directory.
@@ -90,15 +94,19 @@ impl Store {
     /// As [`Store::open`].
     pub fn open_simulated(dir: &SimDir, options: Options) -> Result<Store, OpenError> {
         Store::open_in(
-            Home::Simulated(dir.mount()),
+            StoreDir::Simulated(dir.mount()),
             options,
             Path::new("simulated"),
         )
     }
 
-    pub(crate) fn open_in(home: Home, options: Options, dir: &Path) -> Result<Store, OpenError> {
+    pub(crate) fn open_in(
+        home: StoreDir,
+        options: Options,
+        dir: &Path,
+    ) -> Result<Store, OpenError> {
         let durable = home.current().durable_index;
-        let reading = if home.is_distrusted() {
+        let reading = if home.is_verification_required() {
             Reading::Everything
         } else {
             Reading::Quick
@@ -107,13 +115,13 @@ impl Store {
             load::read(engine, durable, reading)
         })?;
         if reading == Reading::Everything {
-            home.set_distrusted(false)
+            home.set_verification_required(false)
                 .map_err(|error| open_error(dir, error.into()))?;
         }
         Ok(Store::new(home, options, live, loaded))
     }
 
-    pub(crate) fn new(home: Home, options: Options, live: Live, loaded: Loaded) -> Store {
+    pub(crate) fn new(home: StoreDir, options: Options, live: Live, loaded: Loaded) -> Store {
         let inner = Inner {
             options,
             live: RwLock::new(Arc::new(live)),
@@ -135,13 +143,13 @@ impl Store {
     /// # Errors
     /// If it cannot be renamed.
     pub fn set_aside(dir: &Path) -> io::Result<PathBuf> {
-        home::set_aside(dir)
+        directory::set_aside(dir)
     }
 
     /// Makes the next open read and verify everything. Call it when damage was found: that open
     /// then fails with [`OpenError::Damaged`], unless it can do without the damaged part.
     pub fn distrust(&self) {
-        if let Err(error) = self.inner.home.set_distrusted(true) {
+        if let Err(error) = self.inner.home.set_verification_required(true) {
             tracing::warn!("cannot record that the next start has to verify the store: {error}");
         }
     }
@@ -265,7 +273,7 @@ impl Store {
         provenances: &[Provenance<'_>],
         raft: Bytes,
     ) -> Result<Applied, StoreFault> {
-        let applied = self.apply_entries(&compat::log_entries(entries, provenances), raft);
+        let applied = self.apply_entries(&compat::to_log_entries(entries, provenances), raft);
         // Callers of this method cannot repair a store, so the next open has to tell them to
         // rebuild it.
         if matches!(applied, Err(StoreFault::Damaged(_))) {
@@ -483,7 +491,7 @@ impl Store {
 
 /// Opens the live generation, if `read` can build its state.
 pub(crate) fn open_live(
-    home: &Home,
+    home: &StoreDir,
     options: &Options,
     dir: &Path,
     read: &dyn Fn(&dyn Engine) -> Result<Contents, StoreFault>,
@@ -506,7 +514,7 @@ pub(crate) fn open_live(
         });
     }
     meta.cluster_id = meta.cluster_id.or(options.cluster_id);
-    if !matches!(home, Home::Memory) {
+    if !matches!(home, StoreDir::Memory) {
         tracing::info!(
             dir = %dir.display(),
             keys = loaded.keys,
@@ -552,7 +560,7 @@ fn read_planned_txn(
     core.state.authorize(caller, Request::Txn(txn))?;
     let values = CurrentValues {
         live,
-        fetched: &fetched,
+        prefetched: &fetched,
         written: &[],
     };
     Ok(core

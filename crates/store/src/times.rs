@@ -7,7 +7,7 @@ use kv_core::{
     internals::{ClockStep, ClockSteps},
 };
 
-use crate::{Store, authors::groups, error::StoreFault, live::Live};
+use crate::{Store, authors::scan_groups, error::StoreFault, live::Live};
 
 /// The revisions immediately before and after a point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -171,7 +171,7 @@ pub(crate) fn stored_authors(
         .first()
         .map_or(*revisions.end(), |first| first.revision - 1);
     let mut found = Vec::new();
-    let mut stored = groups(&*live.engine, from..=through);
+    let mut stored = scan_groups(&*live.engine, from..=through);
     while found.len() < limit
         && let Some(group) = stored.next()
     {

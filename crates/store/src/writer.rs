@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 
 use crate::{
     authors,
-    block::Builder,
+    block::BlockBuilder,
     codec::{self, Key},
-    damage::Findings,
+    damage::DamageTracker,
     engine::{Batch, Engine, EngineError},
     error::StoreFault,
     job::Edit,
@@ -37,9 +37,9 @@ pub(crate) struct Writer {
     /// The meta record as it is in the engine.
     meta: Meta,
     /// Empty between batches.
-    builder: Builder,
+    builder: BlockBuilder,
     staleness: Arc<Staleness>,
-    pub(crate) findings: Arc<Mutex<Findings>>,
+    pub(crate) findings: Arc<Mutex<DamageTracker>>,
 }
 
 /// A batch that is being prepared.
@@ -55,7 +55,7 @@ impl Writer {
         queue: Arc<Queue>,
         engine: Arc<dyn Engine>,
         meta: Meta,
-        builder: Builder,
+        builder: BlockBuilder,
         staleness: Arc<Staleness>,
     ) -> Writer {
         Writer {
@@ -126,7 +126,7 @@ impl Writer {
         let written = self.write(items).map_err(|fault| self.give_up(fault))?;
         if written {
             self.queue.batch_written(items.len());
-            match self.builder.compressor.learn(&*self.engine) {
+            match self.builder.compressor.train_if_due(&*self.engine) {
                 // If the disk is full, the dictionary is discarded.
                 Ok(()) | Err(StoreFault::NoSpace { .. }) => {}
                 Err(fault) => return Err(self.give_up(fault)),
@@ -304,7 +304,7 @@ mod tests {
     use crate::{
         AppliedPoint,
         block::Block,
-        current::Format,
+        current::StoreFormat,
         engine::{KeyRange, MemEngine, Scan, Size},
     };
 
@@ -370,7 +370,7 @@ mod tests {
 
     fn start(engine: &Arc<Moody>) -> (Arc<Queue>, JoinHandle<()>) {
         let queue = Arc::new(Queue::default());
-        let builder = Builder::new(Format::new(true), Arc::default(), usize::MAX);
+        let builder = BlockBuilder::new(StoreFormat::new(true), Arc::default(), usize::MAX);
         let staleness = Arc::new(Staleness::new(0, 0, 0));
         let writer = Writer::new(
             queue.clone(),

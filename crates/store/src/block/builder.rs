@@ -5,13 +5,13 @@ use std::sync::Arc;
 use kv_core::{Record, Revision};
 
 use super::{
-    Draft,
+    BlockDraft,
     frame::{Frame, put_entry},
 };
 use crate::{
     codec::Layout,
     compression::{Compressor, Dictionaries},
-    current::Format,
+    current::StoreFormat,
     record,
 };
 
@@ -20,28 +20,31 @@ use crate::{
 const FRAME_BYTES_MAX: usize = 4 << 10;
 
 /// Turns records, in order of revision, into blocks.
-pub(crate) struct Builder {
-    format: Format,
+pub(crate) struct BlockBuilder {
+    format: StoreFormat,
     pub(crate) compressor: Compressor,
-    /// The frames of the open block, and the beginning and entries of its open frame.
-    draft: Option<Draft>,
-    first: Option<Revision>,
-    entries: Vec<u8>,
+    /// The finished frames of the open block.
+    draft: Option<BlockDraft>,
+    /// The first revision of the open frame.
+    frame_start: Option<Revision>,
+    /// The entries of the open frame.
+    frame_entries: Vec<u8>,
+    /// A reusable buffer for encoding one record.
     scratch: Vec<u8>,
 }
 
-impl Builder {
+impl BlockBuilder {
     pub(crate) fn new(
-        format: Format,
+        format: StoreFormat,
         dictionaries: Arc<Dictionaries>,
         sample_bytes: usize,
-    ) -> Builder {
-        Builder {
+    ) -> BlockBuilder {
+        BlockBuilder {
             format,
             compressor: Compressor::new(dictionaries, sample_bytes),
             draft: None,
-            first: None,
-            entries: Vec::new(),
+            frame_start: None,
+            frame_entries: Vec::new(),
             scratch: Vec::new(),
         }
     }
@@ -56,63 +59,76 @@ impl Builder {
     }
 
     /// Adds a record. Returns the open block if that is full.
-    pub(crate) fn push(&mut self, at: Revision, record: &Record) -> Option<Draft> {
+    pub(crate) fn push(&mut self, revision: Revision, record: &Record) -> Option<BlockDraft> {
         let mut encoded = std::mem::take(&mut self.scratch);
         encoded.clear();
-        record::encode(at, record, &mut encoded);
-        let full = self.push_encoded(at, &encoded);
+        record::encode(revision, record, &mut encoded);
+        let full_block = self.push_encoded(revision, &encoded);
         self.scratch = encoded;
-        full
+        full_block
     }
 
-    /// Like [`Builder::push`], for an encoded record.
-    pub(crate) fn push_encoded(&mut self, at: Revision, encoded: &[u8]) -> Option<Draft> {
-        let crowded = self.entries.len() + encoded.len() > FRAME_BYTES_MAX;
-        let full = if crowded { self.end_frame() } else { None };
+    /// Like [`BlockBuilder::push`], for an encoded record.
+    pub(crate) fn push_encoded(
+        &mut self,
+        revision: Revision,
+        encoded: &[u8],
+    ) -> Option<BlockDraft> {
+        let is_frame_full = self.frame_entries.len() + encoded.len() > FRAME_BYTES_MAX;
+        let full_block = if is_frame_full {
+            self.finish_frame()
+        } else {
+            None
+        };
+
         put_entry(
-            *self.first.get_or_insert(at),
-            at,
+            *self.frame_start.get_or_insert(revision),
+            revision,
             encoded,
-            &mut self.entries,
+            &mut self.frame_entries,
         );
-        full
+        full_block
     }
 
     /// Adds a frame that is already compressed, which needs [`Layout::Frames`]. Returns the blocks
     /// that are full.
-    pub(crate) fn push_frame(&mut self, frame: Frame) -> impl Iterator<Item = Draft> + use<> {
-        [self.end_frame(), self.add(frame, Layout::Frames)]
+    pub(crate) fn push_frame(&mut self, frame: Frame) -> impl Iterator<Item = BlockDraft> + use<> {
+        [self.finish_frame(), self.add_frame(frame, Layout::Frames)]
             .into_iter()
             .flatten()
     }
 
     /// Ends the open blocks.
-    pub(crate) fn finish(&mut self) -> impl Iterator<Item = Draft> + use<> {
-        [self.end_frame(), self.draft.take()].into_iter().flatten()
+    pub(crate) fn finish(&mut self) -> impl Iterator<Item = BlockDraft> + use<> {
+        [self.finish_frame(), self.draft.take()]
+            .into_iter()
+            .flatten()
     }
 
-    fn end_frame(&mut self) -> Option<Draft> {
-        let first = self.first.take()?;
+    /// Closes the open frame. Returns the open block if that has no room for it.
+    fn finish_frame(&mut self) -> Option<BlockDraft> {
+        let first_revision = self.frame_start.take()?;
         let layout = self.layout();
         let compressor = (layout == Layout::Frames).then_some(&mut self.compressor);
-        let frame = Frame::new(first, &self.entries, compressor);
-        self.entries.clear();
-        self.add(frame, layout)
+        let frame = Frame::new(first_revision, &self.frame_entries, compressor);
+        self.frame_entries.clear();
+        self.add_frame(frame, layout)
     }
 
     /// Adds a frame to the open block, or returns that block if the frame has to begin a new one.
-    fn add(&mut self, frame: Frame, layout: Layout) -> Option<Draft> {
-        let next = Draft {
-            first: frame.first,
+    fn add_frame(&mut self, frame: Frame, layout: Layout) -> Option<BlockDraft> {
+        let next_block = BlockDraft {
+            first_revision: frame.first_revision,
             layout,
             frames: vec![frame],
         };
+
         match &mut self.draft {
-            Some(draft) if draft.has_room_for(&next) => {
-                draft.append(next);
+            Some(draft) if draft.has_room_for(&next_block) => {
+                draft.append(next_block);
                 None
             }
-            draft => draft.replace(next),
+            draft => draft.replace(next_block),
         }
     }
 }

@@ -15,53 +15,55 @@ const STORED_BYTES_MAX: usize = 8 << 10;
 /// Maximum size of a block before compression, unless it has one frame. Scans decompress a block at
 /// a time.
 const PLAIN_BYTES_MAX: usize = 64 << 10;
+/// Capacity that is reserved for the header of each frame.
+const FRAME_HEADER_BYTES_ESTIMATE: usize = 16;
 
 /// The frames of a block.
 #[derive(Debug, Clone)]
-pub(crate) struct Draft {
-    pub(super) first: Revision,
+pub(crate) struct BlockDraft {
+    pub(super) first_revision: Revision,
     pub(super) layout: Layout,
     pub(super) frames: Vec<Frame>,
 }
 
-impl Draft {
-    pub(crate) fn first(&self) -> Revision {
-        self.first
+impl BlockDraft {
+    pub(crate) fn first_revision(&self) -> Revision {
+        self.first_revision
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.frames.is_empty()
     }
 
-    fn bytes(&self) -> (usize, usize) {
-        let sum = |of: fn(&Frame) -> usize| self.frames.iter().map(of).sum();
-        (
-            sum(|frame| frame.stored.len()),
-            sum(|frame| frame.plain_bytes),
-        )
+    fn stored_bytes(&self) -> usize {
+        self.frames.iter().map(|frame| frame.stored.len()).sum()
+    }
+
+    fn plain_bytes(&self) -> usize {
+        self.frames.iter().map(|frame| frame.plain_bytes).sum()
     }
 
     /// Whether it is less than half full.
     pub(crate) fn is_small(&self) -> bool {
-        let (stored, plain) = self.bytes();
-        stored < STORED_BYTES_MAX / 2 && plain < PLAIN_BYTES_MAX / 2
+        self.stored_bytes() < STORED_BYTES_MAX / 2 && self.plain_bytes() < PLAIN_BYTES_MAX / 2
     }
 
     /// Whether the frames of the next block can be added.
-    pub(crate) fn has_room_for(&self, next: &Draft) -> bool {
-        let (stored, plain) = self.bytes();
-        let (more_stored, more_plain) = next.bytes();
+    pub(crate) fn has_room_for(&self, next: &BlockDraft) -> bool {
         self.layout == Layout::Frames
-            && stored + more_stored <= STORED_BYTES_MAX
-            && plain + more_plain <= PLAIN_BYTES_MAX
+            && self.stored_bytes() + next.stored_bytes() <= STORED_BYTES_MAX
+            && self.plain_bytes() + next.plain_bytes() <= PLAIN_BYTES_MAX
     }
 
-    pub(crate) fn append(&mut self, next: Draft) {
+    pub(crate) fn append(&mut self, next: BlockDraft) {
         self.frames.extend(next.frames);
     }
 
     /// The revision of the last record.
-    pub(crate) fn last(&self, dictionaries: &Dictionaries) -> Result<Option<Revision>, Damage> {
+    pub(crate) fn last_revision(
+        &self,
+        dictionaries: &Dictionaries,
+    ) -> Result<Option<Revision>, Damage> {
         match self.frames.last() {
             None => Ok(None),
             Some(frame) => Ok(frame.revisions(dictionaries)?.pop()),
@@ -78,62 +80,69 @@ impl Draft {
         let mut rest = dropped;
         let mut frames = std::mem::take(&mut self.frames).into_iter().peekable();
         while let Some(frame) = frames.next() {
-            let is_here = |at: &Revision| frames.peek().is_none_or(|next| *at < next.first);
-            if !rest.first().is_some_and(is_here) || frame.is_single && rest[0] != frame.first {
+            let is_in_frame = rest.first().is_some_and(|revision| {
+                frames
+                    .peek()
+                    .is_none_or(|next| *revision < next.first_revision)
+            });
+            if !is_in_frame || (frame.has_single_record && rest[0] != frame.first_revision) {
                 self.frames.push(frame);
-            } else if frame.is_single {
+            } else if frame.has_single_record {
                 rest = &rest[1..];
             } else {
                 self.frames
-                    .extend(self.without(frame, &mut rest, compressor)?);
+                    .extend(self.remove_from_frame(frame, &mut rest, compressor)?);
             }
         }
+
         Ok(dropped.len() - rest.len())
     }
 
     /// What is left of a frame without the records at the front of `dropped`, which are taken from
     /// it.
-    fn without(
+    fn remove_from_frame(
         &self,
         frame: Frame,
         dropped: &mut &[Revision],
         compressor: &mut Compressor,
     ) -> Result<Option<Frame>, Damage> {
         let entries = frame.decompress(compressor.dictionaries())?;
-        let mut left = Vec::with_capacity(entries.bytes.len());
+        let mut kept_entries = Vec::with_capacity(entries.bytes.len());
         for entry in entries.iter() {
-            let (at, encoded) = entry?;
+            let (revision, encoded) = entry?;
             match dropped.split_first() {
-                Some((first, rest)) if *first == at => *dropped = rest,
-                _ => put_entry(frame.first, at, encoded, &mut left),
+                Some((first, rest)) if *first == revision => *dropped = rest,
+                _ => put_entry(frame.first_revision, revision, encoded, &mut kept_entries),
             }
         }
-        Ok(match left.len() {
+
+        Ok(match kept_entries.len() {
             0 => None,
             length if length == entries.bytes.len() => Some(frame),
             _ => {
                 let compressor = (self.layout == Layout::Frames).then_some(compressor);
-                Some(Frame::new(frame.first, &left, compressor))
+                Some(Frame::new(frame.first_revision, &kept_entries, compressor))
             }
         })
     }
 
-    /// The key and value for the engine.
+    /// The key and value for the engine. The value includes its checksum.
     pub(crate) fn seal(&self) -> (Bytes, Bytes) {
-        let key = Key::Block(self.first).to_bytes();
+        let key = Key::Block(self.first_revision).to_bytes();
         let value = match (self.layout, &self.frames[..]) {
             (Layout::Plain, [frame])
-                if frame.coding == Coding::Plain && frame.first == self.first =>
+                if frame.coding == Coding::Plain && frame.first_revision == self.first_revision =>
             {
                 codec::seal(&key, &frame.stored)
             }
             (Layout::Plain, _) => unreachable!("a block of format 3 is one plain frame"),
             (Layout::Frames, frames) => {
-                let mut payload = Vec::with_capacity(self.bytes().0 + 16 * frames.len());
-                frames
-                    .iter()
-                    .for_each(|frame| frame.put(self.first, &mut payload));
-                codec::seal_as(Layout::Frames, &key, &payload)
+                let capacity = self.stored_bytes() + FRAME_HEADER_BYTES_ESTIMATE * frames.len();
+                let mut payload = Vec::with_capacity(capacity);
+                for frame in frames {
+                    frame.encode(self.first_revision, &mut payload);
+                }
+                codec::seal_with_layout(Layout::Frames, &key, &payload)
             }
         };
         (key, value)

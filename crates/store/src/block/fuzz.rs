@@ -5,16 +5,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_core::{KeyValue, Record, Revision};
 
-use super::{Block, Builder, Draft};
+use super::{Block, BlockBuilder, BlockDraft};
 use crate::{
     codec::{self, Damage, Key, Layout},
     compression::Dictionaries,
-    current::Format,
+    current::StoreFormat,
     record::RecordView,
 };
 
 /// The key of every block.
-const FIRST: Revision = Revision { main: 2, sub: 0 };
+const FIRST_REVISION: Revision = Revision { main: 2, sub: 0 };
 /// zstd takes any text as a dictionary.
 const DICTIONARY: &[u8] =
     b"a value that has much in common with the dictionary of its store, and little with itself";
@@ -27,26 +27,29 @@ type Records = Vec<(Revision, Vec<u8>)>;
 /// # Panics
 /// If a block is accepted, but a scan, a search and a sweep disagree about its records.
 pub fn block(input: &[u8]) {
-    let key = Key::Block(FIRST).to_bytes();
+    let key = Key::Block(FIRST_REVISION).to_bytes();
     let payload = input.get(codec::ENVELOPE_BYTES..).unwrap_or_default();
-    let sealed =
-        [Layout::Plain, Layout::Frames].map(|layout| codec::seal_as(layout, &key, payload));
+    let sealed = [Layout::Plain, Layout::Frames]
+        .map(|layout| codec::seal_with_layout(layout, &key, payload));
     let unchanged = Bytes::copy_from_slice(input);
     assert_eq!(
         Block::decode(&key, &unchanged).is_ok(),
         sealed.contains(&unchanged)
     );
-    let dictionaries = dictionaries();
+
+    let dictionaries = test_dictionaries();
     for value in &sealed {
         let block = Block::decode(&key, value).expect("the checksum is correct");
+
         // After a start from the saved index, blocks are searched that were never verified.
-        for main in FIRST.main..FIRST.main + 4 {
-            let at = Revision { main, sub: 0 };
-            if let Ok(Some(kv)) = block.value(at, &dictionaries) {
+        for main in FIRST_REVISION.main..FIRST_REVISION.main + 4 {
+            let revision = Revision { main, sub: 0 };
+            if let Ok(Some(kv)) = block.read_value(revision, &dictionaries) {
                 assert_eq!(kv.mod_revision, main);
             }
         }
-        if let Ok(records) = scan(&block, &dictionaries) {
+
+        if let Ok(records) = verify_and_scan(&block, &dictionaries) {
             check_search(&block, &records, &dictionaries);
             check_rewriting(&block, &records, &dictionaries);
         }
@@ -56,44 +59,43 @@ pub fn block(input: &[u8]) {
 /// A block of format 3, and blocks with frames that are plain, compressed, and compressed with a
 /// dictionary.
 pub fn block_seeds() -> Vec<Vec<u8>> {
-    let seed = |is_current, dictionaries, value: &[u8]| {
-        let mut builder = Builder::new(Format::new(is_current), dictionaries, usize::MAX);
-        let put = |main, value: &[u8]| {
-            Record::Put(KeyValue {
-                key: "k".into(),
-                value: Bytes::copy_from_slice(value),
-                create_revision: FIRST.main,
-                mod_revision: main,
-                version: main - 1,
-                lease: 7,
-            })
-        };
-        let delete = Record::Delete { key: "d".into() };
-        for (main, sub, record) in [
-            (2, 0, put(2, b"1")),
-            (2, 1, delete),
-            (3, 0, put(3, value)),
-            (5, 0, put(5, b"")),
-        ] {
-            assert!(builder.push(Revision { main, sub }, &record).is_none());
-        }
-        builder
-            .finish()
-            .next()
-            .expect("there are records")
-            .seal()
-            .1
-            .to_vec()
-    };
     vec![
-        seed(false, Arc::default(), b"value"),
-        seed(true, Arc::default(), b"value"),
-        seed(true, Arc::default(), &[b'v'; 5_000]),
-        seed(true, dictionaries(), DICTIONARY),
+        seed_block(StoreFormat::new(false), Arc::default(), b"value"),
+        seed_block(StoreFormat::new(true), Arc::default(), b"value"),
+        seed_block(StoreFormat::new(true), Arc::default(), &[b'v'; 5_000]),
+        seed_block(StoreFormat::new(true), test_dictionaries(), DICTIONARY),
     ]
 }
 
-fn dictionaries() -> Arc<Dictionaries> {
+/// The stored bytes of a block with four records, one of which has `value`.
+fn seed_block(format: StoreFormat, dictionaries: Arc<Dictionaries>, value: &[u8]) -> Vec<u8> {
+    let mut builder = BlockBuilder::new(format, dictionaries, usize::MAX);
+    for (main, sub, record) in [
+        (2, 0, put_record(2, b"1")),
+        (2, 1, Record::Delete { key: "d".into() }),
+        (3, 0, put_record(3, value)),
+        (5, 0, put_record(5, b"")),
+    ] {
+        assert!(builder.push(Revision { main, sub }, &record).is_none());
+    }
+
+    let draft = builder.finish().next().expect("there are records");
+    let (_key, sealed) = draft.seal();
+    sealed.to_vec()
+}
+
+fn put_record(mod_revision: i64, value: &[u8]) -> Record {
+    Record::Put(KeyValue {
+        key: "k".into(),
+        value: Bytes::copy_from_slice(value),
+        create_revision: FIRST_REVISION.main,
+        mod_revision,
+        version: mod_revision - 1,
+        lease: 7,
+    })
+}
+
+fn test_dictionaries() -> Arc<Dictionaries> {
     let dictionaries = Dictionaries::default();
     dictionaries
         .add(Bytes::from_static(DICTIONARY))
@@ -101,35 +103,37 @@ fn dictionaries() -> Arc<Dictionaries> {
     Arc::new(dictionaries)
 }
 
-fn scan(block: &Block, dictionaries: &Dictionaries) -> Result<Records, Damage> {
+fn verify_and_scan(block: &Block, dictionaries: &Dictionaries) -> Result<Records, Damage> {
     let mut last = Revision::default();
     let unpacked = block.verify(&mut last, dictionaries)?;
-    assert_eq!(unpacked.bytes(), block.plain_bytes());
+    assert_eq!(unpacked.plain_bytes(), block.plain_bytes());
+
     let records = unpacked
         .records()
         .map(|entry| entry.expect("it was verified"));
     let records: Records = records
-        .map(|(at, encoded)| (at, encoded.to_vec()))
+        .map(|(revision, encoded)| (revision, encoded.to_vec()))
         .collect();
-    assert!(records.is_sorted_by(|one, next| one.0 < next.0));
-    assert_eq!(records.last().map(|(at, _)| *at), Some(last));
+    assert!(records.is_sorted_by(|previous, next| previous.0 < next.0));
+    assert_eq!(records.last().map(|(revision, _)| *revision), Some(last));
     Ok(records)
 }
 
 fn check_search(block: &Block, records: &Records, dictionaries: &Dictionaries) {
-    for (at, encoded) in records {
-        let expected = RecordView::decode(encoded).map(|record| record.to_key_value(*at));
-        assert_eq!(block.value(*at, dictionaries), expected);
+    for (revision, encoded) in records {
+        let expected = RecordView::decode(encoded).map(|record| record.to_key_value(*revision));
+        assert_eq!(block.read_value(*revision, dictionaries), expected);
         assert_eq!(
-            block.values(&[*at], dictionaries),
+            block.read_values(&[*revision], dictionaries),
             expected.map(Vec::from_iter)
         );
+
         let neighbour = Revision {
-            sub: at.sub ^ 1,
-            ..*at
+            sub: revision.sub ^ 1,
+            ..*revision
         };
-        if records.iter().all(|(at, _)| *at != neighbour) {
-            assert_eq!(block.value(neighbour, dictionaries), Ok(None));
+        if records.iter().all(|(revision, _)| *revision != neighbour) {
+            assert_eq!(block.read_value(neighbour, dictionaries), Ok(None));
         }
     }
 }
@@ -137,32 +141,42 @@ fn check_search(block: &Block, records: &Records, dictionaries: &Dictionaries) {
 /// In either format, a sweep removes just what it is told to, and new blocks have just what they
 /// were given.
 fn check_rewriting(block: &Block, records: &Records, dictionaries: &Arc<Dictionaries>) {
-    let read = |drafts: &[Draft]| -> Records {
+    let read_back = |drafts: &[BlockDraft]| -> Records {
         let pairs = drafts
             .iter()
             .filter(|draft| !draft.is_empty())
-            .map(Draft::seal);
-        let scans = pairs.map(|(key, value)| scan(&Block::decode(&key, &value)?, dictionaries));
+            .map(BlockDraft::seal);
+        let scans =
+            pairs.map(|(key, value)| verify_and_scan(&Block::decode(&key, &value)?, dictionaries));
         scans
             .flat_map(|records| records.expect("what was written can be read"))
             .collect()
     };
-    let dropped: Vec<_> = records.iter().step_by(2).map(|(at, _)| *at).collect();
+
+    let dropped: Vec<_> = records
+        .iter()
+        .step_by(2)
+        .map(|(revision, _)| *revision)
+        .collect();
     let kept: Records = records.iter().skip(1).step_by(2).cloned().collect();
-    for is_current in [false, true] {
-        let mut builder = Builder::new(Format::new(is_current), dictionaries.clone(), usize::MAX);
+    for is_current_format in [false, true] {
+        let mut builder = BlockBuilder::new(
+            StoreFormat::new(is_current_format),
+            dictionaries.clone(),
+            usize::MAX,
+        );
         let mut draft = block.to_draft(builder.layout()).expect("it was verified");
         assert_eq!(
             draft.remove(&dropped, &mut builder.compressor),
             Ok(dropped.len())
         );
-        assert_eq!(read(&[draft]), kept);
+        assert_eq!(read_back(&[draft]), kept);
 
-        let full = records
+        let full_blocks = records
             .iter()
-            .filter_map(|(at, encoded)| builder.push_encoded(*at, encoded));
-        let mut drafts: Vec<_> = full.collect();
+            .filter_map(|(revision, encoded)| builder.push_encoded(*revision, encoded));
+        let mut drafts: Vec<_> = full_blocks.collect();
         drafts.extend(builder.finish());
-        assert_eq!(&read(&drafts), records);
+        assert_eq!(&read_back(&drafts), records);
     }
 }

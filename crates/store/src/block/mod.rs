@@ -24,10 +24,10 @@ use std::ops::Bound;
 use bytes::Bytes;
 use kv_core::{KeyValue, Revision};
 
-use self::frame::{Entries, FrameView, take_all};
+use self::frame::{FrameEntries, FrameView, take_all};
 pub(crate) use self::{
-    builder::Builder,
-    draft::Draft,
+    builder::BlockBuilder,
+    draft::BlockDraft,
     frame::{Frame, put_revision, take_revision},
 };
 use crate::{
@@ -41,7 +41,7 @@ use crate::{
 /// A block read from the engine, with a valid checksum.
 #[derive(Debug, Clone)]
 pub(crate) struct Block {
-    first: Revision,
+    first_revision: Revision,
     layout: Layout,
     payload: Bytes,
 }
@@ -49,29 +49,33 @@ pub(crate) struct Block {
 impl Block {
     /// Decodes a key and value of the engine.
     pub(crate) fn decode(key: &[u8], value: &Bytes) -> Result<Block, Damage> {
-        let Key::Block(first) = Key::from_bytes(key)? else {
+        let Key::Block(first_revision) = Key::from_bytes(key)? else {
             return Err(Damage("an invalid block key"));
         };
-        let (layout, payload) = codec::unseal_any(key, value)?;
+
+        let (layout, payload) = codec::unseal_with_layout(key, value)?;
         Ok(Block {
-            first,
+            first_revision,
             layout,
             payload,
         })
     }
 
     /// The last block at or before a revision. If the revision has a record, it is in this block.
-    pub(crate) fn find(engine: &dyn Engine, at: Revision) -> Result<Option<Block>, StoreFault> {
-        Block::last(engine, Bound::Included(at))
+    pub(crate) fn find(
+        engine: &dyn Engine,
+        revision: Revision,
+    ) -> Result<Option<Block>, StoreFault> {
+        Block::find_last(engine, Bound::Included(revision))
     }
 
     /// The last block up to a bound.
-    pub(crate) fn last(
+    pub(crate) fn find_last(
         engine: &dyn Engine,
         to: Bound<Revision>,
     ) -> Result<Option<Block>, StoreFault> {
-        let from = Key::block_bytes(Revision::default());
-        let to = to.map(Key::block_bytes);
+        let from = Key::encode_block_key(Revision::default());
+        let to = to.map(Key::encode_block_key);
         match engine.last((Bound::Included(&from), to.as_ref().map(|key| &key[..])))? {
             Some((key, value)) => Ok(Some(Block::decode(&key, &value)?)),
             None => Ok(None),
@@ -79,8 +83,8 @@ impl Block {
     }
 
     /// The revision in its key.
-    pub(crate) fn first(&self) -> Revision {
-        self.first
+    pub(crate) fn first_revision(&self) -> Revision {
+        self.first_revision
     }
 
     /// The length of its value in the engine.
@@ -95,43 +99,48 @@ impl Block {
 
     fn frames<'a>(&'a self) -> impl Iterator<Item = Result<FrameView<'a>, Damage>> {
         take_all(&self.payload, |rest: &mut &'a [u8]| match self.layout {
-            Layout::Plain => Ok(FrameView::plain(self.first, std::mem::take(rest))),
-            Layout::Frames => FrameView::take(self.first, rest),
+            Layout::Plain => Ok(FrameView::from_plain_entries(
+                self.first_revision,
+                std::mem::take(rest),
+            )),
+            Layout::Frames => FrameView::take(self.first_revision, rest),
         })
     }
 
     /// The last frame at or before a revision.
-    fn frame_of(&self, at: Revision) -> Result<Option<Frame>, Damage> {
-        let mut last = None;
+    fn find_frame(&self, revision: Revision) -> Result<Option<Frame>, Damage> {
+        let mut last_frame = None;
         for frame in self.frames() {
             let frame = frame?;
-            if frame.first > at {
+            if frame.first_revision > revision {
                 break;
             }
-            last = Some(frame);
+            last_frame = Some(frame);
         }
-        Ok(last.map(|frame| frame.within(&self.payload)))
+        Ok(last_frame.map(|frame| frame.to_frame(&self.payload)))
     }
 
     /// The put at a revision, if it is in this block.
-    pub(crate) fn value(
+    pub(crate) fn read_value(
         &self,
-        at: Revision,
+        revision: Revision,
         dictionaries: &Dictionaries,
     ) -> Result<Option<KeyValue>, Damage> {
-        let Some(frame) = self.frame_of(at)? else {
+        let Some(frame) = self.find_frame(revision)? else {
             return Ok(None);
         };
+
         let entries = frame.decompress(dictionaries)?;
         for entry in entries.iter() {
-            let (revision, encoded) = entry?;
-            if revision == at {
+            let (entry_revision, encoded) = entry?;
+            if entry_revision == revision {
                 let record = RecordView::decode(encoded)?;
-                let has_own_memory = frame.is_single && frame.coding != Coding::Plain;
+                // Sharing any other buffer would keep unrelated records in memory.
+                let has_own_memory = frame.has_single_record && frame.coding != Coding::Plain;
                 return Ok(if has_own_memory {
-                    record.share_key_value(at, &entries.bytes)
+                    record.share_key_value(revision, &entries.bytes)
                 } else {
-                    record.to_key_value(at)
+                    record.to_key_value(revision)
                 });
             }
         }
@@ -140,73 +149,76 @@ impl Block {
 
     /// The puts at the first of these ascending revisions, as far as one frame has them without a
     /// gap.
-    pub(crate) fn values(
+    pub(crate) fn read_values(
         &self,
-        wanted: &[Revision],
+        revisions: &[Revision],
         dictionaries: &Dictionaries,
     ) -> Result<Vec<KeyValue>, Damage> {
-        let mut found = Vec::new();
-        let frame = wanted
-            .first()
-            .map(|first| self.frame_of(*first))
-            .transpose()?;
-        let Some(frame) = frame.flatten() else {
-            return Ok(found);
+        let mut values = Vec::new();
+        let Some(&first_revision) = revisions.first() else {
+            return Ok(values);
         };
+        let Some(frame) = self.find_frame(first_revision)? else {
+            return Ok(values);
+        };
+
         for entry in frame.decompress(dictionaries)?.iter() {
-            let (at, encoded) = entry?;
-            if wanted.get(found.len()) == Some(&at) {
-                found.extend(RecordView::decode(encoded)?.to_key_value(at));
+            let (revision, encoded) = entry?;
+            if revisions.get(values.len()) == Some(&revision) {
+                values.extend(RecordView::decode(encoded)?.to_key_value(revision));
             }
         }
-        Ok(found)
+        Ok(values)
     }
 
     /// All its records.
-    pub(crate) fn unpack(&self, dictionaries: &Dictionaries) -> Result<Unpacked, Damage> {
-        let entries =
-            |frame: Result<FrameView<'_>, _>| frame?.within(&self.payload).decompress(dictionaries);
+    pub(crate) fn unpack(&self, dictionaries: &Dictionaries) -> Result<UnpackedBlock, Damage> {
         self.frames()
-            .map(entries)
+            .map(|frame| frame?.to_frame(&self.payload).decompress(dictionaries))
             .collect::<Result<_, _>>()
-            .map(Unpacked)
+            .map(UnpackedBlock)
     }
 
-    /// Like [`Block::unpack`], if every record is after `last` and where a search would look for
-    /// it. Advances `last`.
+    /// Like [`Block::unpack`], if every record is after `last_revision` and where a search would
+    /// look for it. Advances `last_revision`.
     pub(crate) fn verify(
         &self,
-        last: &mut Revision,
+        last_revision: &mut Revision,
         dictionaries: &Dictionaries,
-    ) -> Result<Unpacked, Damage> {
-        if self.first <= *last {
+    ) -> Result<UnpackedBlock, Damage> {
+        if self.first_revision <= *last_revision {
             return Err(Damage(
                 "a block that starts before the end of the previous one",
             ));
         }
+
         let unpacked = self.unpack(dictionaries)?;
         for (frame, entries) in self.frames().zip(&unpacked.0) {
-            let frame = frame?.within(&self.payload);
-            if frame.first <= *last {
+            let frame = frame?.to_frame(&self.payload);
+            if frame.first_revision <= *last_revision {
                 return Err(Damage(
                     "a frame that starts before the end of the previous one",
                 ));
             }
-            let count = entries.iter().try_fold(0, |count, entry| {
-                let (at, _) = entry?;
-                if at <= *last {
+
+            let mut count = 0;
+            for entry in entries.iter() {
+                let (revision, _) = entry?;
+                if revision <= *last_revision {
                     return Err(Damage("records that are out of order"));
                 }
-                *last = at;
-                Ok(count + 1)
-            })?;
+                *last_revision = revision;
+                count += 1;
+            }
+
             if count == 0
                 || entries.bytes.len() != frame.plain_bytes
-                || frame.is_single && (count, *last) != (1, frame.first)
+                || frame.has_single_record && (count, *last_revision) != (1, frame.first_revision)
             {
                 return Err(Damage("a frame without the records that it announces"));
             }
         }
+
         if unpacked.0.is_empty() {
             return Err(Damage("a block without records"));
         }
@@ -214,10 +226,12 @@ impl Block {
     }
 
     /// The block's frames, for rewriting. A block of format 3 can take either layout.
-    pub(crate) fn to_draft(&self, layout: Layout) -> Result<Draft, Damage> {
-        let frames = self.frames().map(|frame| Ok(frame?.within(&self.payload)));
-        Ok(Draft {
-            first: self.first,
+    pub(crate) fn to_draft(&self, layout: Layout) -> Result<BlockDraft, Damage> {
+        let frames = self
+            .frames()
+            .map(|frame| Ok(frame?.to_frame(&self.payload)));
+        Ok(BlockDraft {
+            first_revision: self.first_revision,
             layout: self.layout.max(layout),
             frames: frames.collect::<Result<_, Damage>>()?,
         })
@@ -226,25 +240,25 @@ impl Block {
 
 /// The decompressed records of a block.
 #[derive(Debug, Clone)]
-pub(crate) struct Unpacked(Vec<Entries>);
+pub(crate) struct UnpackedBlock(Vec<FrameEntries>);
 
-impl Unpacked {
+impl UnpackedBlock {
     /// Reads a pair of the engine.
-    pub(crate) fn of(
+    pub(crate) fn decode(
         key: &[u8],
         value: &Bytes,
         dictionaries: &Dictionaries,
-    ) -> Result<Unpacked, Damage> {
+    ) -> Result<UnpackedBlock, Damage> {
         Block::decode(key, value)?.unpack(dictionaries)
     }
 
     /// The revisions and encoded records, in order.
     pub(crate) fn records(&self) -> impl Iterator<Item = Result<(Revision, &[u8]), Damage>> {
-        self.0.iter().flat_map(Entries::iter)
+        self.0.iter().flat_map(FrameEntries::iter)
     }
 
     /// The size of the records.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn plain_bytes(&self) -> usize {
         self.0.iter().map(|entries| entries.bytes.len()).sum()
     }
 }

@@ -3,9 +3,12 @@
 //!
 //! ```text
 //! item = 0, main varint, sub varint, length varint, record
-//!      | 1, length varint, dictionary        numbered in the order of the snapshot; precedes the first frame that needs it
+//!      | 1, length varint, dictionary
 //!      | 2, frame
 //! ```
+//!
+//! Dictionaries are numbered in the order of the snapshot. Each precedes the first frame that needs
+//! it.
 
 use bytes::Bytes;
 use kv_core::Revision;
@@ -20,83 +23,90 @@ use crate::{
     error::StoreFault,
 };
 
-const RECORD: u8 = 0;
-const DICTIONARY: u8 = 1;
-const FRAME: u8 = 2;
+const RECORD_TAG: u8 = 0;
+const DICTIONARY_TAG: u8 = 1;
+const FRAME_TAG: u8 = 2;
 
 /// A part of a packed snapshot.
-pub(crate) enum Item<'a> {
+pub(crate) enum PackedItem<'a> {
     Record(Revision, &'a [u8]),
     Dictionary(&'a [u8]),
     Frame(Frame),
 }
 
 /// The items of a chunk. Ends at the first error.
-pub(crate) fn items<'a>(payload: &'a Bytes) -> impl Iterator<Item = Result<Item<'a>, Damage>> {
+pub(crate) fn decode_items<'a>(
+    payload: &'a Bytes,
+) -> impl Iterator<Item = Result<PackedItem<'a>, Damage>> {
     take_all(payload, |rest: &mut &'a [u8]| match take_bytes(rest, 1)? {
-        [RECORD] => {
-            take_entry(Revision::default(), rest).map(|(at, encoded)| Item::Record(at, encoded))
-        }
-        [DICTIONARY] => {
+        [RECORD_TAG] => take_entry(Revision::default(), rest)
+            .map(|(revision, encoded)| PackedItem::Record(revision, encoded)),
+        [DICTIONARY_TAG] => {
             let length = take_varint(rest)?;
-            take_bytes(rest, length).map(Item::Dictionary)
+            take_bytes(rest, length).map(PackedItem::Dictionary)
         }
-        [FRAME] => FrameView::take(Revision::default(), rest)
-            .map(|frame| Item::Frame(frame.within(payload))),
+        [FRAME_TAG] => FrameView::take(Revision::default(), rest)
+            .map(|frame| PackedItem::Frame(frame.to_frame(payload))),
         _ => Err(Damage("an item of an unknown kind")),
     })
 }
 
 /// Turns the blocks of one snapshot into items.
 #[derive(Clone, Default)]
-pub(crate) struct Packer {
+pub(crate) struct BlockPacker {
     /// The store's numbers of the dictionaries that were sent.
-    sent: Vec<u32>,
+    sent_dictionaries: Vec<u32>,
 }
 
-impl Packer {
-    /// Appends the items of a block, and returns their number. With `through`, later revisions are
-    /// left out.
-    pub(crate) fn put_block(
+impl BlockPacker {
+    /// Appends the items of a block, and returns their number. With `last_revision`, later
+    /// revisions are left out.
+    pub(crate) fn pack_block(
         &mut self,
         block: &Block,
-        through: Option<i64>,
+        last_revision: Option<i64>,
         dictionaries: &Dictionaries,
         payload: &mut Vec<u8>,
     ) -> Result<u64, StoreFault> {
-        let mut count = 0;
+        let mut item_count = 0;
         for frame in block.frames() {
-            let mut frame = frame?.within(&block.payload);
+            let mut frame = frame?.to_frame(&block.payload);
+
             // The receiver may be able to compress what is plain here, such as the values of
             // format 3.
-            if through.is_some() || frame.coding == Coding::Plain {
+            if last_revision.is_some() || frame.coding == Coding::Plain {
                 for entry in frame.decompress(dictionaries)?.iter() {
-                    let (at, encoded) = entry?;
-                    if through.is_none_or(|main| at.main <= main) {
-                        payload.push(RECORD);
-                        put_entry(Revision::default(), at, encoded, payload);
-                        count += 1;
+                    let (revision, encoded) = entry?;
+                    if last_revision.is_none_or(|last| revision.main <= last) {
+                        payload.push(RECORD_TAG);
+                        put_entry(Revision::default(), revision, encoded, payload);
+                        item_count += 1;
                     }
                 }
                 continue;
             }
+
             if let Coding::Dictionary(number) = frame.coding {
-                let known = self.sent.iter().position(|sent| *sent == number);
-                let place = known.unwrap_or(self.sent.len());
-                if known.is_none() {
+                let sent_position = self
+                    .sent_dictionaries
+                    .iter()
+                    .position(|sent| *sent == number);
+                let snapshot_number = sent_position.unwrap_or(self.sent_dictionaries.len());
+                if sent_position.is_none() {
                     let dictionary = dictionaries.get(number)?;
-                    payload.push(DICTIONARY);
+                    payload.push(DICTIONARY_TAG);
                     put_varint(payload, dictionary.len() as u64);
                     payload.extend_from_slice(&dictionary);
-                    self.sent.push(number);
-                    count += 1;
+                    self.sent_dictionaries.push(number);
+                    item_count += 1;
                 }
-                frame.coding = Coding::Dictionary(place as u32);
+                frame.coding = Coding::Dictionary(snapshot_number as u32);
             }
-            payload.push(FRAME);
-            frame.put(Revision::default(), payload);
-            count += 1;
+
+            payload.push(FRAME_TAG);
+            frame.encode(Revision::default(), payload);
+            item_count += 1;
         }
-        Ok(count)
+        Ok(item_count)
     }
 }

@@ -1,23 +1,23 @@
 //! Moves the frames of a block to another dictionary.
 
-use super::{Block, Draft};
+use super::{Block, BlockDraft};
 use crate::{
     codec::Damage,
-    compression::{Coding, Compressor, Dictionaries, Sample},
+    compression::{Coding, Compressor, Dictionaries, TrainingSample},
 };
 
 impl Block {
     /// Adds frames that have a dictionary to a sample, until that has grown by `bytes`.
     pub(crate) fn add_to_sample(
         &self,
-        sample: &mut Sample,
+        sample: &mut TrainingSample,
         bytes: usize,
         dictionaries: &Dictionaries,
     ) -> Result<(), Damage> {
-        let enough = sample.bytes() + bytes;
+        let target_bytes = sample.bytes() + bytes;
         for frame in self.frames() {
-            let frame = frame?.within(&self.payload);
-            if sample.bytes() < enough && matches!(frame.coding, Coding::Dictionary(_)) {
+            let frame = frame?.to_frame(&self.payload);
+            if sample.bytes() < target_bytes && matches!(frame.coding, Coding::Dictionary(_)) {
                 sample.add(&frame.decompress(dictionaries)?.bytes);
             }
         }
@@ -26,10 +26,10 @@ impl Block {
 
     /// The block without the retiring dictionaries; `None` if it uses none. It keeps its key and
     /// all its records, even if it grows, so that no scan misses one.
-    pub(crate) fn recompressed(
+    pub(crate) fn recompress(
         &self,
         compressor: &mut Compressor,
-    ) -> Result<Option<Draft>, Damage> {
+    ) -> Result<Option<BlockDraft>, Damage> {
         let mut draft = self.to_draft(self.layout)?;
         let mut has_changed = false;
         for frame in &mut draft.frames {
@@ -39,6 +39,7 @@ impl Block {
                 has_changed = true;
             }
         }
+
         Ok(has_changed.then_some(draft))
     }
 }

@@ -4,9 +4,9 @@ use kv_core::Record;
 use proptest::prelude::*;
 
 use super::*;
-use crate::current::Format;
+use crate::current::StoreFormat;
 
-fn put(main: i64, sub: i64, value: Vec<u8>) -> (Revision, Record) {
+fn put_record(main: i64, sub: i64, value: Vec<u8>) -> (Revision, Record) {
     let kv = KeyValue {
         key: Bytes::from(format!("key-{main}-{sub}")),
         value: value.into(),
@@ -18,66 +18,77 @@ fn put(main: i64, sub: i64, value: Vec<u8>) -> (Revision, Record) {
     (Revision { main, sub }, Record::Put(kv))
 }
 
-fn builder(is_current: bool) -> Builder {
-    Builder::new(Format::new(is_current), Arc::default(), usize::MAX)
+fn new_builder(is_current_format: bool) -> BlockBuilder {
+    BlockBuilder::new(
+        StoreFormat::new(is_current_format),
+        Arc::default(),
+        usize::MAX,
+    )
 }
 
-fn read(draft: &Draft) -> Block {
+fn seal_and_decode(draft: &BlockDraft) -> Block {
     let (key, value) = draft.seal();
     Block::decode(&key, &value).unwrap()
 }
 
-fn blocks(builder: &mut Builder, records: &[(Revision, Record)]) -> Vec<Block> {
+fn build_blocks(builder: &mut BlockBuilder, records: &[(Revision, Record)]) -> Vec<Block> {
     let mut drafts: Vec<_> = records
         .iter()
-        .filter_map(|(at, record)| builder.push(*at, record))
+        .filter_map(|(revision, record)| builder.push(*revision, record))
         .collect();
     drafts.extend(builder.finish());
+
     assert_eq!(
         builder.finish().count(),
         0,
         "a builder is empty after its last block"
     );
-    drafts.iter().map(read).collect()
+    drafts.iter().map(seal_and_decode).collect()
 }
 
-fn records_of(blocks: &[Block]) -> Vec<(Revision, Record)> {
+fn read_records(blocks: &[Block]) -> Vec<(Revision, Record)> {
     let dictionaries = Dictionaries::default();
     let mut last = Revision::default();
     let mut records = Vec::new();
     for block in blocks {
         for entry in block.verify(&mut last, &dictionaries).unwrap().records() {
-            let (at, encoded) = entry.unwrap();
-            records.push((at, RecordView::decode(encoded).unwrap().to_record(at)));
+            let (revision, encoded) = entry.unwrap();
+            records.push((
+                revision,
+                RecordView::decode(encoded).unwrap().to_record(revision),
+            ));
         }
     }
     records
 }
 
-fn counts(blocks: &[Block]) -> Vec<usize> {
+fn record_counts(blocks: &[Block]) -> Vec<usize> {
     blocks
         .chunks(1)
-        .map(|block| records_of(block).len())
+        .map(|block| read_records(block).len())
         .collect()
 }
 
-fn history() -> impl Strategy<Value = Vec<(Revision, Record)>> {
+fn arbitrary_history() -> impl Strategy<Value = Vec<(Revision, Record)>> {
     let value = prop_oneof![
         prop::collection::vec(any::<u8>(), 0..300),
         (0..9_000_usize, any::<u8>()).prop_map(|(length, byte)| vec![byte; length]),
     ];
+
     prop::collection::vec((0..3_i64, value), 1..60).prop_map(|writes| {
         let mut main = 2;
         let mut sub = 0;
-        let record = |(step, value)| {
-            (main, sub) = if step == 0 {
-                (main, sub + 1)
+        let mut records = Vec::new();
+        for (step, value) in writes {
+            if step == 0 {
+                sub += 1;
             } else {
-                (main + step, 0)
-            };
-            put(main, sub, value)
-        };
-        writes.into_iter().map(record).collect()
+                main += step;
+                sub = 0;
+            }
+            records.push(put_record(main, sub, value));
+        }
+        records
     })
 }
 
@@ -86,50 +97,73 @@ proptest! {
 
     #[test]
     fn records_are_found_until_they_are_removed(
-        records in history(),
+        records in arbitrary_history(),
         is_dropped in prop::collection::vec(any::<bool>(), 60),
-        was_current: bool,
+        was_current_format: bool,
         is_upgraded: bool,
     ) {
-        let written = blocks(&mut builder(was_current), &records);
-        prop_assert_eq!(&records_of(&written), &records);
-        let part = |wanted| records.iter().zip(&is_dropped).filter(move |(_, is)| **is == wanted).map(|(record, _)| record);
-        let dropped: Vec<_> = part(true).map(|(at, _)| *at).collect();
-        let mut builder = builder(was_current || is_upgraded);
+        let written = build_blocks(&mut new_builder(was_current_format), &records);
+        prop_assert_eq!(&read_records(&written), &records);
+
+        let mut dropped = Vec::new();
+        let mut kept = Vec::new();
+        for ((revision, record), is_dropped) in records.iter().zip(&is_dropped) {
+            if *is_dropped {
+                dropped.push(*revision);
+            } else {
+                kept.push((*revision, record.clone()));
+            }
+        }
+
+        let mut builder = new_builder(was_current_format || is_upgraded);
         let mut rest = &dropped[..];
-        let mut left = Vec::new();
+        let mut swept = Vec::new();
         for block in written {
             let mut draft = block.to_draft(builder.layout()).unwrap();
-            rest = &rest[draft.remove(rest, &mut builder.compressor).unwrap()..];
-            left.extend((!draft.is_empty()).then(|| read(&draft)));
+            let removed_count = draft.remove(rest, &mut builder.compressor).unwrap();
+            rest = &rest[removed_count..];
+            if !draft.is_empty() {
+                swept.push(seal_and_decode(&draft));
+            }
         }
+
         prop_assert!(rest.is_empty());
-        prop_assert_eq!(records_of(&left), part(false).cloned().collect::<Vec<_>>());
-        for ((at, record), is_dropped) in records.iter().zip(is_dropped) {
-            let block = left.iter().rfind(|block| block.first() <= *at);
-            let found = block.and_then(|block| block.value(*at, &Dictionaries::default()).unwrap());
-            prop_assert_eq!(found.map(Record::Put), (!is_dropped).then(|| record.clone()));
+        prop_assert_eq!(read_records(&swept), kept);
+        for ((revision, record), is_dropped) in records.iter().zip(is_dropped) {
+            let block = swept.iter().rfind(|block| block.first_revision() <= *revision);
+            let actual = block
+                .and_then(|block| block.read_value(*revision, &Dictionaries::default()).unwrap());
+            prop_assert_eq!(actual.map(Record::Put), (!is_dropped).then(|| record.clone()));
         }
     }
 }
 
 #[test]
-fn records_share_blocks_up_to_the_bounds() {
-    let mut records: Vec<_> = (2..30).map(|main| put(main, 0, vec![b'v'; 200])).collect();
+fn records_share_blocks_up_to_the_size_limits() {
+    let mut records: Vec<_> = (2..30)
+        .map(|main| put_record(main, 0, vec![b'v'; 200]))
+        .collect();
     records.extend(
         [10_000, 10, 10]
             .into_iter()
             .zip(0..)
-            .map(|(bytes, sub)| put(30, sub, vec![b'v'; bytes])),
+            .map(|(bytes, sub)| put_record(30, sub, vec![b'v'; bytes])),
     );
+
     assert_eq!(
-        counts(&blocks(&mut builder(false), &records)),
+        record_counts(&build_blocks(&mut new_builder(false), &records)),
         [18, 10, 1, 2]
     );
-    assert_eq!(counts(&blocks(&mut builder(true), &records)), [31]);
-    let large: Vec<_> = (2..9).map(|main| put(main, 0, vec![0; 20_000])).collect();
     assert_eq!(
-        counts(&blocks(&mut builder(true), &large)),
+        record_counts(&build_blocks(&mut new_builder(true), &records)),
+        [31]
+    );
+
+    let large: Vec<_> = (2..9)
+        .map(|main| put_record(main, 0, vec![0; 20_000]))
+        .collect();
+    assert_eq!(
+        record_counts(&build_blocks(&mut new_builder(true), &large)),
         [3, 3, 1],
         "however well they compress"
     );
@@ -137,42 +171,53 @@ fn records_share_blocks_up_to_the_bounds() {
 
 /// Existing stores contain these bytes.
 #[test]
-fn the_bytes_of_a_block_stay_what_they_are() {
+fn block_encoding_is_stable() {
     let entry = b"\0\x01\x0d\x01\x07key-2-1\x02\x01\0v";
-    let payload = |is_current| {
-        blocks(&mut builder(is_current), &[put(2, 1, b"v".into())])
-            .remove(0)
-            .payload
+    let payload = |is_current_format| {
+        build_blocks(
+            &mut new_builder(is_current_format),
+            &[put_record(2, 1, b"v".into())],
+        )
+        .remove(0)
+        .payload
     };
+
     assert_eq!(payload(false), entry[..]);
     assert_eq!(payload(true), [b"\0\x01\x01\x10\x10", &entry[..]].concat());
 }
 
 #[test]
-fn a_cut_block_is_damage() {
-    for is_current in [false, true] {
-        let mut block = blocks(&mut builder(is_current), &[put(2, 0, vec![b'v'; 100])]).remove(0);
+fn truncated_block_is_rejected() {
+    for is_current_format in [false, true] {
+        let mut block = build_blocks(
+            &mut new_builder(is_current_format),
+            &[put_record(2, 0, vec![b'v'; 100])],
+        )
+        .remove(0);
         block.payload.truncate(block.payload.len() - 1);
+
         assert!(
             block
-                .value(Revision { main: 2, sub: 0 }, &Dictionaries::default())
+                .read_value(Revision { main: 2, sub: 0 }, &Dictionaries::default())
                 .is_err()
         );
     }
 }
 
 #[test]
-fn a_frame_with_a_wrong_order_or_size_is_damage() {
+fn frame_with_wrong_order_or_size_is_rejected() {
     let is_intact = |plain_bytes, subs: [u8; 2]| {
         let block = Block {
-            first: Revision { main: 2, sub: 0 },
+            first_revision: Revision { main: 2, sub: 0 },
             layout: Layout::Frames,
+            // A plain frame with 6 bytes of entries: two empty records.
             payload: vec![0, 0, 0, plain_bytes, 6, 0, subs[0], 0, 0, subs[1], 0].into(),
         };
         block
             .verify(&mut Revision::default(), &Dictionaries::default())
             .is_ok()
     };
+
     assert!(is_intact(6, [0, 1]));
     assert!(!is_intact(6, [1, 0]));
     assert!(!is_intact(6, [1, 1]));

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use zstd::zstd_safe::{CCtx, CDict, compress_bound};
 
 use super::{
-    Coding, Dictionaries, INPUT_BYTES_MAX, LEVEL,
-    training::{DICTIONARY_BYTES_MAX, Sample, Training},
+    Coding, Dictionaries, INPUT_BYTES_MAX, ZSTD_LEVEL,
+    training::{DICTIONARY_BYTES_MAX, DictionaryTrainer, TrainingSample},
 };
 use crate::{
     engine::{Batch, Engine},
@@ -26,14 +26,14 @@ pub(crate) struct Compressor {
     dictionaries: Arc<Dictionaries>,
     context: CCtx<'static>,
     /// The dictionary with the highest number that is not retiring.
-    newest: Option<(u32, CDict<'static>)>,
+    newest_dictionary: Option<(u32, CDict<'static>)>,
     /// The dictionaries that no new frame may use.
     retiring: BTreeSet<u32>,
-    training: Training,
+    trainer: DictionaryTrainer,
     /// Inputs in a row that did not shrink, and how many to skip because of that. Encrypted values
     /// thus cost almost nothing.
-    failures: u32,
-    skipping: u32,
+    consecutive_failures: u32,
+    inputs_to_skip: u32,
     output: Vec<u8>,
 }
 
@@ -42,35 +42,37 @@ impl Compressor {
     pub(crate) fn new(dictionaries: Arc<Dictionaries>, sample_bytes: usize) -> Compressor {
         let mut compressor = Compressor {
             context: CCtx::create(),
-            newest: None,
+            newest_dictionary: None,
             retiring: BTreeSet::new(),
-            training: Training::new(sample_bytes, 0),
+            trainer: DictionaryTrainer::new(sample_bytes, 0),
             dictionaries,
-            failures: 0,
-            skipping: 0,
+            consecutive_failures: 0,
+            inputs_to_skip: 0,
             output: Vec::new(),
         };
-        compressor.choose_newest();
+        compressor.select_newest_dictionary();
         compressor
     }
 
-    fn staying(&self) -> BTreeSet<u32> {
+    /// The numbers of the dictionaries that are not retiring.
+    fn active_numbers(&self) -> BTreeSet<u32> {
         &self.dictionaries.numbers() - &self.retiring
     }
 
-    fn choose_newest(&mut self) {
-        self.newest = self.staying().into_iter().rev().find_map(|number| {
+    fn select_newest_dictionary(&mut self) {
+        self.newest_dictionary = self.active_numbers().into_iter().rev().find_map(|number| {
             let dictionary = self.dictionaries.get(number).ok()?;
-            Some((number, CDict::try_create(&dictionary, LEVEL)?))
+            Some((number, CDict::try_create(&dictionary, ZSTD_LEVEL)?))
         });
-        self.failures = 0;
-        self.skipping = 0;
-        self.drop_sample();
+
+        self.consecutive_failures = 0;
+        self.inputs_to_skip = 0;
+        self.discard_sample();
     }
 
     /// No later dictionary contains anything of the inputs so far.
-    pub(crate) fn drop_sample(&mut self) {
-        self.training.start_over(self.staying().len() as u32);
+    pub(crate) fn discard_sample(&mut self) {
+        self.trainer.reset(self.active_numbers().len() as u32);
     }
 
     pub(crate) fn dictionaries(&self) -> &Dictionaries {
@@ -84,28 +86,32 @@ impl Compressor {
             // A small input that does not shrink alone may do so with a dictionary. For a large
             // one, training would be wasted.
             if compressed.is_some() || plain.len() <= DICTIONARY_BYTES_MAX {
-                self.training.note(plain);
+                self.trainer.observe_input(plain);
             }
             if let Some(compressed) = compressed {
                 return compressed;
             }
         }
+
         (Coding::Plain, Bytes::copy_from_slice(plain))
     }
 
     /// `None` if the input does not shrink, or is skipped because many before it did not.
     fn compress_or_skip(&mut self, plain: &[u8]) -> Option<(Coding, Bytes)> {
-        if let Some(skipping) = self.skipping.checked_sub(1) {
-            self.skipping = skipping;
+        if let Some(remaining) = self.inputs_to_skip.checked_sub(1) {
+            self.inputs_to_skip = remaining;
             return None;
         }
+
         let compressed = self.try_compress(plain, true);
         if compressed.is_some() {
-            self.failures = 0;
+            self.consecutive_failures = 0;
         } else {
-            self.failures = self.failures.saturating_add(1);
-            let beyond = self.failures.checked_sub(FAILURES_TOLERATED);
-            self.skipping = beyond.map_or(0, |beyond| 1 << beyond.min(SKIP_SHIFT_MAX));
+            self.consecutive_failures = self.consecutive_failures.saturating_add(1);
+            self.inputs_to_skip = match self.consecutive_failures.checked_sub(FAILURES_TOLERATED) {
+                Some(excess) => 1 << excess.min(SKIP_SHIFT_MAX),
+                None => 0,
+            };
         }
         compressed
     }
@@ -113,7 +119,7 @@ impl Compressor {
     /// Like [`Compressor::compress_records`], for records that have shrunk before. They are never
     /// skipped.
     pub(crate) fn recompress_records(&mut self, plain: &[u8]) -> (Coding, Bytes) {
-        self.training.note(plain);
+        self.trainer.observe_input(plain);
         self.try_compress(plain, true)
             .unwrap_or_else(|| (Coding::Plain, Bytes::copy_from_slice(plain)))
     }
@@ -129,44 +135,46 @@ impl Compressor {
         if plain.len() > INPUT_BYTES_MAX {
             return None;
         }
+
         self.output.clear();
         self.output.reserve(compress_bound(plain.len()));
-        let (coding, length) = match self.newest.as_ref().filter(|_| with_dictionary) {
-            Some((number, newest)) => (
+        let (coding, length) = match &self.newest_dictionary {
+            Some((number, newest)) if with_dictionary => (
                 Coding::Dictionary(*number),
                 self.context
                     .compress_using_cdict(&mut self.output, plain, newest),
             ),
-            None => (
+            _ => (
                 Coding::Zstd,
-                self.context.compress(&mut self.output, plain, LEVEL),
+                self.context.compress(&mut self.output, plain, ZSTD_LEVEL),
             ),
         };
-        let is_worth_it = length.is_ok_and(|length| length <= plain.len() - plain.len() / 8);
-        is_worth_it.then(|| (coding, Bytes::copy_from_slice(&self.output)))
+
+        let saves_enough = length.is_ok_and(|length| length <= plain.len() - plain.len() / 8);
+        saves_enough.then(|| (coding, Bytes::copy_from_slice(&self.output)))
     }
 
     /// Now and then learns a dictionary, which takes about a tenth of a second, and uses it if it
     /// is better than the last one.
-    pub(crate) fn learn(&mut self, engine: &dyn Engine) -> Result<(), StoreFault> {
-        let newest = self.newest.as_ref().map(|(_, newest)| newest);
-        if let Some(dictionary) = self.training.train(&mut self.context, newest) {
-            let number = self.adopt(engine, &dictionary)?;
+    pub(crate) fn train_if_due(&mut self, engine: &dyn Engine) -> Result<(), StoreFault> {
+        let newest = self.newest_dictionary.as_ref().map(|(_, newest)| newest);
+        if let Some(dictionary) = self.trainer.train(&mut self.context, newest) {
+            let number = self.add_dictionary(engine, &dictionary)?;
             tracing::debug!(number, "learned a dictionary");
         }
         Ok(())
     }
 
     /// Makes a dictionary the newest of this store, and returns its number here.
-    pub(crate) fn adopt(
+    pub(crate) fn add_dictionary(
         &mut self,
         engine: &dyn Engine,
         dictionary: &Bytes,
     ) -> Result<u32, StoreFault> {
-        let number = self
-            .dictionaries
-            .store(engine, dictionary, self.staying().pop_last())?;
-        self.choose_newest();
+        let number =
+            self.dictionaries
+                .store(engine, dictionary, self.active_numbers().pop_last())?;
+        self.select_newest_dictionary();
         Ok(number)
     }
 
@@ -175,14 +183,15 @@ impl Compressor {
         &mut self,
         engine: &dyn Engine,
         numbers: &BTreeSet<u32>,
-        sample: &Sample,
+        sample: &TrainingSample,
     ) -> Result<(), StoreFault> {
         self.retiring = numbers & &self.dictionaries.numbers();
-        self.choose_newest();
-        if self.newest.is_none()
+        self.select_newest_dictionary();
+
+        if self.newest_dictionary.is_none()
             && let Some(dictionary) = sample.train(&mut self.context, None)
         {
-            self.adopt(engine, &dictionary)?;
+            self.add_dictionary(engine, &dictionary)?;
         }
         Ok(())
     }
@@ -211,45 +220,46 @@ mod tests {
 
     const SAMPLE_BYTES: usize = 32 << 10;
 
-    fn noise(seed: u64, bytes: usize) -> Vec<u8> {
-        let mut noise = vec![0; bytes];
+    fn random_bytes(seed: u64, length: usize) -> Vec<u8> {
+        let mut output = vec![0; length];
         let mut hasher = blake3::Hasher::new();
         hasher
             .update(&seed.to_le_bytes())
             .finalize_xof()
-            .fill(&mut noise);
-        noise
+            .fill(&mut output);
+        output
     }
 
     /// Objects of a kind share most of their bytes, but none can be compressed alone.
     fn object(kind: u64, number: u64) -> Vec<u8> {
         [
-            noise(kind, 300),
-            noise(number + 1_000, 16),
-            noise(kind + 100, 300),
+            random_bytes(kind, 300),
+            random_bytes(number + 1_000, 16),
+            random_bytes(kind + 100, 300),
         ]
         .concat()
     }
 
-    fn feed(
+    fn compress_and_train(
         compressor: &mut Compressor,
         engine: &MemEngine,
         inputs: impl Iterator<Item = Vec<u8>>,
     ) {
         for input in inputs {
             compressor.compress_records(&input);
-            compressor.learn(engine).unwrap();
+            compressor.train_if_due(engine).unwrap();
         }
     }
 
     #[test]
-    fn dictionaries_follow_the_data_and_old_ones_stay_readable() {
+    fn each_kind_of_data_gets_a_dictionary_and_old_ones_stay_readable() {
         let engine = MemEngine::default();
         let mut compressor = Compressor::new(Arc::default(), SAMPLE_BYTES);
         assert_eq!(compressor.compress_records(&object(1, 0)).0, Coding::Plain);
+
         let mut stored = Vec::new();
         for (kind, objects) in [(1, 600), (2, 1_000)] {
-            feed(
+            compress_and_train(
                 &mut compressor,
                 &engine,
                 (0..objects).map(|number| object(kind, number)),
@@ -259,6 +269,7 @@ mod tests {
             assert!(bytes.len() < plain.len() / 8, "{} bytes", bytes.len());
             stored.push((coding, bytes, plain));
         }
+
         let dictionaries = Dictionaries::load(&engine).unwrap();
         assert_eq!(dictionaries.numbers().len(), 2, "one for each kind");
         for (coding, bytes, plain) in &stored {
@@ -269,9 +280,14 @@ mod tests {
                 plain
             );
         }
+
         let (_, bytes, plain) = &stored[0];
-        for wrong in [Coding::Zstd, Coding::Dictionary(1), Coding::Dictionary(2)] {
-            assert!(dictionaries.decompress(wrong, bytes, plain.len()).is_err());
+        for wrong_coding in [Coding::Zstd, Coding::Dictionary(1), Coding::Dictionary(2)] {
+            assert!(
+                dictionaries
+                    .decompress(wrong_coding, bytes, plain.len())
+                    .is_err()
+            );
         }
         assert!(
             dictionaries
@@ -281,29 +297,35 @@ mod tests {
     }
 
     #[test]
-    fn a_sample_of_earlier_data_does_not_displace_an_adopted_dictionary() {
-        let theirs = MemEngine::default();
+    fn sample_of_earlier_data_does_not_displace_an_added_dictionary() {
+        let source_engine = MemEngine::default();
         let engine = MemEngine::default();
         let mut source = Compressor::new(Arc::default(), SAMPLE_BYTES);
-        feed(
+        compress_and_train(
             &mut source,
-            &theirs,
+            &source_engine,
             (0..100).map(|number| object(2, number)),
         );
+
         let mut compressor = Compressor::new(Arc::default(), SAMPLE_BYTES);
-        feed(
+        compress_and_train(
             &mut compressor,
             &engine,
             (0..58).map(|number| object(1, number)),
         );
-        let adopted = compressor.adopt(&engine, &source.dictionaries.get(0).unwrap());
-        feed(
+
+        let added_number = compressor.add_dictionary(&engine, &source.dictionaries.get(0).unwrap());
+        compress_and_train(
             &mut compressor,
             &engine,
             (0..10).map(|number| object(2, number)),
         );
+
         assert_eq!(
-            (adopted.unwrap(), compressor.dictionaries.numbers().len()),
+            (
+                added_number.unwrap(),
+                compressor.dictionaries.numbers().len()
+            ),
             (0, 1)
         );
     }
@@ -312,33 +334,41 @@ mod tests {
     fn large_inputs_that_do_not_shrink_yield_no_dictionary() {
         let engine = MemEngine::default();
         let mut compressor = Compressor::new(Arc::default(), 16 * DICTIONARY_BYTES_MAX);
-        let large = noise(1, 2 * DICTIONARY_BYTES_MAX);
-        feed(&mut compressor, &engine, std::iter::repeat_n(large, 100));
+        let large = random_bytes(1, 2 * DICTIONARY_BYTES_MAX);
+        compress_and_train(&mut compressor, &engine, std::iter::repeat_n(large, 100));
         assert_eq!(compressor.dictionaries.numbers().len(), 0);
     }
 
     #[test]
-    fn large_inputs_that_shrink_yield_a_dictionary_even_between_others() {
+    fn large_compressible_inputs_yield_a_dictionary_even_among_incompressible_ones() {
         let engine = MemEngine::default();
         let mut compressor = Compressor::new(Arc::default(), 16 * DICTIONARY_BYTES_MAX);
         let bytes = 2 * DICTIONARY_BYTES_MAX;
-        let compressible = noise(0, bytes / 8).repeat(8);
-        let alternating = (1..100).flat_map(|seed| [noise(seed, bytes), compressible.clone()]);
-        feed(&mut compressor, &engine, alternating);
+        let compressible = random_bytes(0, bytes / 8).repeat(8);
+        let alternating =
+            (1..100).flat_map(|seed| [random_bytes(seed, bytes), compressible.clone()]);
+
+        compress_and_train(&mut compressor, &engine, alternating);
         assert_eq!(compressor.dictionaries.numbers().len(), 1);
     }
 
     #[test]
-    fn noise_is_rarely_tried_and_text_after_it_is_compressed_again() {
+    fn incompressible_inputs_are_mostly_skipped_and_compression_resumes_for_text() {
         let engine = MemEngine::default();
         let mut compressor = Compressor::new(Arc::default(), SAMPLE_BYTES);
-        feed(
+        compress_and_train(
             &mut compressor,
             &engine,
-            (0..2_000).map(|seed| noise(seed, 500)),
+            (0..2_000).map(|seed| random_bytes(seed, 500)),
         );
-        assert!(compressor.failures < 30, "{} attempts", compressor.failures);
+
+        assert!(
+            compressor.consecutive_failures < 30,
+            "{} attempts",
+            compressor.consecutive_failures
+        );
         assert_eq!(compressor.dictionaries.numbers().len(), 0);
+
         let text = [b'a'; 500];
         let skipped = (0..).take_while(|_| compressor.compress_records(&text).0 == Coding::Plain);
         assert!(skipped.count() <= 1 << SKIP_SHIFT_MAX);

@@ -27,7 +27,7 @@ const PLACEHOLDER: &[u8] = b"a retired dictionary";
 /// memory for this many retirements. Each takes a compaction and several syncs. A reader that slept
 /// through them all would get an error, not a wrong value.
 const RETIREMENTS_KEPT: usize = 8;
-const MISSING: Damage = Damage("a dictionary is missing");
+const MISSING_DICTIONARY: Damage = Damage("a dictionary is missing");
 
 thread_local! {
     static CONTEXT: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
@@ -65,66 +65,72 @@ impl Coding {
 /// The dictionaries of a store by number. Only the writer's thread changes them.
 #[derive(Default)]
 pub(crate) struct Dictionaries {
-    known: RwLock<Known>,
-    holds: Arc<()>,
+    table: RwLock<DictionaryTable>,
+    /// Each [`DictionaryPin`] owns one reference.
+    pins: Arc<()>,
 }
 
-/// While a hold exists, no frame is recompressed and no dictionary retired.
-pub(crate) struct Hold {
-    _counted: Arc<()>,
+/// While a pin exists, no frame is recompressed and no dictionary retired.
+pub(crate) struct DictionaryPin {
+    _reference: Arc<()>,
 }
 
 #[derive(Default)]
-struct Known {
-    slots: Vec<Slot>,
+struct DictionaryTable {
+    slots: Vec<DictionarySlot>,
     /// What the last retirements have removed, the latest first.
     retired: VecDeque<Vec<(u32, DDict<'static>)>>,
 }
 
-enum Slot {
+/// The state of one dictionary number.
+enum DictionarySlot {
     Free,
     /// Neither replica could be read, and frames may still refer to the dictionary.
     Lost,
     Used(Bytes, DDict<'static>),
 }
 
-impl Slot {
-    fn of(dictionary: Bytes) -> Result<Slot, Damage> {
-        let prepared = DDict::try_create(&dictionary).filter(|_| dictionary != PLACEHOLDER);
-        Ok(Slot::Used(
-            dictionary,
-            prepared.ok_or(Damage("an invalid dictionary"))?,
-        ))
+impl DictionarySlot {
+    fn from_dictionary(dictionary: Bytes) -> Result<DictionarySlot, Damage> {
+        match DDict::try_create(&dictionary) {
+            Some(prepared) if dictionary != PLACEHOLDER => {
+                Ok(DictionarySlot::Used(dictionary, prepared))
+            }
+            _ => Err(Damage("an invalid dictionary")),
+        }
     }
 
-    fn read(engine: &dyn Engine, number: u32) -> Result<Slot, StoreFault> {
+    fn read(engine: &dyn Engine, number: u32) -> Result<DictionarySlot, StoreFault> {
         Ok(match replicas::read(engine, number)? {
-            Some(dictionary) if dictionary == PLACEHOLDER => Slot::Free,
-            Some(dictionary) => Slot::of(dictionary).unwrap_or(Slot::Lost),
-            None => Slot::Lost,
+            Some(dictionary) if dictionary == PLACEHOLDER => DictionarySlot::Free,
+            Some(dictionary) => {
+                DictionarySlot::from_dictionary(dictionary).unwrap_or(DictionarySlot::Lost)
+            }
+            None => DictionarySlot::Lost,
         })
     }
 
     /// What the engine should have.
-    fn stored(&self) -> Option<Bytes> {
+    fn stored_value(&self) -> Option<Bytes> {
         match self {
-            Slot::Free => Some(Bytes::from_static(PLACEHOLDER)),
-            Slot::Lost => None,
-            Slot::Used(dictionary, _) => Some(dictionary.clone()),
+            DictionarySlot::Free => Some(Bytes::from_static(PLACEHOLDER)),
+            DictionarySlot::Lost => None,
+            DictionarySlot::Used(dictionary, _) => Some(dictionary.clone()),
         }
     }
 }
 
-impl Known {
+impl DictionaryTable {
     /// The dictionary that has a number, and those that had it before.
     fn candidates(&self, number: u32) -> impl Iterator<Item = &DDict<'static>> {
         let current = match self.slots.get(number as usize) {
-            Some(Slot::Used(_, prepared)) => Some(prepared),
+            Some(DictionarySlot::Used(_, prepared)) => Some(prepared),
             _ => None,
         };
+
         let retired = self.retired.iter().flatten();
-        let earlier =
-            retired.filter_map(move |(had, prepared)| (*had == number).then_some(prepared));
+        let earlier = retired
+            .filter_map(move |(old_number, prepared)| (*old_number == number).then_some(prepared));
         current.into_iter().chain(earlier)
     }
 }
@@ -133,9 +139,10 @@ impl Dictionaries {
     /// Reads an engine's dictionaries without writing. A lost dictionary makes only its own frames
     /// unreadable.
     pub(crate) fn load(engine: &dyn Engine) -> Result<Dictionaries, StoreFault> {
-        let slots = (0..replicas::count(engine)?).map(|number| Slot::read(engine, number));
+        let slots =
+            (0..replicas::count(engine)?).map(|number| DictionarySlot::read(engine, number));
         let mut dictionaries = Dictionaries::default();
-        dictionaries.known.get_mut().slots = slots.collect::<Result<_, _>>()?;
+        dictionaries.table.get_mut().slots = slots.collect::<Result<_, _>>()?;
         Ok(dictionaries)
     }
 
@@ -143,11 +150,18 @@ impl Dictionaries {
     /// run on the writer's thread.
     pub(crate) fn repair(&self, engine: &dyn Engine, batch: &mut Batch) -> Result<(), StoreFault> {
         // The read error may have been transient.
-        for number in self.numbers_where(|slot| matches!(slot, Slot::Lost)) {
-            let slot = Slot::read(engine, number)?;
-            self.known.write().slots[number as usize] = slot;
+        for number in self.numbers_where(|slot| matches!(slot, DictionarySlot::Lost)) {
+            let slot = DictionarySlot::read(engine, number)?;
+            self.table.write().slots[number as usize] = slot;
         }
-        let stored: Vec<_> = self.known.read().slots.iter().map(Slot::stored).collect();
+
+        let stored: Vec<_> = self
+            .table
+            .read()
+            .slots
+            .iter()
+            .map(DictionarySlot::stored_value)
+            .collect();
         for (dictionary, number) in stored.into_iter().zip(0..) {
             if let Some(dictionary) = dictionary {
                 replicas::put(engine, number, &dictionary, batch)?;
@@ -156,48 +170,48 @@ impl Dictionaries {
         Ok(())
     }
 
-    pub(crate) fn has_lost(&self) -> bool {
-        self.known
+    pub(crate) fn has_lost_dictionary(&self) -> bool {
+        self.table
             .read()
             .slots
             .iter()
-            .any(|slot| matches!(slot, Slot::Lost))
+            .any(|slot| matches!(slot, DictionarySlot::Lost))
     }
 
     /// The numbers that frames may refer to.
     pub(crate) fn numbers(&self) -> BTreeSet<u32> {
-        self.numbers_where(|slot| !matches!(slot, Slot::Free))
+        self.numbers_where(|slot| !matches!(slot, DictionarySlot::Free))
     }
 
-    fn numbers_where(&self, is_wanted: impl Fn(&Slot) -> bool) -> BTreeSet<u32> {
-        let known = self.known.read();
-        let numbered = known.slots.iter().zip(0..);
+    fn numbers_where(&self, predicate: impl Fn(&DictionarySlot) -> bool) -> BTreeSet<u32> {
+        let table = self.table.read();
+        let numbered = table.slots.iter().zip(0..);
         numbered
-            .filter_map(|(slot, number)| is_wanted(slot).then_some(number))
+            .filter_map(|(slot, number)| predicate(slot).then_some(number))
             .collect()
     }
 
     pub(crate) fn get(&self, number: u32) -> Result<Bytes, Damage> {
-        match self.known.read().slots.get(number as usize) {
-            Some(Slot::Used(dictionary, _)) => Ok(dictionary.clone()),
-            _ => Err(MISSING),
+        match self.table.read().slots.get(number as usize) {
+            Some(DictionarySlot::Used(dictionary, _)) => Ok(dictionary.clone()),
+            _ => Err(MISSING_DICTIONARY),
         }
     }
 
-    pub(crate) fn hold(&self) -> Hold {
-        Hold {
-            _counted: self.holds.clone(),
+    pub(crate) fn pin(&self) -> DictionaryPin {
+        DictionaryPin {
+            _reference: self.pins.clone(),
         }
     }
 
-    pub(crate) fn is_held(&self) -> bool {
-        Arc::strong_count(&self.holds) > 1
+    pub(crate) fn is_pinned(&self) -> bool {
+        Arc::strong_count(&self.pins) > 1
     }
 
     /// Adds the next dictionary of a snapshot, only in memory.
     pub(crate) fn add(&self, dictionary: Bytes) -> Result<(), Damage> {
-        let slot = Slot::of(dictionary)?;
-        self.known.write().slots.push(slot);
+        let slot = DictionarySlot::from_dictionary(dictionary)?;
+        self.table.write().slots.push(slot);
         Ok(())
     }
 
@@ -209,16 +223,19 @@ impl Dictionaries {
         dictionary: &Bytes,
         after: Option<u32>,
     ) -> Result<u32, StoreFault> {
-        let slot = Slot::of(dictionary.clone())?;
-        let taken = self.numbers();
+        let slot = DictionarySlot::from_dictionary(dictionary.clone())?;
+
+        let used_numbers = self.numbers();
         let mut number = after.map_or(0, |after| after + 1);
-        while taken.contains(&number) {
+        while used_numbers.contains(&number) {
             number += 1;
         }
+
         let mut batch = Batch::default();
         replicas::put(engine, number, dictionary, &mut batch)?;
         engine.batch(&batch)?;
-        let slots = &mut self.known.write().slots;
+
+        let slots = &mut self.table.write().slots;
         match slots.get_mut(number as usize) {
             Some(free) => *free = slot,
             None => slots.push(slot),
@@ -233,29 +250,33 @@ impl Dictionaries {
         numbers: &BTreeSet<u32>,
         mut batch: Batch,
     ) -> Result<(), StoreFault> {
-        let end = (&self.numbers() - numbers)
+        // Numbers below the highest remaining one get a placeholder, and the others are deleted.
+        let slot_count = (&self.numbers() - numbers)
             .last()
             .map_or(0, |last| last + 1);
-        for &number in numbers.range(..end) {
+        for &number in numbers.range(..slot_count) {
             replicas::put(engine, number, PLACEHOLDER, &mut batch)?;
         }
-        for number in end..replicas::count(engine)? {
+        for number in slot_count..replicas::count(engine)? {
             replicas::delete(engine, number, &mut batch)?;
         }
         engine.batch(&batch)?;
-        let mut known = self.known.write();
+
+        // Readers may still need the retired dictionaries, so they stay in memory.
+        let mut table = self.table.write();
         let mut retired = Vec::new();
         for &number in numbers {
-            if let Slot::Used(_, prepared) =
-                std::mem::replace(&mut known.slots[number as usize], Slot::Free)
+            if let DictionarySlot::Used(_, prepared) =
+                std::mem::replace(&mut table.slots[number as usize], DictionarySlot::Free)
             {
                 retired.push((number, prepared));
             }
         }
-        known.slots.truncate(end as usize);
+        table.slots.truncate(slot_count as usize);
+
         if !retired.is_empty() {
-            known.retired.push_front(retired);
-            known.retired.truncate(RETIREMENTS_KEPT);
+            table.retired.push_front(retired);
+            table.retired.truncate(RETIREMENTS_KEPT);
         }
         Ok(())
     }
@@ -275,8 +296,8 @@ impl Dictionaries {
             }
             Coding::Zstd => decompress_with(None, stored, plain_bytes),
             Coding::Dictionary(number) => {
-                let mut result = Err(MISSING);
-                for dictionary in self.known.read().candidates(number) {
+                let mut result = Err(MISSING_DICTIONARY);
+                for dictionary in self.table.read().candidates(number) {
                     result = decompress_with(Some(dictionary), stored, plain_bytes);
                     if result.is_ok() {
                         break;
@@ -298,6 +319,7 @@ fn decompress_with(
         Some(dictionary) => context.decompress_using_ddict(&mut plain, stored, dictionary),
         None => context.decompress(&mut plain, stored),
     });
+
     if length != Ok(plain_bytes) {
         return Err(Damage("data that cannot be decompressed"));
     }

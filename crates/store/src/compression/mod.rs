@@ -18,11 +18,11 @@ mod replicas;
 mod training;
 
 pub(crate) use compressor::Compressor;
-pub(crate) use dictionaries::{Coding, Dictionaries, Hold};
-pub(crate) use training::Sample;
+pub(crate) use dictionaries::{Coding, Dictionaries, DictionaryPin};
+pub(crate) use training::TrainingSample;
 
 /// zstd's level. With a dictionary, higher ones take more time and compress no better.
-const LEVEL: i32 = 1;
+const ZSTD_LEVEL: i32 = 1;
 /// Larger inputs are not compressed, so that a stored length cannot make a reader allocate more.
 /// Requests are smaller.
 const INPUT_BYTES_MAX: usize = 64 << 20;

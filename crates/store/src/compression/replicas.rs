@@ -21,10 +21,11 @@ const COUNT_MAX: u32 = 1 << 16;
 
 /// The engine keys and values of both replicas. A dictionary that fits into one piece needs only
 /// the first.
-fn pairs(number: u32, dictionary: &[u8]) -> Vec<(Bytes, Bytes)> {
+fn encode_replicas(number: u32, dictionary: &[u8]) -> Vec<(Bytes, Bytes)> {
     let key = Key::Dictionary(number).to_bytes();
     let sealed = codec::seal(&key, dictionary);
     let mut pairs = vec![(key, sealed.clone())];
+
     if dictionary.len() > PIECE_BYTES {
         for (bytes, piece) in sealed.chunks(PIECE_BYTES).zip(0..) {
             let key = Key::DictionaryPiece { number, piece }.to_bytes();
@@ -41,17 +42,20 @@ pub(super) fn put(
     dictionary: &[u8],
     batch: &mut Batch,
 ) -> Result<(), StoreFault> {
-    let pairs = pairs(number, dictionary);
-    for key in keys(engine, pieces(number..=number))? {
+    let pairs = encode_replicas(number, dictionary);
+
+    // Remove pieces that are left from a longer dictionary with this number.
+    for key in list_keys(engine, piece_key_range(number..=number))? {
         if pairs
-            .binary_search_by(|(wanted, _)| wanted.cmp(&key))
+            .binary_search_by(|(expected_key, _)| expected_key.cmp(&key))
             .is_err()
         {
             batch.delete(key);
         }
     }
+
     for (key, value) in pairs {
-        if if_intact(get(engine, &key))?.as_ref() != Some(&value) {
+        if none_if_damaged(get_required(engine, &key))?.as_ref() != Some(&value) {
             batch.put(key, value);
         }
     }
@@ -65,7 +69,7 @@ pub(super) fn delete(
     batch: &mut Batch,
 ) -> Result<(), StoreFault> {
     batch.delete(Key::Dictionary(number).to_bytes());
-    for key in keys(engine, pieces(number..=number))? {
+    for key in list_keys(engine, piece_key_range(number..=number))? {
         batch.delete(key);
     }
     Ok(())
@@ -76,9 +80,9 @@ pub(super) fn count(engine: &dyn Engine) -> Result<u32, StoreFault> {
     let mut count = 0;
     for range in [
         Key::Dictionary(0)..=Key::Dictionary(u32::MAX),
-        pieces(0..=u32::MAX),
+        piece_key_range(0..=u32::MAX),
     ] {
-        for key in keys(engine, range)? {
+        for key in list_keys(engine, range)? {
             match Key::from_bytes(&key)? {
                 Key::Dictionary(number) | Key::DictionaryPiece { number, .. }
                     if number < COUNT_MAX =>
@@ -96,39 +100,43 @@ pub(super) fn count(engine: &dyn Engine) -> Result<u32, StoreFault> {
 pub(super) fn read(engine: &dyn Engine, number: u32) -> Result<Option<Bytes>, StoreFault> {
     let key = Key::Dictionary(number).to_bytes();
     let unseal = |sealed: Bytes| Ok(codec::unseal(&key, &sealed)?);
-    match if_intact(get(engine, &key).and_then(unseal))? {
-        None => if_intact(join_pieces(engine, number).and_then(unseal)),
-        first => Ok(first),
+    match none_if_damaged(get_required(engine, &key).and_then(unseal))? {
+        None => none_if_damaged(join_pieces(engine, number).and_then(unseal)),
+        first_replica => Ok(first_replica),
     }
 }
 
 fn join_pieces(engine: &dyn Engine, number: u32) -> Result<Bytes, StoreFault> {
     let mut sealed = Vec::new();
-    for key in keys(engine, pieces(number..=number))? {
-        sealed.extend_from_slice(&codec::unseal(&key, &get(engine, &key)?)?);
+    for key in list_keys(engine, piece_key_range(number..=number))? {
+        sealed.extend_from_slice(&codec::unseal(&key, &get_required(engine, &key)?)?);
     }
     Ok(sealed.into())
 }
 
-fn get(engine: &dyn Engine, key: &[u8]) -> Result<Bytes, StoreFault> {
+fn get_required(engine: &dyn Engine, key: &[u8]) -> Result<Bytes, StoreFault> {
     Ok(engine.get(key)?.ok_or(Damage("a dictionary is missing"))?)
 }
 
-fn if_intact(read: Result<Bytes, StoreFault>) -> Result<Option<Bytes>, StoreFault> {
-    match read {
+fn none_if_damaged(result: Result<Bytes, StoreFault>) -> Result<Option<Bytes>, StoreFault> {
+    match result {
         Err(StoreFault::Damaged(_)) => Ok(None),
-        read => read.map(Some),
+        result => result.map(Some),
     }
 }
 
-fn pieces(numbers: RangeInclusive<u32>) -> RangeInclusive<Key<'static>> {
+fn piece_key_range(numbers: RangeInclusive<u32>) -> RangeInclusive<Key<'static>> {
     let key = |number, piece| Key::DictionaryPiece { number, piece };
     key(*numbers.start(), 0)..=key(*numbers.end(), u32::MAX)
 }
 
-fn keys(engine: &dyn Engine, range: RangeInclusive<Key<'_>>) -> Result<Vec<Bytes>, StoreFault> {
+fn list_keys(
+    engine: &dyn Engine,
+    range: RangeInclusive<Key<'_>>,
+) -> Result<Vec<Bytes>, StoreFault> {
     let from = range.start().to_bytes();
     let to = range.end().to_bytes();
+
     let mut keys = Vec::new();
     engine.lengths(
         (Bound::Included(&from), Bound::Included(&to)),

@@ -8,109 +8,116 @@
 use bytes::Bytes;
 use zstd::zstd_safe::{CCtx, CDict, compress_bound, train_from_buffer};
 
-use super::LEVEL;
+use super::ZSTD_LEVEL;
 
-/// A dictionary has this part of the size of its sample …
-const DICTIONARY_PART: usize = 16;
-/// … and at most this size. For the pods of Kubernetes, larger ones compress no better.
+/// A dictionary is this many times smaller than its sample …
+const SAMPLE_TO_DICTIONARY_RATIO: usize = 16;
+/// … and has at most this size. For the pods of Kubernetes, larger ones compress no better.
 pub(super) const DICTIONARY_BYTES_MAX: usize = 32 << 10;
 /// Only the beginning of a larger input is sampled. Later parts find their matches in earlier ones.
 const INPUT_BYTES_MAX: usize = 16 << 10;
 /// One in so many inputs is kept from the training, to judge its result.
-const TRIAL_ONE_IN: usize = 8;
+const VALIDATION_INTERVAL: usize = 8;
 /// The longest wait after attempts without success, in samples.
 const BACKOFF_MAX: u64 = 256;
 
-pub(super) struct Training {
+/// Samples the compressor's inputs, and decides when to train a dictionary.
+pub(super) struct DictionaryTrainer {
     sample_bytes: usize,
     /// How many are in use.
-    dictionaries: u32,
+    dictionary_count: u32,
     /// Bytes to let pass before the next sample is taken.
     wait_bytes: u64,
     /// The wait after the last attempt, in samples.
-    backoff: u64,
-    sample: Sample,
+    backoff_samples: u64,
+    sample: TrainingSample,
 }
 
 /// What a dictionary is learned from.
 #[derive(Default)]
-pub(crate) struct Sample {
-    lessons: Inputs,
-    trials: Inputs,
+pub(crate) struct TrainingSample {
+    training_set: InputSet,
+    validation_set: InputSet,
 }
 
+/// Concatenated inputs and their lengths, as zstd's trainer takes them.
 #[derive(Default)]
-struct Inputs {
+struct InputSet {
     bytes: Vec<u8>,
     lengths: Vec<usize>,
 }
 
-impl Training {
+impl DictionaryTrainer {
     /// For a store that has this many dictionaries.
-    pub(super) fn new(sample_bytes: usize, dictionaries: u32) -> Training {
-        let mut training = Training {
+    pub(super) fn new(sample_bytes: usize, dictionary_count: u32) -> DictionaryTrainer {
+        let mut trainer = DictionaryTrainer {
             sample_bytes,
-            dictionaries,
+            dictionary_count,
             wait_bytes: 0,
-            backoff: 0,
-            sample: Sample::default(),
+            backoff_samples: 0,
+            sample: TrainingSample::default(),
         };
-        training.wait(0);
-        training
+        trainer.set_backoff(0);
+        trainer
     }
 
-    fn wait(&mut self, backoff: u64) {
-        self.backoff = backoff
+    fn set_backoff(&mut self, samples: u64) {
+        self.backoff_samples = samples
             .min(BACKOFF_MAX)
-            .max(u64::from(self.dictionaries).pow(2));
-        self.wait_bytes = self.backoff.saturating_mul(self.sample_bytes as u64);
+            .max(u64::from(self.dictionary_count).pow(2));
+        self.wait_bytes = self
+            .backoff_samples
+            .saturating_mul(self.sample_bytes as u64);
     }
 
     /// Drops the sample, and forgets the failed attempts.
-    pub(super) fn start_over(&mut self, dictionaries: u32) {
-        *self = Training::new(self.sample_bytes, dictionaries);
+    pub(super) fn reset(&mut self, dictionary_count: u32) {
+        *self = DictionaryTrainer::new(self.sample_bytes, dictionary_count);
     }
 
-    fn is_ready(&self) -> bool {
+    fn is_sample_complete(&self) -> bool {
         self.sample.bytes() >= self.sample_bytes
     }
 
-    /// Notes an input, and adds it to the sample if one is being taken.
-    pub(super) fn note(&mut self, input: &[u8]) {
-        if self.wait_bytes > 0 || self.is_ready() {
+    /// Counts an input, and adds it to the sample if one is being taken.
+    pub(super) fn observe_input(&mut self, input: &[u8]) {
+        if self.wait_bytes > 0 || self.is_sample_complete() {
             self.wait_bytes = self.wait_bytes.saturating_sub(input.len() as u64);
             return;
         }
         self.sample.add(input);
     }
 
-    /// [`Sample::train`], if a sample is complete.
+    /// [`TrainingSample::train`], if a sample is complete.
     pub(super) fn train(
         &mut self,
         context: &mut CCtx<'_>,
         newest: Option<&CDict<'_>>,
     ) -> Option<Bytes> {
-        if !self.is_ready() {
+        if !self.is_sample_complete() {
             return None;
         }
-        self.wait(self.backoff.saturating_mul(4).max(1));
+
+        self.set_backoff(self.backoff_samples.saturating_mul(4).max(1));
         std::mem::take(&mut self.sample).train(context, newest)
     }
 }
 
-impl Sample {
+impl TrainingSample {
     pub(crate) fn bytes(&self) -> usize {
-        self.lessons.bytes.len()
+        self.training_set.bytes.len()
     }
 
     pub(crate) fn add(&mut self, input: &[u8]) {
-        let is_trial =
-            (self.lessons.lengths.len() + self.trials.lengths.len()).is_multiple_of(TRIAL_ONE_IN);
-        let inputs = if is_trial {
-            &mut self.trials
+        let is_for_validation = (self.training_set.lengths.len()
+            + self.validation_set.lengths.len())
+        .is_multiple_of(VALIDATION_INTERVAL);
+        let inputs = if is_for_validation {
+            &mut self.validation_set
         } else {
-            &mut self.lessons
+            &mut self.training_set
         };
+
         let input = &input[..input.len().min(INPUT_BYTES_MAX)];
         inputs.bytes.extend_from_slice(input);
         inputs.lengths.push(input.len());
@@ -122,20 +129,28 @@ impl Sample {
         context: &mut CCtx<'_>,
         newest: Option<&CDict<'_>>,
     ) -> Option<Bytes> {
-        let Sample { lessons, trials } = self;
+        let TrainingSample {
+            training_set,
+            validation_set,
+        } = self;
+
         // Much cheaper than training: if the inputs share little even when compressed together, no
         // dictionary can help.
-        let before = trials.compressed_bytes(context, newest);
-        let together = compressed_bytes(context, &trials.bytes, None);
-        if newest.is_none() && together > before - before / 4 {
+        let baseline_bytes = validation_set.compressed_bytes(context, newest);
+        let concatenated_bytes = compressed_bytes(context, &validation_set.bytes, None);
+        if newest.is_none() && concatenated_bytes > baseline_bytes - baseline_bytes / 4 {
             return None;
         }
+
         let mut dictionary =
-            Vec::with_capacity(DICTIONARY_BYTES_MAX.min(self.bytes() / DICTIONARY_PART));
-        train_from_buffer(&mut dictionary, &lessons.bytes, &lessons.lengths).ok()?;
-        set_id(&mut dictionary);
-        let prepared = CDict::try_create(&dictionary, LEVEL)?;
-        if trials.compressed_bytes(context, Some(&prepared)) >= before - before / 10 {
+            Vec::with_capacity(DICTIONARY_BYTES_MAX.min(self.bytes() / SAMPLE_TO_DICTIONARY_RATIO));
+        train_from_buffer(&mut dictionary, &training_set.bytes, &training_set.lengths).ok()?;
+        set_dictionary_id(&mut dictionary);
+
+        let prepared = CDict::try_create(&dictionary, ZSTD_LEVEL)?;
+        if validation_set.compressed_bytes(context, Some(&prepared))
+            >= baseline_bytes - baseline_bytes / 10
+        {
             return None;
         }
         Some(dictionary.into())
@@ -145,13 +160,14 @@ impl Sample {
 /// A frame names the ID of its dictionary, which tells apart those that have had the same number.
 /// The ID that zstd chooses does not depend on the entropy tables, and similar samples can yield
 /// dictionaries that differ in nothing else.
-fn set_id(dictionary: &mut [u8]) {
+fn set_dictionary_id(dictionary: &mut [u8]) {
     // The format reserves the IDs below 2¹⁵ and from 2³¹.
     let id = crc32c::crc32c(dictionary) >> 2 | 1 << 30;
+    // The ID follows the four bytes of zstd's magic number.
     dictionary[4..8].copy_from_slice(&id.to_le_bytes());
 }
 
-impl Inputs {
+impl InputSet {
     /// The total size in bytes if each input is compressed separately.
     fn compressed_bytes(&self, context: &mut CCtx<'_>, dictionary: Option<&CDict<'_>>) -> usize {
         let mut rest = &self.bytes[..];
@@ -169,7 +185,7 @@ fn compressed_bytes(context: &mut CCtx<'_>, input: &[u8], dictionary: Option<&CD
     let mut output = Vec::with_capacity(compress_bound(input.len()));
     let length = match dictionary {
         Some(dictionary) => context.compress_using_cdict(&mut output, input, dictionary),
-        None => context.compress(&mut output, input, LEVEL),
+        None => context.compress(&mut output, input, ZSTD_LEVEL),
     };
     length.unwrap_or(usize::MAX).min(input.len())
 }

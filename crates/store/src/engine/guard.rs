@@ -21,23 +21,25 @@ use super::EngineError;
 
 /// The first failure, after which an engine rejects further calls.
 #[derive(Debug, Default)]
-pub(super) struct Guard {
+pub(super) struct FailureGuard {
     reads_stopped: OnceLock<String>,
     writes_stopped: OnceLock<EngineError>,
 }
 
-impl Guard {
+impl FailureGuard {
     /// Runs a read. A panic stops the engine.
     pub(super) fn read<T>(&self, call: impl FnOnce() -> sled::Result<T>) -> Result<T, EngineError> {
         if let Some(reason) = self.reads_stopped.get() {
             return Err(EngineError::Stopped(reason.clone()));
         }
-        let result = caught(call).unwrap_or_else(|panic| {
+
+        let result = catch_panic(call).unwrap_or_else(|panic| {
             let reason = panic.to_string();
             // Only the first reason is kept.
             let _ = self.reads_stopped.set(reason.clone());
             Err(EngineError::Corrupt(reason))
         });
+
         // sled does not retry a failed write, and from then on returns the same error for reads.
         result.map_err(|error| match error {
             EngineError::NoSpace { .. } => EngineError::SpaceRanOut(error.to_string()),
@@ -46,10 +48,11 @@ impl Guard {
     }
 
     /// Returns an error if writes are stopped.
-    pub(super) fn writable(&self) -> Result<(), EngineError> {
-        self.writes_stopped
-            .get()
-            .map_or(Ok(()), |stopped| Err(stopped.clone()))
+    pub(super) fn check_writable(&self) -> Result<(), EngineError> {
+        match self.writes_stopped.get() {
+            Some(error) => Err(error.clone()),
+            None => Ok(()),
+        }
     }
 
     /// Runs a write. Any failure stops further writes, because sled may have applied part of the
@@ -59,7 +62,7 @@ impl Guard {
         &self,
         call: impl FnOnce() -> sled::Result<T>,
     ) -> Result<T, EngineError> {
-        self.writable()?;
+        self.check_writable()?;
         let result = self.read(call);
         self.stop_writes_on_error(result)
     }
@@ -83,18 +86,18 @@ impl Guard {
 /// sled panicked, with this message.
 #[derive(Debug, thiserror::Error)]
 #[error("sled panicked: {0}")]
-pub(super) struct Panicked(String);
+pub(super) struct SledPanic(String);
 
 /// Runs `call`, and catches panics.
-pub(super) fn caught<T>(
+pub(super) fn catch_panic<T>(
     call: impl FnOnce() -> sled::Result<T>,
-) -> Result<Result<T, EngineError>, Panicked> {
+) -> Result<Result<T, EngineError>, SledPanic> {
     catch_unwind(AssertUnwindSafe(|| contain(call)))
         .map(|result| result.map_err(EngineError::from))
-        .map_err(|panic| Panicked(panic_text(panic.as_ref())))
+        .map_err(|panic| SledPanic(panic_message(panic.as_ref())))
 }
 
-fn panic_text(panic: &(dyn Any + Send)) -> String {
+fn panic_message(panic: &(dyn Any + Send)) -> String {
     if let Some(text) = panic.downcast_ref::<&str>() {
         (*text).to_owned()
     } else if let Some(text) = panic.downcast_ref::<String>() {
@@ -137,9 +140,12 @@ fn is_lock_held(error: &str) -> bool {
     error.starts_with("could not acquire lock") && error.contains("WouldBlock")
 }
 
-/// Notes an error of the disk for the node's status. Callers often recover with another copy, or at
-/// a later attempt.
-pub(crate) fn noted<T>(dir: &Path, result: Result<T, EngineError>) -> Result<T, EngineError> {
+/// Records an error of the disk for the node's status. Callers often recover with another copy, or
+/// at a later attempt.
+pub(crate) fn report_io_error<T>(
+    dir: &Path,
+    result: Result<T, EngineError>,
+) -> Result<T, EngineError> {
     if let Err(error @ EngineError::Io(_)) = &result {
         incidents::note(dir, error.to_string());
     }
@@ -150,7 +156,7 @@ pub(crate) fn noted<T>(dir: &Path, result: Result<T, EngineError>) -> Result<T, 
 ///
 /// If the file system reports only during the sync that it is full, data was lost. As with sled,
 /// the engine must then be reopened.
-pub(super) fn failed_sync(error: impl Into<EngineError>) -> EngineError {
+pub(super) fn to_sync_error(error: impl Into<EngineError>) -> EngineError {
     match error.into() {
         error @ EngineError::NoSpace { .. } => EngineError::SpaceRanOut(error.to_string()),
         other => other,
@@ -161,31 +167,33 @@ pub(super) fn failed_sync(error: impl Into<EngineError>) -> EngineError {
 mod tests {
     use super::*;
 
-    fn full() -> sled::Error {
+    fn disk_full_error() -> sled::Error {
         sled::Error::Io(io::ErrorKind::StorageFull.into())
     }
 
     #[test]
     fn a_write_that_failed_on_a_full_disk_is_not_retried() {
-        let guard = Guard::default();
-        let first = guard.write(|| Err::<(), _>(full()));
+        let guard = FailureGuard::default();
+        let first_write = guard.write(|| Err::<(), _>(disk_full_error()));
         assert!(
-            matches!(first, Err(EngineError::SpaceRanOut(_))),
-            "{first:?}"
+            matches!(first_write, Err(EngineError::SpaceRanOut(_))),
+            "{first_write:?}"
         );
-        let read = guard.read(|| Err::<(), _>(full()));
+
+        let read = guard.read(|| Err::<(), _>(disk_full_error()));
         assert!(matches!(read, Err(EngineError::SpaceRanOut(_))), "{read:?}");
-        let later = guard.write(|| -> sled::Result<()> { panic!("sled is called again") });
+
+        let later_write = guard.write(|| -> sled::Result<()> { panic!("sled is called again") });
         assert!(
-            matches!(later, Err(EngineError::SpaceRanOut(_))),
-            "{later:?}"
+            matches!(later_write, Err(EngineError::SpaceRanOut(_))),
+            "{later_write:?}"
         );
         assert_eq!(guard.read(|| Ok(7)).expect("reads continue"), 7);
     }
 
     #[test]
-    fn a_sync_that_fails_on_a_full_disk_stops_writes_for_good() {
-        let guard = Guard::default();
+    fn sync_failure_on_a_full_disk_stops_writes_permanently() {
+        let guard = FailureGuard::default();
         let failed = guard.stop_writes_on_error(Err::<(), _>(EngineError::from(io::Error::from(
             io::ErrorKind::StorageFull,
         ))));
@@ -193,7 +201,11 @@ mod tests {
             matches!(failed, Err(EngineError::NoSpace { .. })),
             "{failed:?}"
         );
-        let later = guard.write(|| Ok(()));
-        assert!(matches!(later, Err(EngineError::Stopped(_))), "{later:?}");
+
+        let later_write = guard.write(|| Ok(()));
+        assert!(
+            matches!(later_write, Err(EngineError::Stopped(_))),
+            "{later_write:?}"
+        );
     }
 }

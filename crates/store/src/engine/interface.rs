@@ -88,7 +88,7 @@ pub type Scan<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), EngineError>>
 
 /// True if the bounds exclude every key. `BTreeMap` and sled panic on a lower bound above the upper
 /// one.
-pub(super) fn is_empty(range: &KeyRange<'_>) -> bool {
+pub(super) fn is_empty_range(range: &KeyRange<'_>) -> bool {
     match range {
         (Bound::Included(from), Bound::Included(to)) => from > to,
         (Bound::Included(from) | Bound::Excluded(from), Bound::Excluded(to))
@@ -119,8 +119,11 @@ pub trait Engine: Send + Sync + 'static {
         range: KeyRange<'_>,
         visit: &mut dyn FnMut(&[u8], u64),
     ) -> Result<(), EngineError> {
-        self.scan(range)
-            .try_for_each(|pair| pair.map(|(key, value)| visit(&key, value.len() as u64)))
+        for pair in self.scan(range) {
+            let (key, value) = pair?;
+            visit(&key, value.len() as u64);
+        }
+        Ok(())
     }
 
     /// The last pair of a range.
@@ -173,8 +176,8 @@ pub trait Engine: Send + Sync + 'static {
         Ok(())
     }
 
-    /// The last error of the disk that a second copy has made up for, once. Never blocks on the
-    /// disk. Not public.
+    /// Returns and clears the last disk error from which the engine recovered by using a second
+    /// copy. Never blocks on the disk. Not public.
     #[doc(hidden)]
     fn take_absorbed_error(&self) -> Option<EngineError> {
         None

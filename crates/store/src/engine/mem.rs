@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::Bound};
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use super::{Batch, Engine, EngineError, KeyRange, Scan, Size, is_empty};
+use super::{Batch, Engine, EngineError, KeyRange, Scan, Size, is_empty_range};
 
 /// Number of pairs that a scan copies each time it takes the lock, so that a long scan does not
 /// block writers.
@@ -19,13 +19,13 @@ pub struct MemEngine {
 
 impl MemEngine {
     /// An engine that holds these pairs.
-    pub(crate) fn of(pairs: BTreeMap<Bytes, Bytes>) -> MemEngine {
+    pub(crate) fn from_pairs(pairs: BTreeMap<Bytes, Bytes>) -> MemEngine {
         MemEngine {
             pairs: RwLock::new(pairs),
         }
     }
 
-    fn page(&self, from: &Bound<Bytes>, to: &Bound<Bytes>) -> Vec<(Bytes, Bytes)> {
+    fn read_page(&self, from: &Bound<Bytes>, to: &Bound<Bytes>) -> Vec<(Bytes, Bytes)> {
         let pairs = self.pairs.read();
         let range = pairs.range::<Bytes, _>((from.as_ref(), to.as_ref()));
         range
@@ -41,15 +41,16 @@ impl Engine for MemEngine {
     }
 
     fn scan(&self, range: KeyRange<'_>) -> Scan<'_> {
-        if is_empty(&range) {
+        if is_empty_range(&range) {
             return Box::new(std::iter::empty());
         }
+
         let mut from = range.0.map(Bytes::copy_from_slice);
         let to = range.1.map(Bytes::copy_from_slice);
         let mut page = Vec::new().into_iter();
         Box::new(std::iter::from_fn(move || {
             if page.len() == 0 {
-                page = self.page(&from, &to).into_iter();
+                page = self.read_page(&from, &to).into_iter();
             }
             let pair: (Bytes, Bytes) = page.next()?;
             from = Bound::Excluded(pair.0.clone());
@@ -58,9 +59,10 @@ impl Engine for MemEngine {
     }
 
     fn last(&self, range: KeyRange<'_>) -> Result<Option<(Bytes, Bytes)>, EngineError> {
-        if is_empty(&range) {
+        if is_empty_range(&range) {
             return Ok(None);
         }
+
         let pairs = self.pairs.read();
         Ok(pairs
             .range::<[u8], _>(range)

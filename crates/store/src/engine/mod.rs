@@ -14,11 +14,11 @@ mod sled_engine;
 mod sled_waker;
 mod value_log;
 
-use interface::is_empty;
+use interface::is_empty_range;
 pub use interface::{Batch, Engine, EngineError, KeyRange, Scan, Size};
 pub use mem::MemEngine;
-pub(crate) use sled_engine::{CLOSING_POLL, CLOSING_WAIT_MAX};
+pub(crate) use sled_engine::{CLOSE_POLL_INTERVAL, CLOSE_TIMEOUT};
 pub use sled_engine::{SledEngine, SledOptions};
-pub(crate) use value_log::Schema;
+pub(crate) use value_log::EngineSchema;
 pub use value_log::ValueLog;
 pub(crate) use value_log::salvage::{IndexCopy, ReadOnlyLog};

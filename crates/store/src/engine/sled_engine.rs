@@ -18,9 +18,9 @@ use parking_lot::Mutex;
 
 use super::{
     Batch, Engine, EngineError, KeyRange, Scan, Size,
-    guard::{Guard, caught, noted},
-    is_empty,
-    sled_waker::Waker,
+    guard::{FailureGuard, catch_panic, report_io_error},
+    is_empty_range,
+    sled_waker::SledWaker,
 };
 use crate::disk_space;
 
@@ -34,16 +34,16 @@ const UNFLUSHED_BYTES_MAX: u64 = 4 << 20;
 const UNSYNCED_BYTES_MAX: u64 = 8 << 20;
 
 /// Directory where sled stores large pages as separate files.
-const BLOBS: &str = "blobs";
+const BLOBS_DIR: &str = "blobs";
 
 /// Number of files that are synced together. They have about 150 KiB each. A small number lets
 /// syncs of the log run in between.
-const BLOBS_AT_ONCE: usize = 8;
+const BLOBS_PER_SYNC: usize = 8;
 
 /// How long to wait for an earlier engine of this process to close. sled's threads keep its file
 /// locked for a moment after the last handle is dropped.
-pub(crate) const CLOSING_WAIT_MAX: Duration = Duration::from_secs(5);
-pub(crate) const CLOSING_POLL: Duration = Duration::from_millis(5);
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Settings of sled.
 #[derive(Debug, Clone)]
@@ -78,9 +78,9 @@ pub struct SledEngine {
     db: Option<sled::Db>,
     /// The tree that contains everything.
     tree: Option<sled::Tree>,
-    waker: Option<Waker>,
+    waker: Option<SledWaker>,
     dir: PathBuf,
-    guard: Guard,
+    guard: FailureGuard,
     reserve_bytes: u64,
     unflushed_bytes: AtomicU64,
     unsynced_bytes: AtomicU64,
@@ -96,37 +96,40 @@ impl SledEngine {
     /// [`EngineError::Corrupt`] if sled rejects the files or panics on them,
     /// [`EngineError::Locked`] and [`EngineError::NotWritable`].
     pub fn open(dir: &Path, options: &SledOptions) -> Result<Self, EngineError> {
-        noted(dir, Self::open_files(dir, options))
+        report_io_error(dir, Self::open_files(dir, options))
     }
 
     fn open_files(dir: &Path, options: &SledOptions) -> Result<Self, EngineError> {
         remove_unfinished_snapshots(dir)?;
-        let deadline = Instant::now() + CLOSING_WAIT_MAX;
+
+        let deadline = Instant::now() + CLOSE_TIMEOUT;
         let db = loop {
             let config = sled::Config::new()
                 .path(dir)
                 .cache_capacity(options.cache_bytes)
                 .flush_every_ms(Some(options.flush_every_ms));
-            let opened = caught(|| config.open())
+            let opened = catch_panic(|| config.open())
                 .unwrap_or_else(|panic| Err(EngineError::Corrupt(panic.to_string())));
             match opened {
                 Err(EngineError::Locked(_)) if Instant::now() < deadline => {
-                    thread::sleep(CLOSING_POLL)
+                    thread::sleep(CLOSE_POLL_INTERVAL)
                 }
                 other => break other?,
             }
         };
         let tree = (*db).clone();
+
         // sled syncs none of these.
-        for path in [&dir.join("conf"), dir, &dir.join(BLOBS)] {
+        for path in [&dir.join("conf"), dir, &dir.join(BLOBS_DIR)] {
             File::open(path)?.sync_all()?;
         }
+
         Ok(Self {
-            waker: Some(Waker::start(&db, dir)?),
+            waker: Some(SledWaker::start(&db, dir)?),
             db: Some(db),
             tree: Some(tree),
             dir: dir.to_owned(),
-            guard: Guard::default(),
+            guard: FailureGuard::default(),
             reserve_bytes: options.reserve_bytes,
             unflushed_bytes: AtomicU64::new(0),
             unsynced_bytes: AtomicU64::new(0),
@@ -159,20 +162,20 @@ impl SledEngine {
     }
 
     fn read<T>(&self, call: impl FnOnce() -> sled::Result<T>) -> Result<T, EngineError> {
-        self.or_wait_for_room(self.guard.read(call))
+        self.check_result(self.guard.read(call))
     }
 
     fn write<T>(&self, call: impl FnOnce() -> sled::Result<T>) -> Result<T, EngineError> {
-        self.or_wait_for_room(self.guard.write(call))
+        self.check_result(self.guard.write(call))
     }
 
     /// If sled has failed on a full disk, returns [`EngineError::NoSpace`] as long as the disk is
     /// full: reopening the engine would not help before.
-    fn or_wait_for_room<T>(&self, result: Result<T, EngineError>) -> Result<T, EngineError> {
+    fn check_result<T>(&self, result: Result<T, EngineError>) -> Result<T, EngineError> {
         if let Err(EngineError::SpaceRanOut(_)) = result {
             self.check_space(0)?;
         }
-        noted(&self.dir, result)
+        report_io_error(&self.dir, result)
     }
 
     /// Syncs large pages (above 128 KiB, a quarter of a segment). They are separate files, which
@@ -182,22 +185,23 @@ impl SledEngine {
     /// make their space and names durable at once, instead of with one journal commit per file,
     /// each of which would delay the log.
     fn sync_blobs(&self) -> Result<(), EngineError> {
-        let dir = self.dir.join(BLOBS);
+        let dir = self.dir.join(BLOBS_DIR);
         let mut synced = self.synced_blobs.lock();
-        let mut present = BTreeSet::new();
-        let mut new = Vec::new();
+        let mut existing = BTreeSet::new();
+        let mut unsynced = Vec::new();
         for entry in std::fs::read_dir(&dir)? {
             let entry = entry?;
             let name = entry.file_name();
             if !synced.contains(&name) {
-                new.push(entry.path());
+                unsynced.push(entry.path());
             }
-            present.insert(name);
+            existing.insert(name);
         }
-        for paths in new.chunks(BLOBS_AT_ONCE) {
+
+        for paths in unsynced.chunks(BLOBS_PER_SYNC) {
             let files = paths
                 .iter()
-                .filter_map(|path| open_if_there(path).transpose());
+                .filter_map(|path| open_if_exists(path).transpose());
             let files = files.collect::<io::Result<Vec<File>>>()?;
             #[cfg(target_os = "linux")]
             for file in &files {
@@ -207,20 +211,22 @@ impl SledEngine {
             }
             files.iter().try_for_each(File::sync_all)?;
         }
-        if !new.is_empty() {
+
+        if !unsynced.is_empty() {
             File::open(&dir)?.sync_all()?;
         }
-        *synced = present;
+        *synced = existing;
         Ok(())
     }
 }
 
-/// sled leaves such a file if the disk is full or the process dies while it opens, and then takes
-/// it for its snapshot (sled#1527).
+/// sled leaves a `.generating` file if the disk is full or the process dies while it opens, and
+/// then takes it for its snapshot (sled#1527).
 fn remove_unfinished_snapshots(dir: &Path) -> io::Result<()> {
     if !dir.try_exists()? {
         return Ok(());
     }
+
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         if path
@@ -257,16 +263,16 @@ pub(super) fn check_space(dir: &Path, needed_bytes: u64) -> Result<(), EngineErr
 }
 
 /// Total size of the files in a directory.
-fn lengths(dir: &Path) -> io::Result<u64> {
+fn dir_size_bytes(dir: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(dir)? {
-        bytes += length(&entry?)?;
+        bytes += file_size_bytes(&entry?)?;
     }
     Ok(bytes)
 }
 
 /// Size of a file; 0 if it is something else or no longer exists.
-fn length(entry: &DirEntry) -> io::Result<u64> {
+fn file_size_bytes(entry: &DirEntry) -> io::Result<u64> {
     match entry.metadata() {
         Ok(metadata) if metadata.is_file() => Ok(metadata.len()),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -275,7 +281,7 @@ fn length(entry: &DirEntry) -> io::Result<u64> {
 }
 
 /// Opens a file; `None` if it was removed meanwhile, because a newer version replaced it.
-fn open_if_there(path: &Path) -> io::Result<Option<File>> {
+fn open_if_exists(path: &Path) -> io::Result<Option<File>> {
     match File::open(path) {
         Ok(file) => Ok(Some(file)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -290,9 +296,10 @@ impl Engine for SledEngine {
     }
 
     fn scan(&self, range: KeyRange<'_>) -> Scan<'_> {
-        if is_empty(&range) {
+        if is_empty_range(&range) {
             return Box::new(std::iter::empty());
         }
+
         let mut pairs = Some(self.tree().range::<&[u8], _>(range));
         Box::new(std::iter::from_fn(move || {
             let next = self.read(|| pairs.as_mut().and_then(Iterator::next).transpose());
@@ -302,21 +309,24 @@ impl Engine for SledEngine {
                     Bytes::copy_from_slice(&value),
                 ))),
                 Ok(None) => None,
+                // Return the error once, and then end the scan.
                 Err(error) => pairs.take().map(|_| Err(error)),
             }
         }))
     }
 
     fn last(&self, range: KeyRange<'_>) -> Result<Option<(Bytes, Bytes)>, EngineError> {
-        if is_empty(&range) {
+        if is_empty_range(&range) {
             return Ok(None);
         }
+
         let last = self.read(|| self.tree().range::<&[u8], _>(range).next_back().transpose())?;
         Ok(last.map(|(key, value)| (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value))))
     }
 
     fn batch(&self, batch: &Batch) -> Result<(), EngineError> {
         self.check_space(batch.bytes())?;
+
         if self
             .unsynced_bytes
             .fetch_add(batch.bytes(), Ordering::Relaxed)
@@ -331,6 +341,7 @@ impl Engine for SledEngine {
         {
             self.flush()?;
         }
+
         let mut writes = sled::Batch::default();
         for (key, value) in &batch.writes {
             match value {
@@ -338,6 +349,7 @@ impl Engine for SledEngine {
                 None => writes.remove(&key[..]),
             }
         }
+
         self.write(|| {
             self.tree().apply_batch(writes)?;
             free_replaced_pages(batch.len());
@@ -350,16 +362,18 @@ impl Engine for SledEngine {
     fn sync(&self) -> Result<(), EngineError> {
         self.unsynced_bytes.store(0, Ordering::Relaxed);
         self.flush()?;
+
         let synced = self.sync_blobs().and_then(|()| {
             File::open(self.dir.join("db"))?.sync_all()?;
             Ok(())
         });
-        self.guard.stop_writes_on_error(noted(&self.dir, synced))
+        self.guard
+            .stop_writes_on_error(report_io_error(&self.dir, synced))
     }
 
     fn size(&self) -> Result<Size, EngineError> {
-        let measured = |dir: &Path| incidents::noted(dir, "list", lengths(dir));
-        let bytes = measured(&self.dir)? + measured(&self.dir.join(BLOBS))?;
+        let measure = |dir: &Path| incidents::noted(dir, "list", dir_size_bytes(dir));
+        let bytes = measure(&self.dir)? + measure(&self.dir.join(BLOBS_DIR))?;
         Ok(Size {
             disk_bytes: bytes,
             used_bytes: bytes,
@@ -372,14 +386,16 @@ impl Drop for SledEngine {
         // sled flushes when its last handle is dropped, and panics on an error.
         let db = self.db.take();
         let tree = self.tree.take();
-        let closed = caught(|| {
+        let closed = catch_panic(|| {
             drop((tree, db));
             Ok(())
         });
-        let stopped = self.waker.take().map_or(Ok(()), Waker::stop);
+
+        let stopped = self.waker.take().map_or(Ok(()), SledWaker::stop);
         if let Err(panic) = closed.and(stopped) {
             incidents::warn(&self.dir, format!("cannot close an index: {panic}"));
         }
+
         if self.remove_when_dropped.load(Ordering::Relaxed)
             && let Err(error) = std::fs::remove_dir_all(&self.dir)
         {

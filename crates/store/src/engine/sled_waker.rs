@@ -12,50 +12,59 @@ use std::{
     time::Duration,
 };
 
-use super::guard::{Panicked, caught, noted};
+use super::guard::{SledPanic, catch_panic, report_io_error};
 
-const INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A thread that keeps a database open, until it is stopped.
 #[derive(Debug)]
-pub(super) struct Waker {
-    stop: mpsc::Sender<()>,
-    thread: JoinHandle<Result<(), Panicked>>,
+pub(super) struct SledWaker {
+    stop_sender: mpsc::Sender<()>,
+    thread: JoinHandle<Result<(), SledPanic>>,
 }
 
-impl Waker {
-    pub(super) fn start(db: &sled::Db, dir: &Path) -> io::Result<Waker> {
-        let (stop, stopped) = mpsc::channel();
+impl SledWaker {
+    pub(super) fn start(db: &sled::Db, dir: &Path) -> io::Result<SledWaker> {
+        let (stop_sender, stop_receiver) = mpsc::channel();
         let context = db.context.clone();
-        let mut unreported = Some(dir.to_owned());
-        let watch = move || {
-            loop {
-                let is_stopped = stopped.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout);
-                if let Err(error) = context.global_error() {
-                    // Unlike a flush, this takes no lock that the waiting threads could hold. It
-                    // returns the same error.
-                    let _ = context.pagecache.log.make_stable(i64::MAX);
-                    // In an index that is idle or about to be removed, no call meets the error.
-                    if let Some(dir) = unreported.take() {
-                        let _ = noted(&dir, Err::<(), _>(error.into()));
+        let mut unreported_dir = Some(dir.to_owned());
+
+        let builder = thread::Builder::new().name("sled-waker".to_owned());
+        let thread = builder.spawn(move || {
+            let result = catch_panic(move || {
+                loop {
+                    let is_stopped =
+                        stop_receiver.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout);
+                    if let Err(error) = context.global_error() {
+                        // Unlike a flush, this takes no lock that the waiting threads could hold.
+                        // It returns the same error.
+                        let _ = context.pagecache.log.make_stable(i64::MAX);
+                        // In an index that is idle or about to be removed, no call meets the error.
+                        if let Some(dir) = unreported_dir.take() {
+                            let _ = report_io_error(&dir, Err::<(), _>(error.into()));
+                        }
+                    }
+                    if is_stopped {
+                        break;
                     }
                 }
-                if is_stopped {
-                    break;
-                }
-            }
-            // Dropping the last handle closes sled, which panics if that fails.
-            drop(context);
-            Ok(())
-        };
-        let builder = thread::Builder::new().name("sled-waker".to_owned());
-        let thread = builder.spawn(move || caught(watch).map(drop))?;
-        Ok(Waker { stop, thread })
+
+                // Dropping the last handle closes sled, which panics if that fails.
+                drop(context);
+                Ok(())
+            });
+            result.map(drop)
+        })?;
+
+        Ok(SledWaker {
+            stop_sender,
+            thread,
+        })
     }
 
     /// Closes the database, whose other handles must be gone.
-    pub(super) fn stop(self) -> Result<(), Panicked> {
-        drop(self.stop);
+    pub(super) fn stop(self) -> Result<(), SledPanic> {
+        drop(self.stop_sender);
         self.thread.join().expect("its panics are caught")
     }
 }
@@ -69,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_waiting_flush_learns_that_a_write_in_the_background_has_failed() {
+    fn waiting_flush_returns_the_error_of_a_failed_background_write() {
         let dir = tempfile::tempdir().expect("a directory");
         // Unlike a file on disk, it can be made to refuse writes while it is open.
         let file = memfd_create("db", MemfdFlags::ALLOW_SEALING).expect("a file in memory");
@@ -78,10 +87,11 @@ mod tests {
             dir.path().join("db"),
         )
         .expect("a link");
+
         let config = sled::Config::new().path(dir.path()).flush_every_ms(None);
         let db = config.open().expect("opens");
         db.flush().expect("flushes");
-        let waker = Waker::start(&db, dir.path()).expect("a thread");
+        let waker = SledWaker::start(&db, dir.path()).expect("a thread");
 
         // The flush cannot write the buffer while a part of it is reserved, so it leaves that to
         // the end of the reservation.
@@ -89,17 +99,18 @@ mod tests {
         let reservation = log.reserve(sled::LogKind::Replace, 7, &7_u64, &sled::pin());
         let reservation = reservation.expect("there is room");
         fcntl_add_seals(&file, SealFlags::WRITE).expect("seals");
-        let (done, flushed) = mpsc::channel();
-        let flushing = db.clone();
-        thread::spawn(move || done.send(flushing.flush()));
+
+        let (result_sender, result_receiver) = mpsc::channel();
+        let db_handle = db.clone();
+        thread::spawn(move || result_sender.send(db_handle.flush()));
         assert_eq!(
-            flushed.recv_timeout(INTERVAL / 4),
+            result_receiver.recv_timeout(POLL_INTERVAL / 4),
             Err(RecvTimeoutError::Timeout)
         );
         drop(reservation);
 
-        let flushed = flushed
-            .recv_timeout(60 * INTERVAL)
+        let flushed = result_receiver
+            .recv_timeout(60 * POLL_INTERVAL)
             .expect("the flush returns");
         assert!(matches!(flushed, Err(sled::Error::Io(_))), "{flushed:?}");
         drop(db);

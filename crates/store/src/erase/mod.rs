@@ -5,7 +5,7 @@
 //! engine's files. A pass replaces each of these in turn (`stages`). That can rewrite the whole
 //! store, so it happens on request, or long after a compaction for all that have followed.
 
-mod renewal;
+mod dictionary_rotation;
 mod stages;
 #[cfg(test)]
 mod tests;
@@ -13,11 +13,11 @@ mod tests;
 use std::{sync::Arc, time::Duration};
 
 pub use self::stages::EraseStep;
-use self::stages::{Pace, Worker};
+use self::stages::{ErasePace, EraseWorker};
 use crate::{
     Drive, Store,
     engine::EngineError,
-    erasure::{Erasure, Ledger, Pass, Timing},
+    erase_state::{EraseLedger, ErasePass, EraseState, ScheduleAction},
     error::StoreFault,
     live::Live,
 };
@@ -30,21 +30,23 @@ use crate::{
 pub fn erase(store: &Store) -> Result<bool, StoreFault> {
     let live = store.live();
     let compacted = live.core.read().state.compacted();
-    let mut erasure = live.erasure.lock();
-    let worker = Worker {
+    let mut erase_state = live.erasure.lock();
+    let worker = EraseWorker {
         store,
         live: &live,
-        pace: Pace::Full,
+        pace: ErasePace::Foreground,
     };
-    if erasure.pass.is_none() && !is_owed(&live, compacted)? {
+
+    if erase_state.pass.is_none() && !needs_erase_pass(&live, compacted)? {
         if worker.has_other_generations()? {
             return Ok(false);
         }
         return free_space(store).map(|()| true);
     }
-    match run_passes(&worker, &mut erasure, compacted) {
+
+    match run_passes(&worker, &mut erase_state, compacted) {
         // The pass that has failed may have freed enough.
-        Err(StoreFault::NoSpace { .. }) => run_passes(&worker, &mut erasure, compacted),
+        Err(StoreFault::NoSpace { .. }) => run_passes(&worker, &mut erase_state, compacted),
         result => result,
     }
 }
@@ -52,14 +54,16 @@ pub fn erase(store: &Store) -> Result<bool, StoreFault> {
 /// A pass for an earlier compaction is finished first. If it started over instead, frequent calls
 /// could keep it from ever ending.
 fn run_passes(
-    worker: &Worker<'_>,
-    erasure: &mut Erasure,
+    worker: &EraseWorker<'_>,
+    erase_state: &mut EraseState,
     compacted: i64,
 ) -> Result<bool, StoreFault> {
-    while erasure.pass.is_some() || is_owed(worker.live, compacted)? {
-        erasure.pass.get_or_insert_with(|| Pass::new(compacted));
+    while erase_state.pass.is_some() || needs_erase_pass(worker.live, compacted)? {
+        erase_state
+            .pass
+            .get_or_insert_with(|| ErasePass::new(compacted));
         let is_replaced = !Arc::ptr_eq(worker.live, &worker.store.live());
-        if is_replaced || worker.step(&mut erasure.pass)? == EraseStep::Waiting {
+        if is_replaced || worker.step(&mut erase_state.pass)? == EraseStep::Waiting {
             return Ok(false);
         }
     }
@@ -83,16 +87,19 @@ pub fn free_space(store: &Store) -> Result<(), StoreFault> {
 /// another `delay`.
 pub fn erase_step(store: &Store, now: Duration, delay: Duration) -> Result<EraseStep, StoreFault> {
     let live = store.live();
-    let Some(mut erasure) = live.erasure.try_lock() else {
+    let Some(mut erase_state) = live.erasure.try_lock() else {
         return Ok(EraseStep::Waiting);
     };
+
     // A job would wait for space in the queue, and backups behind it.
     if store.inner.home.free_bytes().map_err(EngineError::from)?
         <= store.inner.options.sled.reserve_bytes
     {
         return Ok(EraseStep::Idle);
     }
-    if !erasure.has_copies && !live.dictionaries.numbers().is_empty() {
+
+    // Write the second replicas of dictionaries, which a store of an earlier release lacks.
+    if !erase_state.has_dictionary_replicas && !live.dictionaries.numbers().is_empty() {
         live.edit(|edit| {
             edit.builder
                 .compressor
@@ -100,35 +107,41 @@ pub fn erase_step(store: &Store, now: Duration, delay: Duration) -> Result<Erase
                 .repair(edit.engine, edit.batch)
         })?;
     }
-    erasure.has_copies = true;
+    erase_state.has_dictionary_replicas = true;
+
     let compacted = live.core.read().state.compacted();
-    if erasure.pass.is_none() && is_owed(&live, compacted)? {
-        match Ledger::read(&*live.engine)?.timing(now.as_secs(), delay.as_secs()) {
-            Timing::NoteTime => live.edit(move |edit| {
-                Ledger::change(edit.engine, edit.batch, |ledger| {
-                    ledger.owed_since_s = Some(now.as_secs())
+    if erase_state.pass.is_none() && needs_erase_pass(&live, compacted)? {
+        match EraseLedger::read(&*live.engine)?.next_action(now.as_secs(), delay.as_secs()) {
+            ScheduleAction::StartDelay => live.edit(move |edit| {
+                EraseLedger::update(edit.engine, edit.batch, |ledger| {
+                    ledger.pending_since_s = Some(now.as_secs())
                 })
             })?,
-            Timing::Wait => {}
-            Timing::Begin => erasure.pass = Some(Pass::new(compacted)),
+            ScheduleAction::Wait => {}
+            ScheduleAction::BeginPass => erase_state.pass = Some(ErasePass::new(compacted)),
         }
     }
+
     let pace = match store.inner.options.drive {
-        Drive::Thread => Pace::Background,
-        Drive::Caller => Pace::Full,
+        Drive::Thread => ErasePace::Background,
+        Drive::Caller => ErasePace::Foreground,
     };
-    Worker {
+    let worker = EraseWorker {
         store,
         live: &live,
         pace,
-    }
-    .step(&mut erasure.pass)
+    };
+    worker.step(&mut erase_state.pass)
 }
 
+/// Whether a compaction has not been erased completely.
+///
 /// A pass also removes a lost dictionary, once its frames have been repaired or swept.
-fn is_owed(live: &Live, compacted: i64) -> Result<bool, StoreFault> {
-    let ledger = Ledger::read(&*live.engine)?;
-    Ok(ledger.erased < compacted || ledger.retirement.is_some() || live.dictionaries.has_lost())
+fn needs_erase_pass(live: &Live, compacted: i64) -> Result<bool, StoreFault> {
+    let ledger = EraseLedger::read(&*live.engine)?;
+    Ok(ledger.erased_revision < compacted
+        || ledger.retirement.is_some()
+        || live.dictionaries.has_lost_dictionary())
 }
 
 impl Store {

@@ -3,12 +3,12 @@
 
 use std::{ops::Bound, sync::Arc};
 
-use super::renewal;
+use super::dictionary_rotation;
 use crate::{
     Store,
     codec::Key,
     engine::EngineError,
-    erasure::{Ledger, Pass, Stage},
+    erase_state::{EraseLedger, ErasePass, EraseStage},
     error::StoreFault,
     live::Live,
     meta::Meta,
@@ -29,74 +29,86 @@ pub enum EraseStep {
 
 /// How fast the engine rewrites its files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pace {
-    Full,
+pub(super) enum ErasePace {
+    /// At once, on the caller's thread.
+    Foreground,
+    /// In slices, during the engine's upkeep.
     Background,
 }
 
-pub(super) struct Worker<'a> {
+/// Runs the stages of a pass on one generation of a store.
+pub(super) struct EraseWorker<'a> {
     pub(super) store: &'a Store,
     pub(super) live: &'a Arc<Live>,
-    pub(super) pace: Pace,
+    pub(super) pace: ErasePace,
 }
 
-impl Worker<'_> {
+impl EraseWorker<'_> {
     /// Does a slice of a pass, and removes the pass at its end. Only then is a fault returned.
-    pub(super) fn step(&self, pass: &mut Option<Pass>) -> Result<EraseStep, StoreFault> {
+    pub(super) fn step(&self, pass: &mut Option<ErasePass>) -> Result<EraseStep, StoreFault> {
         let Some(current) = pass else {
             return Ok(EraseStep::Idle);
         };
+
         match self.advance(current) {
             Ok(Some(stage)) => current.stage = stage,
             Ok(None) => return Ok(EraseStep::Waiting),
             Err(fault) => current.fail(self.live.record_damage(fault)),
         }
-        if let Some(ended) = pass.take_if(|pass| pass.stage == Stage::End) {
-            self.end(ended)?;
+
+        if let Some(finished_pass) = pass.take_if(|pass| pass.stage == EraseStage::Finished) {
+            self.finish_pass(finished_pass)?;
         }
         Ok(EraseStep::Worked)
     }
 
     /// Returns the next stage; `None` if the pass has to wait.
-    fn advance(&self, pass: &mut Pass) -> Result<Option<Stage>, StoreFault> {
+    fn advance(&self, pass: &mut ErasePass) -> Result<Option<EraseStage>, StoreFault> {
         match pass.stage {
-            Stage::Sweep => self.sweep(pass.compacted),
-            Stage::Learn => self.learn(pass).map(Some),
-            Stage::Recompress { from, through } => self
+            EraseStage::Sweep => self.sweep(pass.compacted),
+            EraseStage::TrainDictionary => self.train_dictionary(pass).map(Some),
+            EraseStage::Recompress {
+                from,
+                last_revision,
+            } => self
                 .live
-                .edit(move |edit| renewal::recompress(edit, from, through)),
-            Stage::Retire => self.live.edit(renewal::retire),
-            Stage::BeginIndex => self.begin_index(),
-            Stage::SaveIndex => self.save_index().map(Some),
-            Stage::BeginFiles => self.begin_files().map(Some),
-            Stage::RewriteFiles => self.rewrite_files(),
-            Stage::End => Ok(Some(Stage::End)),
+                .edit(move |edit| dictionary_rotation::recompress_slice(edit, from, last_revision)),
+            EraseStage::RetireDictionaries => {
+                self.live.edit(dictionary_rotation::retire_dictionaries)
+            }
+            EraseStage::BeginIndexSave => self.begin_index_save(),
+            EraseStage::SaveIndex => self.save_index().map(Some),
+            EraseStage::BeginFileRewrite => self.begin_file_rewrite().map(Some),
+            EraseStage::RewriteFiles => self.rewrite_files(),
+            EraseStage::Finished => Ok(Some(EraseStage::Finished)),
         }
     }
 
     /// Does not wait for the sweeps of later compactions, which may never end.
-    fn sweep(&self, compacted: i64) -> Result<Option<Stage>, StoreFault> {
+    fn sweep(&self, compacted: i64) -> Result<Option<EraseStage>, StoreFault> {
         if let Some(meta) = self.live.engine.get(&Key::Meta.to_bytes())?
             && Meta::decode(&meta)?.swept >= compacted
         {
-            return Ok(Some(Stage::Learn));
+            return Ok(Some(EraseStage::TrainDictionary));
         }
+
         Ok(match self.store.sweep_step()? {
-            SweepStep::Removed => Some(Stage::Sweep),
+            SweepStep::Removed => Some(EraseStage::Sweep),
             SweepStep::Pinned => None,
-            SweepStep::Clean => Some(Stage::Learn),
+            SweepStep::Clean => Some(EraseStage::TrainDictionary),
         })
     }
 
-    fn learn(&self, pass: &mut Pass) -> Result<Stage, StoreFault> {
-        let retirement = renewal::choose(self.live, pass.compacted)?;
+    fn train_dictionary(&self, pass: &mut ErasePass) -> Result<EraseStage, StoreFault> {
+        let retirement = dictionary_rotation::choose_retirement(self.live, pass.compacted)?;
         pass.compacted = retirement.compacted;
         if retirement.dictionaries.is_empty() {
-            return Ok(Stage::BeginIndex);
+            return Ok(EraseStage::BeginIndexSave);
         }
+
         self.check_space()?;
         let sample_bytes = self.store.inner.home.tuning().sample_bytes;
-        renewal::learn(self.live, retirement.dictionaries, sample_bytes)
+        dictionary_rotation::train_replacement(self.live, retirement.dictionaries, sample_bytes)
     }
 
     /// Recompressing can be faster than the engine frees the old blocks, and must not fill the
@@ -115,6 +127,7 @@ impl Worker<'_> {
             .size()?
             .used_bytes
             .saturating_add(reserve_bytes);
+
         if free_bytes < needed_bytes {
             return Err(StoreFault::NoSpace {
                 free_bytes,
@@ -125,7 +138,7 @@ impl Worker<'_> {
     }
 
     /// A new copy replaces the saved index, and the remains of interrupted ones.
-    fn begin_index(&self) -> Result<Option<Stage>, StoreFault> {
+    fn begin_index_save(&self) -> Result<Option<EraseStage>, StoreFault> {
         let from = Key::IndexPart { copy: 0, part: 0 }.to_bytes();
         let to = Key::FIRST_AUTHORS.to_bytes();
         let mut has_parts = false;
@@ -134,47 +147,52 @@ impl Worker<'_> {
             .engine
             .lengths(range, &mut |_, _| has_parts = true)?;
         if !has_parts {
-            return Ok(Some(Stage::BeginFiles));
+            return Ok(Some(EraseStage::BeginFileRewrite));
         }
+
         let mut upkeep = self.live.upkeep.lock();
         if upkeep.sweep.has_backlog() {
             drop(upkeep);
-            return Ok(
-                (self.store.sweep_step()? == SweepStep::Removed).then_some(Stage::BeginIndex)
-            );
+            return Ok(match self.store.sweep_step()? {
+                SweepStep::Removed => Some(EraseStage::BeginIndexSave),
+                SweepStep::Pinned | SweepStep::Clean => None,
+            });
         }
+
         // A save that is in progress began after the sweep, because the two never overlap.
         if upkeep.saving.is_none() {
             upkeep.saving = Some(Saving::new(&self.live.core.read().state));
             self.live.staleness.reset();
         }
-        Ok(Some(Stage::SaveIndex))
+        Ok(Some(EraseStage::SaveIndex))
     }
 
-    fn save_index(&self) -> Result<Stage, StoreFault> {
+    fn save_index(&self) -> Result<EraseStage, StoreFault> {
         self.store.save_index_step()?;
         if self.live.upkeep.lock().saving.is_some() {
-            return Ok(Stage::SaveIndex);
+            return Ok(EraseStage::SaveIndex);
         }
+
         self.live.wait_written(self.live.queue.pushed())?;
-        Ok(Stage::BeginFiles)
+        Ok(EraseStage::BeginFileRewrite)
     }
 
-    fn begin_files(&self) -> Result<Stage, StoreFault> {
+    fn begin_file_rewrite(&self) -> Result<EraseStage, StoreFault> {
         self.store.sync()?;
-        if self.pace == Pace::Background {
+        if self.pace == ErasePace::Background {
             // In a job, because an idle writer would not notice the work.
             self.live
                 .edit(|edit| Ok(edit.engine.begin_defragmenting()?))?;
         }
-        Ok(Stage::RewriteFiles)
+        Ok(EraseStage::RewriteFiles)
     }
 
-    fn rewrite_files(&self) -> Result<Option<Stage>, StoreFault> {
+    fn rewrite_files(&self) -> Result<Option<EraseStage>, StoreFault> {
         if self.has_other_generations()? {
             return Ok(None);
         }
-        if self.pace == Pace::Full {
+
+        if self.pace == ErasePace::Foreground {
             self.live.engine.defragment()?;
         } else if self.live.engine.is_defragmenting() {
             return Ok(None);
@@ -182,25 +200,30 @@ impl Worker<'_> {
             // The engine keeps a file if it cannot read all its live values.
             return Err(StoreFault::Damaged(damage));
         }
-        Ok(Some(Stage::End))
+        Ok(Some(EraseStage::Finished))
     }
 
     pub(super) fn has_other_generations(&self) -> Result<bool, EngineError> {
         Ok(self.store.inner.home.has_other_generations()?)
     }
 
-    fn end(&self, pass: Pass) -> Result<(), StoreFault> {
-        let erased = pass.obstacle.is_none().then_some(pass.compacted);
-        let noted = self.live.edit(move |edit| {
-            Ledger::change(edit.engine, edit.batch, |ledger| {
-                ledger.owed_since_s = None;
+    fn finish_pass(&self, pass: ErasePass) -> Result<(), StoreFault> {
+        let erased = pass.fault.is_none().then_some(pass.compacted);
+        let update_result = self.live.edit(move |edit| {
+            EraseLedger::update(edit.engine, edit.batch, |ledger| {
+                ledger.pending_since_s = None;
                 if let Some(erased) = erased {
-                    ledger.erased = ledger.erased.max(erased);
+                    ledger.erased_revision = ledger.erased_revision.max(erased);
                     ledger.retirement = None;
                 }
             })
         });
-        pass.obstacle.map_or(noted, Err)?;
+
+        if let Some(fault) = pass.fault {
+            return Err(fault);
+        }
+        update_result?;
+
         tracing::info!(revision = pass.compacted, "erased compacted values");
         Ok(())
     }

@@ -16,7 +16,7 @@ use crate::{
     block::Block,
     codec::{self, Key, take_varint},
     compression::{Coding, Dictionaries},
-    erasure::Stage,
+    erase_state::EraseStage,
     sim::SimDir,
 };
 
@@ -24,6 +24,8 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Key prefixes of two kinds of objects. Each also occurs throughout the objects' values.
 const SECRET: &str = "s3cr3t-pw";
 const KEPT: &str = "kept";
+/// The first bytes of every zstd frame.
+const ZSTD_MAGIC: &[u8] = b"\x28\xb5\x2f\xfd";
 
 fn options(drive: Drive) -> Options {
     Options {
@@ -33,7 +35,7 @@ fn options(drive: Drive) -> Options {
     }
 }
 
-fn open(dir: &SimDir) -> Store {
+fn open_store(dir: &SimDir) -> Store {
     Store::open_simulated(dir, options(Drive::Caller)).unwrap()
 }
 
@@ -45,22 +47,25 @@ fn apply(store: &Store, commands: impl IntoIterator<Item = Command>) {
     live.wait_written(live.queue.pushed()).unwrap();
 }
 
+/// The text that all objects of a kind share.
+fn shared_text(kind: &str) -> String {
+    (0..12)
+        .map(|word| format!("{kind}{}", blake3::hash(format!("{kind}{word}").as_bytes())))
+        .collect()
+}
+
 /// Objects of a kind have much in common with each other, and little with themselves.
-fn put(store: &Store, kinds: &[&str], numbers: Range<usize>) {
-    let text = |kind: &&str| {
-        let word = |word| format!("{kind}{}", blake3::hash(format!("{kind}{word}").as_bytes()));
-        (0..12).map(word).collect::<String>()
-    };
-    let texts: Vec<_> = kinds.iter().map(text).collect();
-    let put = |number: usize| {
-        Command::Put(Put {
-            key: format!("{}/{number:05}", kinds[number % kinds.len()]).into(),
-            value: format!("{number} {}", texts[number % kinds.len()]).into(),
-            ..Put::default()
-        })
-    };
+fn put_objects(store: &Store, kinds: &[&str], numbers: Range<usize>) {
+    let texts: Vec<_> = kinds.iter().copied().map(shared_text).collect();
     for first in numbers.clone().step_by(10) {
-        apply(store, (first..numbers.end).take(10).map(put));
+        let puts = (first..numbers.end).take(10).map(|number| {
+            Command::Put(Put {
+                key: format!("{}/{number:05}", kinds[number % kinds.len()]).into(),
+                value: format!("{number} {}", texts[number % kinds.len()]).into(),
+                ..Put::default()
+            })
+        });
+        apply(store, puts);
     }
 }
 
@@ -91,21 +96,22 @@ fn delete_and_compact(store: &Store, kind: &str) {
     compact(store);
 }
 
-fn fill(store: &Store, objects: usize) {
-    put(store, &[SECRET, KEPT, KEPT], 0..objects);
+fn write_and_compact_secrets(store: &Store, objects: usize) {
+    put_objects(store, &[SECRET, KEPT, KEPT], 0..objects);
     assert!(store.save_index().unwrap());
     delete_and_compact(store, SECRET);
     store.sync().unwrap();
+
     assert_eq!(
-        traces(store, SECRET),
+        find_traces(store, SECRET),
         ["block", "dictionary", "index", "other"].into()
     );
 }
 
-fn filled() -> (SimDir, Store) {
+fn store_with_compacted_secrets() -> (SimDir, Store) {
     let dir = SimDir::new();
-    let store = open(&dir);
-    fill(&store, 200);
+    let store = open_store(&dir);
+    write_and_compact_secrets(&store, 200);
     (dir, store)
 }
 
@@ -115,7 +121,7 @@ fn contains(bytes: &[u8], word: &str) -> bool {
         .any(|window| window == word.as_bytes())
 }
 
-fn pairs(store: &Store) -> Vec<(Bytes, Bytes)> {
+fn engine_pairs(store: &Store) -> Vec<(Bytes, Bytes)> {
     store
         .live()
         .engine
@@ -126,30 +132,38 @@ fn pairs(store: &Store) -> Vec<(Bytes, Bytes)> {
 
 /// The kinds of values in the engine that contain a word once they are decompressed, with the
 /// dictionaries in the engine.
-fn traces(store: &Store, word: &str) -> BTreeSet<&'static str> {
+fn find_traces(store: &Store, word: &str) -> BTreeSet<&'static str> {
     let dictionaries = Dictionaries::load(&*store.live().engine).unwrap();
-    let trace = |(key, value): &(Bytes, Bytes)| match Key::from_bytes(key).unwrap() {
-        Key::Block(_) => {
-            let unpacked = Block::decode(key, value)
-                .unwrap()
-                .unpack(&dictionaries)
-                .unwrap();
-            unpacked
-                .records()
-                .any(|record| contains(record.unwrap().1, word))
-                .then_some("block")
-        }
-        Key::IndexPart { .. } => {
-            let mut input = &value[codec::ENVELOPE_BYTES..];
-            let coding = Coding::from_number(take_varint(&mut input).unwrap()).unwrap();
-            let plain_bytes = take_varint(&mut input).unwrap() as usize;
-            let keys = dictionaries.decompress(coding, &value.slice_ref(input), plain_bytes);
-            contains(&keys.unwrap(), word).then_some("index")
-        }
-        Key::Dictionary(_) => contains(value, word).then_some("dictionary"),
-        _ => contains(value, word).then_some("other"),
-    };
-    pairs(store).iter().filter_map(trace).collect()
+    engine_pairs(store)
+        .iter()
+        .filter_map(|(key, value)| match Key::from_bytes(key).unwrap() {
+            Key::Block(_) => {
+                let unpacked = Block::decode(key, value)
+                    .unwrap()
+                    .unpack(&dictionaries)
+                    .unwrap();
+                unpacked
+                    .records()
+                    .any(|record| contains(record.unwrap().1, word))
+                    .then_some("block")
+            }
+            Key::IndexPart { .. } => {
+                let mut input = &value[codec::ENVELOPE_BYTES..];
+                let coding = Coding::from_number(take_varint(&mut input).unwrap()).unwrap();
+                let plain_bytes = take_varint(&mut input).unwrap() as usize;
+                let keys = dictionaries.decompress(coding, &value.slice_ref(input), plain_bytes);
+                contains(&keys.unwrap(), word).then_some("index")
+            }
+            Key::Dictionary(_) => contains(value, word).then_some("dictionary"),
+            _ => contains(value, word).then_some("other"),
+        })
+        .collect()
+}
+
+/// Decompresses the zstd frame at the start of `input`.
+fn decompress_frame(input: &[u8]) -> Option<Vec<u8>> {
+    let length = zstd::zstd_safe::find_frame_compressed_size(input).ok()?;
+    zstd::decode_all(&input[..length]).ok()
 }
 
 /// Whether a file contains a word, as it is or in anything that zstd can decompress without a
@@ -160,17 +174,14 @@ fn is_in_files(path: &Path, word: &str) -> bool {
             .unwrap()
             .any(|entry| is_in_files(&entry.unwrap().path(), word));
     }
+
     let bytes = fs::read(path).unwrap();
-    let decompress = |rest: &[u8]| {
-        let length = zstd::zstd_safe::find_frame_compressed_size(rest).ok()?;
-        zstd::decode_all(&rest[..length]).ok()
-    };
     let frames = (0..bytes.len())
-        .map(|at| &bytes[at..])
-        .filter(|rest| rest.starts_with(b"\x28\xb5\x2f\xfd"));
+        .map(|offset| &bytes[offset..])
+        .filter(|rest| rest.starts_with(ZSTD_MAGIC));
     contains(&bytes, word)
         || frames
-            .filter_map(decompress)
+            .filter_map(decompress_frame)
             .any(|plain| contains(&plain, word))
 }
 
@@ -178,53 +189,64 @@ fn hash(store: &Store) -> u32 {
     store.hash_kv(0).unwrap().hash
 }
 
-fn chunks(view: &SnapshotView) -> Vec<Bytes> {
+fn snapshot_chunks(view: &SnapshotView) -> Vec<Bytes> {
     view.chunks_in(SnapshotEncoding::Packed, None, 4096)
         .unwrap()
         .map(Result::unwrap)
         .collect()
 }
 
-fn install(view: &SnapshotView, to: &Store) {
+fn install_snapshot(view: &SnapshotView, to: &Store) {
     let mut install = to
         .begin_install(view.header_in(SnapshotEncoding::Packed))
         .unwrap();
-    chunks(view)
-        .iter()
-        .for_each(|chunk| install.push(chunk).unwrap());
+    for chunk in &snapshot_chunks(view) {
+        install.push(chunk).unwrap();
+    }
     to.install(install.finish().unwrap()).unwrap();
 }
 
-fn new_member(from: &Store) -> Store {
-    let member = open(&SimDir::new());
-    install(&from.snapshot().unwrap(), &member);
+fn copy_by_snapshot(from: &Store) -> Store {
+    let member = open_store(&SimDir::new());
+    install_snapshot(&from.snapshot().unwrap(), &member);
     member
 }
 
-fn step(store: &Store) -> EraseStep {
+fn run_erase_step(store: &Store) -> EraseStep {
     erase_step(store, DAY, Duration::ZERO).unwrap()
 }
 
-fn step_into_walk(store: &Store) {
-    let stage = || {
-        store
-            .live()
-            .erasure
-            .lock()
-            .pass
-            .as_ref()
-            .map(|pass| pass.stage)
-    };
-    assert_eq!(step(store), EraseStep::Idle, "notes the time");
-    while !matches!(stage(), Some(Stage::Recompress { from, .. }) if from.main > 100) {
-        assert_eq!(step(store), EraseStep::Worked);
+fn current_stage(store: &Store) -> Option<EraseStage> {
+    store
+        .live()
+        .erasure
+        .lock()
+        .pass
+        .as_ref()
+        .map(|pass| pass.stage)
+}
+
+fn erase_in_steps(store: &Store) {
+    run_erase_step(store);
+    while run_erase_step(store) != EraseStep::Idle {
+        std::thread::sleep(Duration::from_millis(1));
     }
 }
 
-fn flip(store: &Store, key: Key<'_>) {
+/// Runs a pass until it has recompressed the blocks up to revision 100.
+fn run_until_partly_recompressed(store: &Store) {
+    assert_eq!(run_erase_step(store), EraseStep::Idle, "notes the time");
+    while !matches!(current_stage(store), Some(EraseStage::Recompress { from, .. }) if from.main > 100)
+    {
+        assert_eq!(run_erase_step(store), EraseStep::Worked);
+    }
+}
+
+fn flip_bit(store: &Store, key: Key<'_>) {
     let engine = store.live().engine.clone();
     let mut value = engine.get(&key.to_bytes()).unwrap().unwrap().to_vec();
     value[20] ^= 1;
+
     let mut batch = Batch::default();
     batch.put(key.to_bytes(), value.into());
     engine.batch(&batch).unwrap();
@@ -237,9 +259,10 @@ fn block_at(store: &Store, main: i64) -> Block {
 }
 
 /// Release 0.1.2 needs dense numbers, and compresses with the last dictionary. Returns their count.
-fn check_numbers(store: &Store) -> usize {
-    let mut stored = pairs(store);
+fn check_dictionary_numbers(store: &Store) -> usize {
+    let mut stored = engine_pairs(store);
     stored.retain(|(key, _)| matches!(Key::from_bytes(key), Ok(Key::Dictionary(_))));
+
     for ((key, value), number) in stored.iter().zip(0..) {
         assert_eq!(Key::from_bytes(key), Ok(Key::Dictionary(number)));
         assert!(zstd::zstd_safe::DDict::try_create(&codec::unseal(key, value).unwrap()).is_some());
@@ -253,20 +276,15 @@ fn check_numbers(store: &Store) -> usize {
 }
 
 #[test]
-fn no_file_and_no_snapshot_has_compacted_values_and_readers_notice_nothing() {
-    let in_background = |store: &Store| {
-        step(store);
-        while step(store) != EraseStep::Idle {
-            std::thread::sleep(Duration::from_millis(1));
-        }
-    };
-    let ways: [fn(&Store); 2] = [|store| store.defragment().unwrap(), in_background];
-    for erase in ways {
+fn erase_removes_compacted_values_from_files_and_snapshots_during_reads() {
+    let erase_methods: [fn(&Store); 2] = [|store| store.defragment().unwrap(), erase_in_steps];
+    for erase in erase_methods {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path(), options(Drive::Thread)).unwrap();
-        fill(&store, 1800);
+        write_and_compact_secrets(&store, 1800);
         assert!(is_in_files(dir.path(), SECRET));
-        let before = hash(&store);
+        let hash_before = hash(&store);
+
         std::thread::scope(|scope| {
             let eraser = scope.spawn(|| erase(&store));
             for number in (1..1800)
@@ -284,20 +302,22 @@ fn no_file_and_no_snapshot_has_compacted_values_and_readers_notice_nothing() {
                 assert!(kv.value.starts_with(format!("{number} {KEPT}").as_bytes()));
             }
         });
+
         assert!(!is_in_files(dir.path(), SECRET));
-        assert!(traces(&store, SECRET).is_empty());
-        assert!(traces(&store, KEPT).is_superset(&["dictionary", "index"].into()));
-        assert!(traces(&new_member(&store), SECRET).is_empty());
+        assert!(find_traces(&store, SECRET).is_empty());
+        assert!(find_traces(&store, KEPT).is_superset(&["dictionary", "index"].into()));
+        assert!(find_traces(&copy_by_snapshot(&store), SECRET).is_empty());
+
         drop(store);
         assert_eq!(
             hash(&Store::open(dir.path(), Options::default()).unwrap()),
-            before
+            hash_before
         );
     }
 }
 
 #[test]
-fn a_store_of_release_0_1_2_gets_second_copies_and_is_erased() {
+fn store_of_release_0_1_2_gets_dictionary_replicas_and_is_erased() {
     let dir = tempfile::tempdir().unwrap();
     let archive = concat!(
         env!("CARGO_MANIFEST_DIR"),
@@ -308,46 +328,54 @@ fn a_store_of_release_0_1_2_gets_second_copies_and_is_erased() {
         .current_dir(&dir)
         .status();
     assert!(tar.unwrap().success());
+
     let store = Store::open(&dir.path().join("n1/store"), options(Drive::Thread)).unwrap();
     // The beginning of the text that all its objects share.
     let word = "7f9c2ba4e88f827d";
-    assert_eq!(traces(&store, word), ["block", "dictionary"].into());
-    step(&store);
-    flip(&store, Key::Dictionary(0));
-    assert!(traces(&store, word).contains("block"));
+    assert_eq!(find_traces(&store, word), ["block", "dictionary"].into());
+
+    run_erase_step(&store);
+    flip_bit(&store, Key::Dictionary(0));
+    assert!(find_traces(&store, word).contains("block"));
+
     delete_and_compact(&store, "objects");
-    let before = hash(&store);
+    let hash_before = hash(&store);
     store.defragment().unwrap();
+
     for word in [word, "objects/"] {
-        assert!(traces(&store, word).is_empty());
+        assert!(find_traces(&store, word).is_empty());
         assert!(!is_in_files(dir.path(), word));
     }
-    assert_eq!(hash(&store), before);
+    assert_eq!(hash(&store), hash_before);
 }
 
 #[test]
-fn a_sample_in_memory_does_not_bring_erased_values_back() {
-    let store = open(&SimDir::new());
-    put(&store, &[SECRET], 0..30);
-    assert_eq!(traces(&store, SECRET), ["block"].into());
+fn training_sample_does_not_reintroduce_erased_values() {
+    let store = open_store(&SimDir::new());
+    put_objects(&store, &[SECRET], 0..30);
+    assert_eq!(find_traces(&store, SECRET), ["block"].into());
+
     delete_and_compact(&store, SECRET);
     assert!(erase(&store).unwrap());
-    put(&store, &[KEPT], 0..100);
-    assert!(traces(&store, KEPT).contains("dictionary"));
-    assert!(traces(&store, SECRET).is_empty());
+
+    put_objects(&store, &[KEPT], 0..100);
+    assert!(find_traces(&store, KEPT).contains("dictionary"));
+    assert!(find_traces(&store, SECRET).is_empty());
 }
 
 #[test]
-fn the_delay_survives_restarts_and_a_wrong_clock_and_nothing_is_done_twice() {
-    let (dir, mut store) = filled();
+fn erase_delay_survives_restarts_and_a_wrong_clock_and_the_pass_runs_once() {
+    let (dir, mut store) = store_with_compacted_secrets();
     for now in [9000 * DAY, 10 * DAY, 11 * DAY - Duration::from_secs(1)] {
         assert_eq!(erase_step(&store, now, DAY).unwrap(), EraseStep::Idle);
         drop(store);
-        store = open(&dir);
+        store = open_store(&dir);
     }
+
     while erase_step(&store, 11 * DAY, DAY).unwrap() == EraseStep::Worked {}
-    assert!(traces(&store, SECRET).is_empty());
-    let items = store.live().queue.pushed();
+    assert!(find_traces(&store, SECRET).is_empty());
+
+    let pushed_before = store.live().queue.pushed();
     for days in 12..20 {
         assert_eq!(
             erase_step(&store, days * DAY, DAY).unwrap(),
@@ -355,51 +383,58 @@ fn the_delay_survives_restarts_and_a_wrong_clock_and_nothing_is_done_twice() {
         );
     }
     assert!(erase(&store).unwrap());
-    assert_eq!(store.live().queue.pushed(), items);
+    assert_eq!(store.live().queue.pushed(), pushed_before);
 }
 
 #[test]
 fn a_power_cut_after_any_batch_loses_nothing_and_the_next_pass_completes() {
-    let (original, store) = filled();
-    let before = hash(&store);
-    for kept in 0.. {
+    let (original, store) = store_with_compacted_secrets();
+    let hash_before = hash(&store);
+    for kept_batches in 0.. {
         let dir = original.fork();
-        let store = open(&dir);
+        let store = open_store(&dir);
         assert!(erase(&store).unwrap());
         let batches = dir.unsynced();
         assert!(batches > 10);
-        dir.crash(kept);
-        let store = open(&dir);
-        assert_eq!(hash(&store), before);
-        check_numbers(&store);
+
+        dir.crash(kept_batches);
+        let store = open_store(&dir);
+        assert_eq!(hash(&store), hash_before);
+        check_dictionary_numbers(&store);
+
         assert!(erase(&store).unwrap());
-        assert!(traces(&store, SECRET).is_empty(), "after {kept} batches");
-        if kept == batches {
+        assert!(
+            find_traces(&store, SECRET).is_empty(),
+            "after {kept_batches} batches"
+        );
+        if kept_batches == batches {
             break;
         }
     }
 }
 
 #[test]
-fn an_open_snapshot_stays_the_same_and_a_fetched_block_readable() {
-    let (_dir, store) = filled();
-    step_into_walk(&store);
+fn erase_keeps_open_snapshots_unchanged_and_fetched_blocks_readable() {
+    let (_dir, store) = store_with_compacted_secrets();
+    run_until_partly_recompressed(&store);
     let fetched = block_at(&store, 195);
     let view = store.snapshot().unwrap();
-    let before = chunks(&view);
-    assert!(!erase(&store).unwrap());
-    assert_eq!(chunks(&view), before);
-    drop(view);
-    let member = new_member(&store);
-    assert!(traces(&member, SECRET).contains("dictionary"));
-    assert!(erase(&member).unwrap());
-    assert!(traces(&member, SECRET).is_empty());
+    let before = snapshot_chunks(&view);
 
-    let read = || format!("{:?}", fetched.unpack(&store.live().dictionaries).unwrap());
-    let before = read();
+    assert!(!erase(&store).unwrap());
+    assert_eq!(snapshot_chunks(&view), before);
+    drop(view);
+
+    let member = copy_by_snapshot(&store);
+    assert!(find_traces(&member, SECRET).contains("dictionary"));
+    assert!(erase(&member).unwrap());
+    assert!(find_traces(&member, SECRET).is_empty());
+
+    let read_fetched = || format!("{:?}", fetched.unpack(&store.live().dictionaries).unwrap());
+    let before = read_fetched();
     for _ in 0..3 {
         assert!(erase(&store).unwrap());
-        assert_eq!(read(), before);
+        assert_eq!(read_fetched(), before);
         compact(&store);
     }
 }
@@ -408,11 +443,13 @@ fn an_open_snapshot_stays_the_same_and_a_fetched_block_readable() {
 fn an_old_generation_counts_as_not_erased() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path(), options(Drive::Thread)).unwrap();
-    put(&store, &[SECRET], 0..10);
+    put_objects(&store, &[SECRET], 0..10);
     let view = store.snapshot().unwrap();
-    install(&view, &store);
+    install_snapshot(&view, &store);
+
     delete_and_compact(&store, SECRET);
     assert!(!erase(&store).unwrap());
+
     drop(view);
     assert!(erase(&store).unwrap());
     assert!(!is_in_files(dir.path(), SECRET));
@@ -420,43 +457,47 @@ fn an_old_generation_counts_as_not_erased() {
 
 #[test]
 fn a_damaged_block_keeps_the_dictionaries_and_does_not_stop_the_writer() {
-    let (_dir, store) = filled();
-    step_into_walk(&store);
-    let damaged = Key::Block(block_at(&store, 195).first());
-    flip(&store, damaged);
+    let (_dir, store) = store_with_compacted_secrets();
+    run_until_partly_recompressed(&store);
+    let damaged = Key::Block(block_at(&store, 195).first_revision());
+    flip_bit(&store, damaged);
     let numbers = store.live().dictionaries.numbers();
+
     for _ in 0..3 {
         assert!(matches!(erase(&store), Err(StoreFault::Damaged(_))));
-        put(&store, &["more"], 0..1);
+        put_objects(&store, &["more"], 0..1);
     }
     assert_eq!(store.live().dictionaries.numbers(), numbers);
-    flip(&store, damaged);
+
+    flip_bit(&store, damaged);
     assert!(erase(&store).unwrap());
-    assert!(traces(&store, SECRET).is_empty());
+    assert!(find_traces(&store, SECRET).is_empty());
 }
 
 #[test]
 fn a_block_that_the_sweep_could_not_read_counts_as_not_erased() {
-    let (_dir, store) = filled();
-    let damaged = Key::Block(block_at(&store, 195).first());
-    flip(&store, damaged);
+    let (_dir, store) = store_with_compacted_secrets();
+    let damaged = Key::Block(block_at(&store, 195).first_revision());
+    flip_bit(&store, damaged);
     while store.sweep_step().unwrap() == crate::SweepStep::Removed {}
-    flip(&store, damaged);
+    flip_bit(&store, damaged);
+
     assert!(matches!(erase(&store), Err(StoreFault::Damaged(_))));
 }
 
 #[test]
-fn numbers_and_size_do_not_grow_with_the_passes() {
-    let (_dir, store) = filled();
+fn dictionary_numbers_and_store_size_stay_bounded_over_many_passes() {
+    let (_dir, store) = store_with_compacted_secrets();
     let mut sizes = Vec::new();
     for _ in 0..20 {
-        put(&store, &[SECRET], 0..100);
+        put_objects(&store, &[SECRET], 0..100);
         delete_and_compact(&store, SECRET);
         assert!(erase(&store).unwrap());
-        assert!(check_numbers(&store) <= 6);
+        assert!(check_dictionary_numbers(&store) <= 6);
         sizes.push(store.size().unwrap().used_bytes);
     }
-    assert!(traces(&store, KEPT).contains("dictionary"));
+
+    assert!(find_traces(&store, KEPT).contains("dictionary"));
     assert!(
         sizes.iter().all(|size| *size < store.live_bytes() / 2),
         "{sizes:?}"
@@ -465,7 +506,7 @@ fn numbers_and_size_do_not_grow_with_the_passes() {
 
 #[test]
 fn either_copy_of_a_dictionary_restores_the_other() {
-    let (original, store) = filled();
+    let (original, store) = store_with_compacted_secrets();
     for key in [
         Key::Dictionary(0),
         Key::DictionaryPiece {
@@ -474,26 +515,27 @@ fn either_copy_of_a_dictionary_restores_the_other() {
         },
     ] {
         let dir = original.fork();
-        flip(&open(&dir), key);
-        let damaged = open(&dir);
-        assert_eq!(hash(&new_member(&damaged)), hash(&store));
-        let healed = damaged.live().edit(|edit| {
+        flip_bit(&open_store(&dir), key);
+        let damaged = open_store(&dir);
+        assert_eq!(hash(&copy_by_snapshot(&damaged)), hash(&store));
+
+        let repair_result = damaged.live().edit(|edit| {
             edit.builder
                 .compressor
                 .dictionaries()
                 .repair(edit.engine, edit.batch)
         });
-        healed.unwrap();
-        assert_eq!(pairs(&damaged), pairs(&store));
+        repair_result.unwrap();
+        assert_eq!(engine_pairs(&damaged), engine_pairs(&store));
     }
 }
 
 #[test]
-fn a_lost_dictionary_costs_only_its_frames_and_can_come_back() {
-    let (_dir, store) = filled();
+fn lost_dictionary_affects_only_its_frames_and_can_be_reloaded() {
+    let (_dir, store) = store_with_compacted_secrets();
     let flip_both = || {
-        flip(&store, Key::Dictionary(0));
-        flip(
+        flip_bit(&store, Key::Dictionary(0));
+        flip_bit(
             &store,
             Key::DictionaryPiece {
                 number: 0,
@@ -501,10 +543,12 @@ fn a_lost_dictionary_costs_only_its_frames_and_can_come_back() {
             },
         );
     };
+
     flip_both();
     let dictionaries = Dictionaries::load(&*store.live().engine).unwrap();
     assert!(block_at(&store, 5).unpack(&dictionaries).is_ok());
     assert!(block_at(&store, 70).unpack(&dictionaries).is_err());
+
     flip_both();
     dictionaries
         .repair(&*store.live().engine, &mut Batch::default())
@@ -520,7 +564,7 @@ enum Event {
     Restart,
 }
 
-fn event() -> impl Strategy<Value = Event> {
+fn arbitrary_event() -> impl Strategy<Value = Event> {
     prop_oneof![
         4 => (1..8_usize).prop_map(Event::Erase),
         2 => (0..200_usize).prop_map(Event::Overwrite),
@@ -533,26 +577,32 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn writes_sweeps_and_restarts_during_a_pass_lose_nothing(events in prop::collection::vec(event(), 10..40)) {
-        let (dir, mut store) = filled();
-        let twin = open(&dir.fork());
+    fn writes_sweeps_and_restarts_during_a_pass_lose_nothing(
+        events in prop::collection::vec(arbitrary_event(), 10..40),
+    ) {
+        let (dir, mut store) = store_with_compacted_secrets();
+        let reference = open_store(&dir.fork());
+
         for event in events {
             match event {
-                Event::Erase(steps) => (0..steps).for_each(|_| assert_ne!(step(&store), EraseStep::Waiting)),
-                Event::Overwrite(from) => for store in [&store, &twin] {
-                    put(store, &[KEPT, "other"], from..from + 40);
+                Event::Erase(steps) => for _ in 0..steps {
+                    assert_ne!(run_erase_step(&store), EraseStep::Waiting);
+                },
+                Event::Overwrite(from) => for store in [&store, &reference] {
+                    put_objects(store, &[KEPT, "other"], from..from + 40);
                     compact(store);
                 },
                 Event::Sweep => drop(store.sweep_step().unwrap()),
                 Event::Restart => {
                     drop(store);
-                    store = open(&dir);
+                    store = open_store(&dir);
                 }
             }
-            check_numbers(&store);
+            check_dictionary_numbers(&store);
         }
+
         prop_assert!(erase(&store).unwrap());
-        prop_assert!(traces(&store, SECRET).is_empty());
-        prop_assert_eq!(hash(&open(&dir.fork())), hash(&twin));
+        prop_assert!(find_traces(&store, SECRET).is_empty());
+        prop_assert_eq!(hash(&open_store(&dir.fork())), hash(&reference));
     }
 }

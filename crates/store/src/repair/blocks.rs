@@ -42,7 +42,7 @@ pub(super) fn repair(
     may_save: bool,
     progress: &mut Progress,
 ) -> Result<(), StoreFault> {
-    if live.findings.lock().blocks().next().is_none() {
+    if live.findings.lock().block_revisions().next().is_none() {
         return Ok(());
     }
     let mut upkeep = live.upkeep.lock();
@@ -77,23 +77,23 @@ fn locate(live: &Live) -> Result<(Vec<BlockExtent>, i64), StoreFault> {
     // Runs on the writer's thread, because only that thread knows where the last block ends.
     live.edit(move |edit| {
         let mut revisions = leftover::all(edit.engine)?;
-        revisions.extend(findings.lock().blocks());
+        revisions.extend(findings.lock().block_revisions());
         let spans: Vec<Span> = revisions.into_iter().map(only).collect();
         let extents = walk::block_extents(edit.engine, &spans, after(edit.meta.revision))?;
         let mut findings = findings.lock();
-        let Some(why) = findings.first().cloned() else {
+        let Some(why) = findings.first_error().cloned() else {
             return Ok((Vec::new(), 0));
         };
         for extent in &extents {
-            findings.note(extent.key(), &why);
-            findings.forget_blocks(&(only(extent.span.start).end..extent.span.end));
+            findings.record(extent.key(), &why);
+            findings.remove_blocks(&(only(extent.span.start).end..extent.span.end));
         }
         // Findings below the first located block refer to blocks that have since been removed.
         let gone = Revision::default()
             ..extents
                 .first()
                 .map_or(walk::END, |extent| extent.span.start);
-        findings.forget_blocks(&gone);
+        findings.remove_blocks(&gone);
         leftover::unmark(edit.engine, &gone, edit.batch)?;
         Ok((extents, edit.meta.saved.map_or(0, |saved| saved.through)))
     })
@@ -146,7 +146,7 @@ fn repair_block(
             .copied()
             .eq(writes.iter().map(UnsweptWrite::revision));
     if is_intact && leftover::within(&*live.engine, &extent.span)?.is_empty() {
-        live.findings.lock().forget_blocks(&extent.span);
+        live.findings.lock().remove_blocks(&extent.span);
         return Ok(());
     }
     let mut records = Vec::new();
@@ -181,7 +181,7 @@ fn repair_block(
     }
     let old = extent.clone();
     if live.edit(move |edit| replace(edit, &old, &records))? {
-        live.findings.lock().forget_blocks(&extent.span);
+        live.findings.lock().remove_blocks(&extent.span);
         progress.repaired += 1;
     }
     Ok(())

@@ -22,7 +22,7 @@ pub(super) fn repair(
     live: &Live,
     progress: &mut Progress,
 ) -> Result<(), StoreFault> {
-    let keys = live.findings.lock().others();
+    let keys = live.findings.lock().non_block_keys();
     for key in keys {
         if is_damaged(&*live.engine, &key)? {
             rewrite(store, live, key.clone())?;
@@ -31,7 +31,7 @@ pub(super) fn repair(
             }
             progress.repaired += 1;
         }
-        live.findings.lock().forget(&key);
+        live.findings.lock().remove(&key);
     }
     Ok(())
 }

@@ -15,8 +15,8 @@ use std::{
 
 use crate::{
     OpenError, Options, Store, StoreFault,
+    directory::StoreDir,
     engine::{Engine, EngineError},
-    home::Home,
     load::{self, Reading},
     repair_records::RepairRecords,
     scrub::search,
@@ -26,8 +26,8 @@ use crate::{
 
 /// Opens a store despite damage. After [`Store::distrust`], also verifies every value, so that all
 /// damaged pieces are known.
-pub(crate) fn open(home: Home, options: Options, dir: &Path) -> Result<Store, OpenError> {
-    let read = |home: &Home| {
+pub(crate) fn open(home: StoreDir, options: Options, dir: &Path) -> Result<Store, OpenError> {
+    let read = |home: &StoreDir| {
         let durable = home.current().durable_index;
         open_live(home, &options, dir, &|engine| {
             load::read(engine, durable, Reading::Quick)
@@ -35,7 +35,7 @@ pub(crate) fn open(home: Home, options: Options, dir: &Path) -> Result<Store, Op
     };
     let (mut live, loaded) = match read(&home) {
         Err(OpenError::Damaged { reason, .. }) => {
-            let (mut live, loaded) = read(&Home::Memory)?;
+            let (mut live, loaded) = read(&StoreDir::Memory)?;
             live.note(StoreFault::Damaged(reason.clone()));
             live.unloaded = Some(reason);
             let store = Store::new(home, options, live, loaded);
@@ -44,7 +44,7 @@ pub(crate) fn open(home: Home, options: Options, dir: &Path) -> Result<Store, Op
         }
         opened => opened?,
     };
-    live.was_distrusted = home.is_distrusted();
+    live.was_distrusted = home.is_verification_required();
     let store = Store::new(home, options, live, loaded);
     if was_distrusted(&store) {
         verify(&store).map_err(|fault| OpenError::Io {
@@ -61,7 +61,7 @@ fn verify(store: &Store) -> Result<(), StoreFault> {
     Ok(store
         .inner
         .home
-        .set_distrusted(false)
+        .set_verification_required(false)
         .map_err(EngineError::from)?)
 }
 
@@ -147,7 +147,7 @@ pub(super) fn inspect<T>(
 /// # Errors
 /// If they cannot be moved.
 pub fn keep_replaced(store: &Store, dir: &Path) -> io::Result<Option<PathBuf>> {
-    if !matches!(store.inner.home, Home::Disk(_)) || unloaded(store).is_some() {
+    if !matches!(store.inner.home, StoreDir::Disk(_)) || unloaded(store).is_some() {
         return Ok(None);
     }
     let live = format!("generation-{}", store.inner.home.current().generation);

@@ -12,7 +12,7 @@ use crate::codec::{self, ENVELOPE_BYTES, Layout};
 pub(super) fn correct(key: &[u8], value: &[u8]) -> Option<Bytes> {
     let (head, payload) = value.split_at_checked(ENVELOPE_BYTES)?;
     let mut sealed = [Layout::Plain, Layout::Frames]
-        .map(|layout| codec::seal_as(layout, key, payload))
+        .map(|layout| codec::seal_with_layout(layout, key, payload))
         .into_iter();
     let distance = |other: &Bytes| {
         head.iter()
@@ -37,7 +37,7 @@ mod tests {
 
     #[test]
     fn every_single_bit_is_found_and_two_are_not_mistaken_for_one() {
-        let right = codec::seal_as(Layout::Frames, b"key", b"a payload of some length");
+        let right = codec::seal_with_layout(Layout::Frames, b"key", b"a payload of some length");
         for bit in 0..8 * right.len() {
             let mut wrong = right.to_vec();
             wrong[bit / 8] ^= 1 << (bit % 8);

@@ -62,13 +62,13 @@ impl Remains {
     /// durable index. Writes only to `scratch`.
     pub fn search(&mut self, store: &Path, copies: usize, scratch: &Path) -> Result<u64> {
         let text = fs::read(store.join("CURRENT")).unwrap_or_default();
-        let durable_index = match current::parse(store, &text) {
+        let durable_index = match current::parse_current(store, &text) {
             Err(newer @ OpenError::NewerVersion { .. }) => return Err(SalvageError::Newer(newer)),
             parsed => parsed.map_or(0, |(_, current)| current.durable_index),
         };
         for dir in self.listed(store, generations(store))? {
             for copy in self
-                .listed(&dir, IndexCopy::all_in(&dir))?
+                .listed(&dir, IndexCopy::list(&dir))?
                 .into_iter()
                 .take(copies)
             {
@@ -119,7 +119,7 @@ impl Remains {
                 if self
                     .candidates
                     .iter()
-                    .any(|known| known.engine.is_like(&engine)) => {}
+                    .any(|known| known.engine.has_same_values(&engine)) => {}
             Ok(engine) => {
                 let meta = tolerate(read_meta(&engine))?;
                 let engine = Arc::new(engine);

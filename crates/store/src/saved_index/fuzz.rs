@@ -13,7 +13,7 @@ use crate::{
     Batch, Drive, Engine, MemEngine, Options, Store, SweepStep,
     codec::{self, ENVELOPE_BYTES, Key, put_varint},
     compression::Coding,
-    current::FIRST,
+    current::FIRST_GENERATION,
     load::{Reading, load},
     meta::Meta,
     sim::SimDir,
@@ -201,7 +201,7 @@ fn sample() -> Sample {
     apply(Command::Compact(Compact { revision: 5 }));
     while store.sweep_step().expect(IN_MEMORY) == SweepStep::Removed {}
     store.sync().expect(IN_MEMORY);
-    let engine = dir.engine(FIRST.generation);
+    let engine = dir.engine(FIRST_GENERATION.generation);
     let pairs = engine.scan((Bound::Unbounded, Bound::Unbounded));
     let pairs = pairs.map(|pair| pair.expect(IN_MEMORY)).collect();
     Sample { pairs, slices }

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use crate::{
     Batch, Drive, Engine, OpenError, Options, ReadError, Store, SweepStep,
     codec::Key,
-    current::FIRST,
+    current::FIRST_GENERATION,
     load::{Reading, load},
     meta::Meta,
     sim::SimDir,
@@ -58,7 +58,7 @@ fn filled() -> (SimDir, Store) {
 }
 
 fn engine(dir: &SimDir) -> Arc<dyn Engine> {
-    dir.mount().engine(FIRST.generation)
+    dir.mount().engine(FIRST_GENERATION.generation)
 }
 
 fn keys_of(dir: &SimDir, is_wanted: impl Fn(Key<'_>) -> bool) -> Vec<Bytes> {

@@ -9,28 +9,30 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::{
-    Batch, EngineError, ValueLog, as_slice,
+    Batch, EngineError, ValueLog, borrow_bound,
     manifest::Manifest,
-    writer_state::{Checkpoint, WriterState},
+    writer_state::{CheckpointProgress, WriterState},
 };
-use crate::engine::guard::failed_sync;
+use crate::engine::guard::to_sync_error;
 
 impl ValueLog {
     /// Does a slice of the work; false if there is nothing to do.
-    pub(super) fn checkpoint(&self, writer: &mut WriterState) -> Result<bool, EngineError> {
+    pub(super) fn checkpoint_if_due(&self, writer: &mut WriterState) -> Result<bool, EngineError> {
+        // The last step stores the writer's digest, so no write may be pending then.
         if writer
             .checkpoint
             .as_ref()
-            .is_some_and(|checkpoint| checkpoint.next.is_none())
+            .is_some_and(|checkpoint| checkpoint.cursor.is_none())
         {
             self.commit(writer)?;
         }
-        let bytes_max = self.options.index_bytes / 16 + 3 * writer.index_bytes;
-        let is_long = writer
+
+        let bytes_max = self.options.index_allowance_bytes / 16 + 3 * writer.index_bytes;
+        let is_too_long = writer
             .manifest
             .as_ref()
-            .is_none_or(|manifest| manifest.bytes > bytes_max);
-        let is_due = is_long || writer.wants_checkpoint || writer.checkpoint.is_some();
+            .is_none_or(|manifest| manifest.size_bytes > bytes_max);
+        let is_due = is_too_long || writer.needs_checkpoint || writer.checkpoint.is_some();
         if is_due {
             self.checkpoint_step(writer)?;
         }
@@ -45,46 +47,52 @@ impl ValueLog {
         Ok(())
     }
 
-    /// After an error, the checkpoint begins again.
+    /// Begins a checkpoint, copies a slice of entries to it, or finishes it. After an error, the
+    /// checkpoint begins again.
     fn checkpoint_step(&self, writer: &mut WriterState) -> Result<(), EngineError> {
         let Some(mut checkpoint) = writer.checkpoint.take() else {
-            self.indexes.check_space(writer.index_bytes)?;
-            writer.checkpoint = Some(Checkpoint {
-                manifest: Manifest::create(&*self.directory)?,
-                next: Some(Bound::Unbounded),
+            self.index_dirs.check_space(writer.index_bytes)?;
+            writer.checkpoint = Some(CheckpointProgress {
+                manifest: Manifest::create(&*self.manifest_dir)?,
+                cursor: Some(Bound::Unbounded),
                 synced_bytes: 0,
             });
             return Ok(());
         };
-        let Some(from) = checkpoint.next.take() else {
+
+        let Some(from) = checkpoint.cursor.take() else {
             return self.finish_checkpoint(writer, checkpoint.manifest);
         };
-        let batch = self.entries(&from)?;
-        checkpoint.next = batch
+
+        let batch = self.read_entries(&from)?;
+        checkpoint.cursor = batch
             .writes
             .last()
             .map(|(key, _)| Bound::Excluded(key.clone()));
         checkpoint.manifest.append(&batch, None)?;
-        if checkpoint.manifest.bytes >= checkpoint.synced_bytes + self.options.pending_bytes {
+
+        if checkpoint.manifest.size_bytes
+            >= checkpoint.synced_bytes + self.options.pending_bytes_max
+        {
             checkpoint.manifest.sync()?;
-            checkpoint.synced_bytes = checkpoint.manifest.bytes;
+            checkpoint.synced_bytes = checkpoint.manifest.size_bytes;
         }
         writer.checkpoint = Some(checkpoint);
         Ok(())
     }
 
     /// The next entries, from memory. Inline values are verified.
-    fn entries(&self, from: &Bound<Bytes>) -> Result<Batch, EngineError> {
-        let contents = self.contents.read();
+    fn read_entries(&self, from: &Bound<Bytes>) -> Result<Batch, EngineError> {
+        let memory_index = self.memory_index.read();
         let mut batch = Batch::default();
-        for (key, location) in contents
+        for (key, location) in memory_index
             .locations
-            .from(as_slice(from))
-            .take(self.options.slice_entries)
+            .iter_from(borrow_bound(from))
+            .take(self.options.entries_per_slice)
         {
             batch.put(
                 Bytes::copy_from_slice(key),
-                self.slot(&contents, key, location)?.encode(),
+                self.read_slot(&memory_index, key, location)?.encode(),
             );
         }
         Ok(batch)
@@ -93,24 +101,26 @@ impl ValueLog {
     fn finish_checkpoint(
         &self,
         writer: &mut WriterState,
-        mut next: Manifest,
+        mut manifest: Manifest,
     ) -> Result<(), EngineError> {
-        next.append(&Batch::default(), Some(writer.digest))?;
-        next.sync()?;
+        manifest.append(&Batch::default(), Some(writer.digest))?;
+        manifest.sync()?;
+
         // After a crash, the new manifest could not bring an older index up to date.
         self.sync_index()?;
         // After an error, the next start may open either manifest, so neither may change any more.
-        let switched = Manifest::switch(&*self.directory).map_err(failed_sync);
+        let switched = Manifest::switch(&*self.manifest_dir).map_err(to_sync_error);
         self.guard.stop_writes_on_error(switched)?;
-        writer.manifest = Some(next);
-        writer.wants_checkpoint = false;
-        self.note_index_size(writer);
+
+        writer.manifest = Some(manifest);
+        writer.needs_checkpoint = false;
+        self.update_index_size(writer);
         Ok(())
     }
 }
 
 /// Adds a commit to the manifest that is being written.
-pub(super) fn keep_up(writer: &mut WriterState, batch: &Batch) {
+pub(super) fn mirror_batch(writer: &mut WriterState, batch: &Batch) {
     if let Some(checkpoint) = &mut writer.checkpoint
         && let Err(error) = checkpoint.manifest.append(batch, None)
     {

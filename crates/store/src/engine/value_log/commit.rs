@@ -2,13 +2,13 @@
 //! writes it to the index.
 
 use super::{EngineError, ValueLog, checkpoint, writer_state::WriterState};
-use crate::engine::{Batch, guard::failed_sync};
+use crate::engine::{Batch, guard::to_sync_error};
 
 impl ValueLog {
     /// Whether there are enough pending writes for a commit.
-    pub(super) fn is_full(&self, writer: &WriterState) -> bool {
-        writer.pending_bytes >= self.options.pending_bytes
-            || self.contents.read().pending.len() >= self.options.pending_entries
+    pub(super) fn should_commit(&self, writer: &WriterState) -> bool {
+        writer.pending_bytes >= self.options.pending_bytes_max
+            || self.memory_index.read().pending.len() >= self.options.pending_entries_max
     }
 
     /// Commits all pending writes to the index.
@@ -19,10 +19,12 @@ impl ValueLog {
         if writer.pending_since.is_none() {
             return Ok(());
         }
-        let synced = writer.tail.sync(&self.files).map_err(failed_sync);
+
+        let synced = writer.appender.sync(&self.files).map_err(to_sync_error);
         self.guard.stop_writes_on_error(synced)?;
+
         let mut batch = Batch::default();
-        for (key, slot) in &self.contents.read().pending {
+        for (key, slot) in &self.memory_index.read().pending {
             match slot {
                 Some(slot) => batch.put(key.clone(), slot.encode()),
                 None => batch.delete(key.clone()),
@@ -30,15 +32,18 @@ impl ValueLog {
         }
         self.add_to_manifest(writer, &batch)?;
         self.with_index(|index| index.batch(&batch))?;
+
         // Freed after the lock is released.
-        let committed = std::mem::take(&mut self.contents.write().pending);
+        let committed = std::mem::take(&mut self.memory_index.write().pending);
         drop(committed);
         writer.pending_bytes = 0;
         writer.pending_since = None;
-        self.keep_up(writer, &batch);
-        checkpoint::keep_up(writer, &batch);
+
+        // An index or a manifest that is being built needs the batch too.
+        self.mirror_to_new_index(writer, &batch);
+        checkpoint::mirror_batch(writer, &batch);
         writer.sled_bytes = self.with_index(|index| index.size())?.disk_bytes;
-        self.note_index_size(writer);
+        self.update_index_size(writer);
         Ok(())
     }
 
@@ -52,8 +57,9 @@ impl ValueLog {
         if manifest.digest == Some(writer.digest) {
             return Ok(());
         }
+
         manifest.append(batch, Some(writer.digest))?;
         self.guard
-            .stop_writes_on_error(manifest.sync().map_err(failed_sync))
+            .stop_writes_on_error(manifest.sync().map_err(to_sync_error))
     }
 }

@@ -8,13 +8,13 @@ use std::{
 
 use kv_core::{Command, LeaseGrant, Put};
 
-use super::Schema;
+use super::EngineSchema;
 use crate::{Batch, Engine, HashKv, OpenError, Options, SledOptions, Store, ValueLog};
 
-type Files = BTreeMap<PathBuf, Vec<u8>>;
+type FileContents = BTreeMap<PathBuf, Vec<u8>>;
 
-fn read_all(root: &Path) -> Files {
-    let mut files = Files::new();
+fn read_all_files(root: &Path) -> FileContents {
+    let mut files = FileContents::new();
     let mut dirs = vec![root.to_owned()];
     while let Some(dir) = dirs.pop() {
         for path in fs::read_dir(dir)
@@ -34,7 +34,7 @@ fn read_all(root: &Path) -> Files {
     files
 }
 
-fn directory_of(files: &Files) -> tempfile::TempDir {
+fn write_to_temp_dir(files: &FileContents) -> tempfile::TempDir {
     let root = tempfile::tempdir().unwrap();
     for (path, bytes) in files {
         let path = root.path().join(path);
@@ -44,7 +44,8 @@ fn directory_of(files: &Files) -> tempfile::TempDir {
     root
 }
 
-fn command(index: u64) -> Command {
+/// In turn a lease grant, a put of a small value, and a put of a large one.
+fn command_at(index: u64) -> Command {
     if index.is_multiple_of(3) {
         return Command::LeaseGrant(LeaseGrant {
             id: index.cast_signed(),
@@ -52,6 +53,7 @@ fn command(index: u64) -> Command {
             now_ms: 0,
         });
     }
+
     let mut value = vec![0; if index % 3 == 1 { 16 } else { 900 }];
     blake3::Hasher::new()
         .update(&index.to_le_bytes())
@@ -64,78 +66,102 @@ fn command(index: u64) -> Command {
     })
 }
 
-/// Opens a store, which verifies its leases, and applies some more entries.
-fn advance(dir: &Path, entries: u64) -> Result<(u64, HashKv), OpenError> {
+/// Opens a store, which verifies its leases, and applies some more entries. Returns the applied
+/// index and the hash.
+fn open_and_apply(dir: &Path, entry_count: u64) -> Result<(u64, HashKv), OpenError> {
     let store = Store::open(dir, Options::default())?;
     let applied = store.applied().map_or(0, |point| point.index);
-    for index in applied + 1..=applied + entries {
+    for index in applied + 1..=applied + entry_count {
         store
-            .apply(&[(index, Some(command(index)))], vec![7; 400].into())
+            .apply(&[(index, Some(command_at(index)))], vec![7; 400].into())
             .unwrap();
         store.sync().unwrap();
     }
-    Ok((applied + entries, store.hash_kv(0).unwrap()))
+
+    Ok((applied + entry_count, store.hash_kv(0).unwrap()))
 }
 
-/// The files of a store at two times, and its later state.
-fn history() -> (Files, Files, (u64, HashKv)) {
+/// The files of a store at two times.
+struct Fixture {
+    older_files: FileContents,
+    files: FileContents,
+    /// The applied index and the hash of the store in `files`.
+    state: (u64, HashKv),
+}
+
+fn fixture() -> Fixture {
     let dir = tempfile::tempdir().unwrap();
-    advance(dir.path(), 6).unwrap();
-    let older = read_all(dir.path());
-    let state = advance(dir.path(), 6).unwrap();
-    (older, read_all(dir.path()), state)
+    open_and_apply(dir.path(), 6).unwrap();
+    let older_files = read_all_files(dir.path());
+
+    let state = open_and_apply(dir.path(), 6).unwrap();
+    Fixture {
+        older_files,
+        files: read_all_files(dir.path()),
+        state,
+    }
 }
 
 /// A file when it is missing, an older copy, empty, truncated, or has a wrong bit.
-fn harms(bytes: &[u8], older: Option<&Vec<u8>>) -> Vec<Option<Vec<u8>>> {
-    let used = bytes
+fn damaged_versions(bytes: &[u8], older: Option<&Vec<u8>>) -> Vec<Option<Vec<u8>>> {
+    let used_bytes = bytes
         .iter()
         .rposition(|byte| *byte != 0)
         .map_or(0, |last| last + 1);
-    let mut harms = vec![None, older.cloned()];
-    for at in [0, 300, used / 2, used.saturating_sub(1)]
+
+    let mut versions = vec![None, older.cloned()];
+    for offset in [0, 300, used_bytes / 2, used_bytes.saturating_sub(1)]
         .into_iter()
-        .filter(|at| *at < used)
+        .filter(|offset| *offset < used_bytes)
     {
         let mut flipped = bytes.to_vec();
-        flipped[at] ^= 4;
-        harms.extend([Some(flipped), Some(bytes[..at].to_vec())]);
+        flipped[offset] ^= 4;
+        versions.extend([Some(flipped), Some(bytes[..offset].to_vec())]);
     }
-    harms
+    versions
 }
 
-fn is_values(path: &Path) -> bool {
+fn is_value_file(path: &Path) -> bool {
     path.extension()
         .is_some_and(|extension| extension == "values")
 }
 
 #[test]
-fn no_single_file_besides_the_values_is_the_only_copy_of_anything() {
-    let (older, files, state) = history();
-    for (path, bytes) in files.iter().filter(|(path, _)| !is_values(path)) {
-        for (number, harm) in harms(bytes, older.get(path)).into_iter().enumerate() {
-            let mut harmed = files.clone();
-            harmed.remove(path);
-            harmed.extend(harm.map(|bytes| (path.clone(), bytes)));
-            let dir = directory_of(&harmed);
-            let opened = |dir: &Path| advance(dir, 0).map_err(|error| error.to_string());
+fn store_survives_damage_to_any_one_file_except_value_files() {
+    let Fixture {
+        older_files,
+        files,
+        state,
+    } = fixture();
+    for (path, bytes) in files.iter().filter(|(path, _)| !is_value_file(path)) {
+        for (number, damaged_version) in damaged_versions(bytes, older_files.get(path))
+            .into_iter()
+            .enumerate()
+        {
+            let mut damaged_files = files.clone();
+            damaged_files.remove(path);
+            damaged_files.extend(damaged_version.map(|bytes| (path.clone(), bytes)));
+            let dir = write_to_temp_dir(&damaged_files);
+
+            let read_state = |dir: &Path| open_and_apply(dir, 0).map_err(|error| error.to_string());
             assert_eq!(
-                opened(dir.path()),
+                read_state(dir.path()),
                 Ok(state),
                 "{}, harm {number}",
                 path.display()
             );
+
             // Opening has restored the damaged copy of the index, so the store must survive the
             // loss of the other copy.
-            let other = if path.ends_with("MANIFEST") {
+            let other_copy = if path.ends_with("MANIFEST") {
                 "db"
             } else {
                 "MANIFEST"
             };
-            let mut healed = read_all(dir.path());
-            healed.retain(|path, _| !path.ends_with(other));
+            let mut repaired_files = read_all_files(dir.path());
+            repaired_files.retain(|path, _| !path.ends_with(other_copy));
             assert_eq!(
-                opened(directory_of(&healed).path()),
+                read_state(write_to_temp_dir(&repaired_files).path()),
                 Ok(state),
                 "{}, after harm {number}",
                 path.display()
@@ -145,8 +171,12 @@ fn no_single_file_besides_the_values_is_the_only_copy_of_anything() {
 }
 
 #[test]
-fn a_store_without_a_manifest_opens_whole_or_keeps_every_byte() {
-    let (older, mut files, state) = history();
+fn store_without_a_manifest_opens_completely_or_is_left_unchanged() {
+    let Fixture {
+        older_files,
+        mut files,
+        state,
+    } = fixture();
     files.retain(|path, _| !path.ends_with("MANIFEST"));
     let db = files
         .keys()
@@ -158,59 +188,76 @@ fn a_store_without_a_manifest_opens_whole_or_keeps_every_byte() {
         db.with_file_name("snap.00000000FFFFFFFF.generating"),
         Vec::new(),
     );
-    assert_eq!(advance(directory_of(&files).path(), 0).unwrap(), state);
+    assert_eq!(
+        open_and_apply(write_to_temp_dir(&files).path(), 0).unwrap(),
+        state
+    );
 
-    let mut refused = 0;
-    for harm in harms(&files[&db], older.get(&db)).into_iter().flatten() {
-        files.insert(db.clone(), harm);
-        let dir = directory_of(&files);
-        match advance(dir.path(), 0) {
+    let mut rejected_count = 0;
+    for damaged_version in damaged_versions(&files[&db], older_files.get(&db))
+        .into_iter()
+        .flatten()
+    {
+        files.insert(db.clone(), damaged_version);
+        let dir = write_to_temp_dir(&files);
+        match open_and_apply(dir.path(), 0) {
             Ok(opened) => assert_eq!(opened, state),
             Err(error) => {
                 assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
-                assert!(read_all(dir.path()) == files, "a file has changed");
-                refused += 1;
+                assert!(read_all_files(dir.path()) == files, "a file has changed");
+                rejected_count += 1;
             }
         }
     }
-    assert!(refused > 0);
+    assert!(rejected_count > 0);
 }
 
 #[test]
-fn an_older_copy_of_current_does_not_cost_the_live_generation() {
-    let (older, files, state) = history();
-    let dir = directory_of(&files);
+fn outdated_current_file_does_not_lose_the_live_generation() {
+    let Fixture {
+        older_files,
+        files,
+        state,
+    } = fixture();
+    let dir = write_to_temp_dir(&files);
     fs::rename(
         dir.path().join("generation-1"),
         dir.path().join("generation-2"),
     )
     .unwrap();
     fs::create_dir(dir.path().join("generation-3")).unwrap();
-    fs::write(dir.path().join("CURRENT"), &older[Path::new("CURRENT")]).unwrap();
-    assert_eq!(advance(dir.path(), 0).unwrap(), state);
+    fs::write(
+        dir.path().join("CURRENT"),
+        &older_files[Path::new("CURRENT")],
+    )
+    .unwrap();
+
+    assert_eq!(open_and_apply(dir.path(), 0).unwrap(), state);
     assert!(!dir.path().join("generation-3").exists());
 }
 
 #[test]
-fn an_outdated_index_does_not_cost_the_values_that_have_moved_since() {
+fn outdated_index_is_rejected_without_deleting_moved_values() {
     let open = |dir: &Path| {
-        ValueLog::open_verified(dir, &SledOptions::default(), Schema::NONE, |_| Ok(()))
+        ValueLog::open_verified(dir, &SledOptions::default(), EngineSchema::NONE, |_| Ok(()))
     };
+
     let dir = tempfile::tempdir().unwrap();
     let mut batch = Batch::default();
     batch.put("key".into(), vec![1; 500].into());
     batch.put("key".into(), vec![2; 500].into());
     open(dir.path()).unwrap().0.batch(&batch).unwrap();
-    let mut outdated = read_all(dir.path());
+    let mut outdated = read_all_files(dir.path());
     open(dir.path()).unwrap().0.defragment().unwrap();
 
-    outdated.retain(|path, _| !is_values(path) && !path.ends_with("MANIFEST"));
+    outdated.retain(|path, _| !is_value_file(path) && !path.ends_with("MANIFEST"));
     outdated.extend(
-        read_all(dir.path())
+        read_all_files(dir.path())
             .into_iter()
-            .filter(|(path, _)| is_values(path)),
+            .filter(|(path, _)| is_value_file(path)),
     );
-    let dir = directory_of(&outdated);
+    let dir = write_to_temp_dir(&outdated);
+
     assert!(open(dir.path()).is_err());
-    assert!(read_all(dir.path()) == outdated, "a file has changed");
+    assert!(read_all_files(dir.path()) == outdated, "a file has changed");
 }

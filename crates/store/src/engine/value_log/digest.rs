@@ -6,22 +6,25 @@ use super::slot::{Extent, Location};
 /// Independent of the order of the writes that led to the entries. It is stored, so its function
 /// never changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Digest(pub(super) u64);
+pub(super) struct IndexDigest(pub(super) u64);
 
-impl Digest {
-    /// Notes that a key has moved; `None` stands for no entry.
+impl IndexDigest {
+    /// Records that a key has moved; `None` stands for no entry.
     pub(super) fn replace(&mut self, key: &[u8], old: Option<Location>, new: Option<Location>) {
-        let key = crc32c::crc32c(key);
-        let term = |location: Option<Location>| {
-            location.map_or(0, |location| hash(key, location.packed()))
+        let key_crc = crc32c::crc32c(key);
+        let entry_hash = |location: Option<Location>| {
+            location.map_or(0, |location| hash_entry(key_crc, location.to_packed()))
         };
-        self.0 = self.0.wrapping_sub(term(old)).wrapping_add(term(new));
+        self.0 = self
+            .0
+            .wrapping_sub(entry_hash(old))
+            .wrapping_add(entry_hash(new));
     }
 }
 
-fn hash(key: u32, extent: Extent) -> u64 {
+fn hash_entry(key_crc: u32, extent: Extent) -> u64 {
     let join = |high: u32, low: u32| u64::from(high) << 32 | u64::from(low);
-    mix(mix(join(key, extent.bytes)) ^ join(extent.file, extent.offset))
+    mix(mix(join(key_crc, extent.bytes)) ^ join(extent.file, extent.offset))
 }
 
 /// A step of splitmix64.

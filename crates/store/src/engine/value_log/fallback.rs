@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{Engine, EngineError, ValueLog, image::Image};
+use super::{Engine, EngineError, ValueLog, image::IndexImage};
 
 impl ValueLog {
     /// Calls the index, and remembers if it is damaged.
@@ -25,7 +25,7 @@ impl ValueLog {
 
     /// Runs an operation, and once more if the index may have caused its failure. The caller must
     /// hold no lock of the engine.
-    pub(super) fn with_fallback<T>(
+    pub(super) fn with_index_fallback<T>(
         &self,
         operation: impl Fn() -> Result<T, EngineError>,
     ) -> Result<T, EngineError> {
@@ -46,21 +46,23 @@ impl ValueLog {
         if !self.is_index_damaged.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let committed = writer
+
+        let committed_digest = writer
             .manifest
             .as_ref()
             .and_then(|manifest| manifest.digest);
-        let Some(image) =
-            Image::replay(&*self.directory)?.filter(|image| Some(image.digest) == committed)
+        let Some(image) = IndexImage::from_manifest(&*self.manifest_dir)?
+            .filter(|image| Some(image.digest) == committed_digest)
         else {
             return Err(cause);
         };
+
         tracing::warn!("rebuilding the store's index from the manifest; check the disk: {cause}");
-        *self.absorbed_error.lock() = Some(cause);
+        *self.recovered_error.lock() = Some(cause);
         *self.index.write() = image.index;
         self.is_index_damaged.store(false, Ordering::Relaxed);
-        writer.rebuilding = None;
-        writer.wants_rebuild = true;
+        writer.rebuild = None;
+        writer.needs_rebuild = true;
         Ok(())
     }
 }

@@ -9,20 +9,20 @@ use std::{
 use kv_wal::Disk;
 
 use super::{
-    Contents, Engine, EngineError,
-    digest::Digest,
-    locations::Locations,
-    manifest::{Manifest, Record},
+    Engine, EngineError, MemoryIndex,
+    digest::IndexDigest,
+    locations::LocationMap,
+    manifest::{Manifest, ManifestRecord},
     slot::Slot,
 };
 use crate::engine::MemEngine;
 
 /// How far sled may be behind the manifest. Beyond that, it is rebuilt.
-const BEHIND_BYTES_MAX: usize = 4 << 20;
+const SLED_LAG_BYTES_MAX: usize = 4 << 20;
 
 /// Where an image comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum ImageSource {
     /// The live index.
     Sled,
     /// A copy of it, which is not live yet.
@@ -31,77 +31,90 @@ pub(super) enum Source {
     Memory,
 }
 
-pub(super) struct Image {
-    pub(super) source: Source,
+/// One copy of the index, and the in-memory state that was read from it.
+pub(super) struct IndexImage {
+    pub(super) source: ImageSource,
     pub(super) index: Arc<dyn Engine>,
-    pub(super) contents: Contents,
-    pub(super) digest: Digest,
+    pub(super) memory_index: MemoryIndex,
+    pub(super) digest: IndexDigest,
     /// Whether both copies agree on it.
     pub(super) is_confirmed: bool,
 }
 
 /// The last records of a manifest.
 #[derive(Default)]
-pub(super) struct Recent {
-    records: VecDeque<Record>,
+pub(super) struct RecentRecords {
+    records: VecDeque<ManifestRecord>,
     bytes: usize,
 }
 
-impl Recent {
-    pub(super) fn push(&mut self, record: Record) {
-        while self.bytes > BEHIND_BYTES_MAX
+impl RecentRecords {
+    pub(super) fn push(&mut self, record: ManifestRecord) {
+        while self.bytes > SLED_LAG_BYTES_MAX
             && let Some(oldest) = self.records.pop_front()
         {
             self.bytes -= oldest.writes.len();
         }
+
         self.bytes += record.writes.len();
         self.records.push_back(record);
     }
 }
 
-impl Image {
+impl IndexImage {
     /// Reads every entry of an index.
-    pub(super) fn scan(index: Arc<dyn Engine>, source: Source) -> Result<Image, EngineError> {
-        let mut locations = Locations::default();
-        let mut digest = Digest::default();
+    pub(super) fn from_index(
+        index: Arc<dyn Engine>,
+        source: ImageSource,
+    ) -> Result<IndexImage, EngineError> {
+        let mut locations = LocationMap::default();
+        let mut digest = IndexDigest::default();
         for pair in index.scan((Bound::Unbounded, Bound::Unbounded)) {
             let (key, value) = pair?;
             let location = Slot::decode(&value)?.location();
             digest.replace(&key, locations.insert(&key, location), Some(location));
         }
+
         let pending = BTreeMap::new();
-        Ok(Image {
+        Ok(IndexImage {
             source,
             index,
-            contents: Contents { locations, pending },
+            memory_index: MemoryIndex { locations, pending },
             digest,
             is_confirmed: false,
         })
     }
 
     /// The last state that the manifest describes before any damage, if there is one.
-    pub(super) fn replay(directory: &dyn Disk) -> Result<Option<Image>, EngineError> {
+    pub(super) fn from_manifest(
+        manifest_dir: &dyn Disk,
+    ) -> Result<Option<IndexImage>, EngineError> {
         let index = MemEngine::default();
-        let mut expected = None;
-        Manifest::read(directory, |record| {
-            expected = record.digest;
-            index.batch(&record.batch()?)
+        let mut expected_digest = None;
+        Manifest::read(manifest_dir, |record| {
+            expected_digest = record.digest;
+            index.batch(&record.to_batch()?)
         })?;
-        let image = Image::scan(Arc::new(index), Source::Memory)?;
-        Ok((Some(image.digest) == expected).then_some(image))
+
+        let image = IndexImage::from_index(Arc::new(index), ImageSource::Memory)?;
+        Ok((Some(image.digest) == expected_digest).then_some(image))
     }
 
     /// Adds the commits that the index has missed, as pending writes, if the manifest knows its
     /// state.
-    pub(super) fn catch_up(&mut self, recent: &Recent) -> Result<(), EngineError> {
-        let is_own = |record: &Record| record.digest == Some(self.digest);
-        let Some(own) = recent.records.iter().rposition(is_own) else {
+    pub(super) fn catch_up(&mut self, recent: &RecentRecords) -> Result<(), EngineError> {
+        let Some(last_applied) = recent
+            .records
+            .iter()
+            .rposition(|record| record.digest == Some(self.digest))
+        else {
             return Ok(());
         };
-        for record in recent.records.range(own + 1..) {
-            for (key, slot) in record.batch()?.writes {
+
+        for record in recent.records.range(last_applied + 1..) {
+            for (key, slot) in record.to_batch()?.writes {
                 let slot = slot.as_ref().map(Slot::decode).transpose()?;
-                self.contents.set(key, slot, &mut self.digest);
+                self.memory_index.set(key, slot, &mut self.digest);
             }
             if record.digest != Some(self.digest) {
                 return Err(EngineError::Corrupt(
@@ -109,6 +122,7 @@ impl Image {
                 ));
             }
         }
+
         self.is_confirmed = true;
         Ok(())
     }

@@ -12,21 +12,21 @@ use parking_lot::Mutex;
 
 use crate::engine::{Engine, EngineError, SledEngine, SledOptions, sled_engine::check_space};
 
-const PREFIX: &str = "index-";
+const DIR_PREFIX: &str = "index-";
 /// Name of the file that marks an index as complete.
-const COMPLETE: &str = "COMPLETE";
+const COMPLETE_MARKER: &str = "COMPLETE";
 /// Exists while sled opens the index. If damage makes it hang or abort there, the next start does
 /// without it.
-const OPENING: &str = "OPENING";
+const OPENING_MARKER: &str = "OPENING";
 /// Free space without which sled is not opened.
-const OPEN_BYTES: u64 = 2 << 20;
+const FREE_BYTES_TO_OPEN: u64 = 2 << 20;
 
 /// Creates indexes, and knows which one is live.
-pub(super) trait Indexes: Send + Sync + 'static {
+pub(super) trait IndexDirs: Send + Sync + 'static {
     /// Opens the live index, if there is one.
     fn open(&self) -> Result<Option<Arc<dyn Engine>>, EngineError>;
 
-    /// Like [`Indexes::create`], with the contents of the live index, whose files do not change.
+    /// Like [`IndexDirs::create`], with the contents of the live index, whose files do not change.
     fn open_copy(&self) -> Result<Option<Arc<dyn Engine>>, EngineError>;
 
     /// Deletes the indexes that are not open, provided that the live one is.
@@ -53,109 +53,114 @@ pub(super) trait Indexes: Send + Sync + 'static {
 }
 
 /// Indexes in sled.
-pub(super) struct SledIndexes {
+pub(super) struct SledIndexDirs {
     dir: PathBuf,
     options: SledOptions,
-    known: Mutex<Known>,
+    open_indexes: Mutex<OpenIndexes>,
 }
 
 #[derive(Default)]
-struct Known {
+struct OpenIndexes {
     live: Option<(Arc<SledEngine>, PathBuf)>,
     /// The previous live index, which deletes itself once its readers are done.
     retired: Option<PathBuf>,
+    /// The index that was created last, until it becomes the live one.
     next: Option<(Arc<SledEngine>, PathBuf)>,
 }
 
-impl SledIndexes {
-    pub(super) fn new(dir: &Path, options: SledOptions) -> SledIndexes {
-        SledIndexes {
+impl SledIndexDirs {
+    pub(super) fn new(dir: &Path, options: SledOptions) -> SledIndexDirs {
+        SledIndexDirs {
             dir: dir.to_owned(),
             options,
-            known: Mutex::default(),
+            open_indexes: Mutex::default(),
         }
     }
 
-    fn present(&self) -> io::Result<Vec<(u64, PathBuf)>> {
-        let mut found = Vec::new();
+    /// The existing index directories and their numbers, the oldest first.
+    fn list_dirs(&self) -> io::Result<Vec<(u64, PathBuf)>> {
+        let mut dirs = Vec::new();
         let entries = fs::read_dir(&self.dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         for entry in noted(&self.dir, "list", entries)? {
             let name = entry.file_name();
             if let Some(number) = name
                 .to_str()
-                .and_then(|name| name.strip_prefix(PREFIX)?.parse().ok())
+                .and_then(|name| name.strip_prefix(DIR_PREFIX)?.parse().ok())
             {
-                found.push((number, entry.path()));
+                dirs.push((number, entry.path()));
             }
         }
-        found.sort();
-        Ok(found)
+
+        dirs.sort();
+        Ok(dirs)
     }
 
     /// The last index that is marked as complete.
-    fn live(&self) -> io::Result<Option<(u64, PathBuf)>> {
-        for (number, dir) in self.present()?.into_iter().rev() {
-            if noted(&dir, "examine", dir.join(COMPLETE).try_exists())? {
+    fn find_live_dir(&self) -> io::Result<Option<(u64, PathBuf)>> {
+        for (number, dir) in self.list_dirs()?.into_iter().rev() {
+            if noted(&dir, "examine", dir.join(COMPLETE_MARKER).try_exists())? {
                 return Ok(Some((number, dir)));
             }
         }
         Ok(None)
     }
 
-    /// Opens the next index in a new directory, after `fill` has put its files there.
-    fn make(
+    /// Opens the next index in a new directory, after `populate` has put its files there.
+    fn create_with(
         &self,
-        fill: impl FnOnce(&Path) -> io::Result<()>,
+        populate: impl FnOnce(&Path) -> io::Result<()>,
     ) -> Result<Arc<dyn Engine>, EngineError> {
-        let mut known = self.known.lock();
-        let last = self.present()?.last().map_or(0, |(number, _)| *number);
-        known.give_up_next();
-        let dir = self.dir.join(format!("{PREFIX}{}", last + 1));
+        let mut open_indexes = self.open_indexes.lock();
+        let last_number = self.list_dirs()?.last().map_or(0, |(number, _)| *number);
+        open_indexes.discard_next();
+
+        let dir = self.dir.join(format!("{DIR_PREFIX}{}", last_number + 1));
         noted(&dir, "create", fs::create_dir(&dir))?;
-        let opened = noted(&dir, "fill", fill(&dir))
+        let opened = noted(&dir, "fill", populate(&dir))
             .map_err(EngineError::from)
             .and_then(|()| SledEngine::open(&dir, &self.options));
         // If this fails too, `remove_unused` does it later.
-        let next = Arc::new(opened.inspect_err(|_| drop(remove(&dir)))?);
-        known.next = Some((next.clone(), dir));
+        let next = Arc::new(opened.inspect_err(|_| drop(remove_index_dir(&dir)))?);
+
+        open_indexes.next = Some((next.clone(), dir));
         Ok(next)
     }
 
-    fn complete(&self, dir: &Path) -> io::Result<()> {
-        File::create(dir.join(COMPLETE))?.sync_all()?;
+    fn mark_complete(&self, dir: &Path) -> io::Result<()> {
+        File::create(dir.join(COMPLETE_MARKER))?.sync_all()?;
         File::open(dir)?.sync_all()?;
         File::open(&self.dir)?.sync_all()
     }
 }
 
-impl Known {
-    fn give_up_next(&mut self) {
+impl OpenIndexes {
+    fn discard_next(&mut self) {
         if let Some((next, _)) = self.next.take() {
             next.remove_when_dropped();
         }
     }
 }
 
-impl Drop for Known {
+impl Drop for OpenIndexes {
     fn drop(&mut self) {
-        self.give_up_next();
+        self.discard_next();
     }
 }
 
-fn remove(dir: &Path) -> io::Result<()> {
+fn remove_index_dir(dir: &Path) -> io::Result<()> {
     noted(dir, "remove", fs::remove_dir_all(dir))
 }
 
 /// Copies sled's files durably.
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_index_dir(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let name = entry.file_name();
         let target = to.join(&name);
         if entry.file_type()?.is_dir() {
             fs::create_dir(&target)?;
-            copy(&entry.path(), &target)?;
-        } else if name != COMPLETE && name != OPENING {
+            copy_index_dir(&entry.path(), &target)?;
+        } else if name != COMPLETE_MARKER && name != OPENING_MARKER {
             // `fs::copy` also sets the mode, which some mounts refuse.
             let mut copied = File::create(target)?;
             io::copy(&mut File::open(entry.path())?, &mut copied)?;
@@ -165,14 +170,16 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-impl Indexes for SledIndexes {
+impl IndexDirs for SledIndexDirs {
     fn open(&self) -> Result<Option<Arc<dyn Engine>>, EngineError> {
-        let Some((_, dir)) = self.live()? else {
+        let Some((_, dir)) = self.find_live_dir()? else {
             return Ok(None);
         };
+
         // sled writes when it opens.
-        check_space(&dir, OPEN_BYTES)?;
-        let marker = dir.join(OPENING);
+        check_space(&dir, FREE_BYTES_TO_OPEN)?;
+
+        let marker = dir.join(OPENING_MARKER);
         let opened = match noted(&marker, "create", File::create_new(&marker)) {
             Ok(_) => SledEngine::open(&dir, &self.options),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(
@@ -181,57 +188,68 @@ impl Indexes for SledIndexes {
             Err(error) => return Err(error.into()),
         };
         noted(&marker, "remove", fs::remove_file(&marker))?;
+
         let live = Arc::new(opened?);
-        self.known.lock().live = Some((live.clone(), dir));
+        self.open_indexes.lock().live = Some((live.clone(), dir));
         Ok(Some(live))
     }
 
     fn open_copy(&self) -> Result<Option<Arc<dyn Engine>>, EngineError> {
-        let present = self.present()?;
+        let dirs = self.list_dirs()?;
         // If the mark is lost, the oldest is the live one, and any other an unfinished copy of it.
-        let Some((live, original)) = self.live()?.or_else(|| present.first().cloned()) else {
+        let Some((live_number, original)) = self.find_live_dir()?.or_else(|| dirs.first().cloned())
+        else {
             return Ok(None);
         };
+
         // A rebuild leaves one extra index. Further ones are from starts that were killed, and must
         // not fill the disk.
-        for (_, dir) in present.iter().filter(|(number, _)| *number > live).skip(1) {
-            remove(dir)?;
+        for (_, dir) in dirs
+            .iter()
+            .filter(|(number, _)| *number > live_number)
+            .skip(1)
+        {
+            remove_index_dir(dir)?;
         }
-        self.make(|dir| copy(&original, dir)).map(Some)
+
+        self.create_with(|dir| copy_index_dir(&original, dir))
+            .map(Some)
     }
 
     fn remove_unused(&self) -> Result<(), EngineError> {
-        let known = self.known.lock();
-        let Some((_, live)) = &known.live else {
+        let open_indexes = self.open_indexes.lock();
+        let Some((_, live_dir)) = &open_indexes.live else {
             return Ok(());
         };
-        let used = [
-            Some(live),
-            known.next.as_ref().map(|(_, dir)| dir),
-            known.retired.as_ref(),
+
+        let used_dirs = [
+            Some(live_dir),
+            open_indexes.next.as_ref().map(|(_, dir)| dir),
+            open_indexes.retired.as_ref(),
         ];
-        for (_, dir) in self.present()? {
-            if !used.contains(&Some(&dir)) {
-                remove(&dir)?;
+        for (_, dir) in self.list_dirs()? {
+            if !used_dirs.contains(&Some(&dir)) {
+                remove_index_dir(&dir)?;
             }
         }
         Ok(())
     }
 
     fn create(&self) -> Result<Arc<dyn Engine>, EngineError> {
-        self.make(|_| Ok(()))
+        self.create_with(|_| Ok(()))
     }
 
     fn switch(&self) -> Result<(), EngineError> {
-        let mut known = self.known.lock();
-        let Some((next, dir)) = known.next.take() else {
+        let mut open_indexes = self.open_indexes.lock();
+        let Some((next, dir)) = open_indexes.next.take() else {
             return Err(EngineError::Stopped(
                 "there is no index to switch to".into(),
             ));
         };
-        noted(&dir, "complete", self.complete(&dir))?;
-        if let Some((old, dir)) = known.live.replace((next, dir)) {
-            known.retired = Some(dir);
+
+        noted(&dir, "complete", self.mark_complete(&dir))?;
+        if let Some((old, dir)) = open_indexes.live.replace((next, dir)) {
+            open_indexes.retired = Some(dir);
             old.remove_when_dropped();
         }
         Ok(())

@@ -16,59 +16,62 @@ const PAGE_ENTRIES_MAX: usize = if cfg!(test) { 8 } else { 256 };
 
 /// The locations of values, by key.
 #[derive(Debug, Default)]
-pub(super) struct Locations {
+pub(super) struct LocationMap {
     /// In the order of their keys. None is empty.
     pages: Vec<Page>,
 }
 
 #[derive(Debug, Default)]
 struct Page {
-    /// The [`head`] of the first key, so that a search touches only the page that it ends in.
-    head: u128,
+    /// The [`key_prefix`] of the first key, so that a search touches only the page that it ends in.
+    first_prefix: u128,
     /// The keys, one after the other.
     keys: Vec<u8>,
-    entries: Vec<Entry>,
+    entries: Vec<PageEntry>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Entry {
+struct PageEntry {
     /// Where its key ends in [`Page::keys`], and the next one begins.
     key_end: u32,
-    /// See [`Location::packed`].
+    /// See [`Location::to_packed`].
     extent: Extent,
 }
 
-/// A page, and a place in it, which may be its end.
+/// The index of a page, and that of an entry in it, which may be one past its last.
 type Position = (usize, usize);
 
-impl Locations {
+impl LocationMap {
     pub(super) fn get(&self, key: &[u8]) -> Option<Location> {
-        let ((page, at), is_there) = self.search(key);
-        is_there.then(|| self.pages[page].location(at))
+        let ((page, index), is_found) = self.search(key);
+        is_found.then(|| self.pages[page].location(index))
     }
 
     /// The entries from a bound on, in order.
-    pub(super) fn from(
+    pub(super) fn iter_from(
         &self,
         from: Bound<&[u8]>,
     ) -> impl Iterator<Item = (&[u8], Location)> + use<'_> {
-        let (first, mut skipped) = match from {
+        let (first_page, mut start_index) = match from {
             Bound::Included(key) => self.search(key).0,
-            Bound::Excluded(key) => self.after(key),
+            Bound::Excluded(key) => self.position_after(key),
             Bound::Unbounded => (0, 0),
         };
-        self.pages[first..].iter().flat_map(move |page| {
-            (std::mem::take(&mut skipped)..page.entries.len())
-                .map(move |at| (page.key(at), page.location(at)))
+
+        // Only the first page starts at `start_index`: taking it leaves 0 for the others.
+        self.pages[first_page..].iter().flat_map(move |page| {
+            (std::mem::take(&mut start_index)..page.entries.len())
+                .map(move |index| (page.key(index), page.location(index)))
         })
     }
 
     /// The entries of a range, in order.
     pub(super) fn range<'a, 'b>(
         &'a self,
-        (from, to): KeyRange<'b>,
+        range: KeyRange<'b>,
     ) -> impl Iterator<Item = (&'a [u8], Location)> + use<'a, 'b> {
-        self.from(from).take_while(move |(key, _)| match to {
+        let (from, to) = range;
+        self.iter_from(from).take_while(move |(key, _)| match to {
             Bound::Included(to) => *key <= to,
             Bound::Excluded(to) => *key < to,
             Bound::Unbounded => true,
@@ -76,74 +79,81 @@ impl Locations {
     }
 
     /// The last entry of a range.
-    pub(super) fn last(&self, (from, to): KeyRange<'_>) -> Option<(&[u8], Location)> {
+    pub(super) fn last(&self, range: KeyRange<'_>) -> Option<(&[u8], Location)> {
+        let (from, to) = range;
         let (page, end) = match to {
-            Bound::Included(key) => self.after(key),
+            Bound::Included(key) => self.position_after(key),
             Bound::Excluded(key) => self.search(key).0,
             Bound::Unbounded => (self.pages.len(), 0),
         };
-        let (page, at) = match end.checked_sub(1) {
-            Some(at) => (&self.pages[page], at),
+
+        let (page, index) = match end.checked_sub(1) {
+            Some(index) => (&self.pages[page], index),
             None => {
                 let page = self.pages[..page].last()?;
                 (page, page.entries.len() - 1)
             }
         };
-        let key = page.key(at);
-        let is_within = match from {
+
+        let key = page.key(index);
+        let is_in_range = match from {
             Bound::Included(from) => key >= from,
             Bound::Excluded(from) => key > from,
             Bound::Unbounded => true,
         };
-        is_within.then(|| (key, page.location(at)))
+        is_in_range.then(|| (key, page.location(index)))
     }
 
     /// Sets the location of a key, and returns the previous one.
     pub(super) fn insert(&mut self, key: &[u8], location: Location) -> Option<Location> {
-        let extent = location.packed();
-        let ((number, at), is_there) = self.search(key);
+        let extent = location.to_packed();
+        let ((page_index, index), is_found) = self.search(key);
         if self.pages.is_empty() {
             self.pages.push(Page::default());
         }
-        let page = &mut self.pages[number];
-        if is_there {
-            let previous = page.location(at);
-            page.entries[at].extent = extent;
+
+        let page = &mut self.pages[page_index];
+        if is_found {
+            let previous = page.location(index);
+            page.entries[index].extent = extent;
             return Some(previous);
         }
-        page.insert(at, key, extent);
+
+        page.insert(index, key, extent);
         if page.entries.len() > PAGE_ENTRIES_MAX {
             let upper = page.split();
-            self.pages.insert(number + 1, upper);
+            self.pages.insert(page_index + 1, upper);
         }
         None
     }
 
     /// Removes a key, and returns its location.
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<Location> {
-        let ((number, at), true) = self.search(key) else {
+        let ((page_index, index), true) = self.search(key) else {
             return None;
         };
-        let location = self.pages[number].location(at);
-        self.pages[number].remove(at);
-        if self.pages[number].entries.is_empty() {
-            self.pages.remove(number);
+
+        let location = self.pages[page_index].location(index);
+        self.pages[page_index].remove(index);
+
+        if self.pages[page_index].entries.is_empty() {
+            self.pages.remove(page_index);
         } else {
-            self.merge_with_next(number);
+            self.merge_with_next(page_index);
         }
-        if let Some(previous) = number.checked_sub(1) {
+        if let Some(previous) = page_index.checked_sub(1) {
             self.merge_with_next(previous);
         }
         Some(location)
     }
 
     /// Merges two pages if they are small.
-    fn merge_with_next(&mut self, number: usize) {
-        if let [page, next, ..] = &mut self.pages[number..]
+    fn merge_with_next(&mut self, page_index: usize) {
+        if let [page, next, ..] = &mut self.pages[page_index..]
             && page.entries.len() + next.entries.len() <= PAGE_ENTRIES_MAX / 2
         {
             page.append(next);
-            self.pages.remove(number + 1);
+            self.pages.remove(page_index + 1);
         }
     }
 
@@ -155,72 +165,84 @@ impl Locations {
         {
             return ((self.pages.len() - 1, last.entries.len()), false);
         }
-        let head = head(key);
-        let Some(number) = self
+
+        let prefix = key_prefix(key);
+        let Some(page_index) = self
             .pages
-            .partition_point(|page| page.head < head || (page.head == head && page.key(0) <= key))
+            .partition_point(|page| {
+                page.first_prefix < prefix || (page.first_prefix == prefix && page.key(0) <= key)
+            })
             .checked_sub(1)
         else {
             return ((0, 0), false);
         };
-        let page = &self.pages[number];
+
+        let page = &self.pages[page_index];
         let mut low = 0;
         let mut high = page.entries.len();
         while low < high {
             let middle = low.midpoint(high);
             match page.key(middle).cmp(key) {
                 std::cmp::Ordering::Less => low = middle + 1,
-                std::cmp::Ordering::Equal => return ((number, middle), true),
+                std::cmp::Ordering::Equal => return ((page_index, middle), true),
                 std::cmp::Ordering::Greater => high = middle,
             }
         }
-        ((number, low), false)
+        ((page_index, low), false)
     }
 
     /// Where the keys above this one begin.
-    fn after(&self, key: &[u8]) -> Position {
-        let ((page, at), is_there) = self.search(key);
-        (page, at + usize::from(is_there))
+    fn position_after(&self, key: &[u8]) -> Position {
+        let ((page, index), is_found) = self.search(key);
+        if is_found {
+            (page, index + 1)
+        } else {
+            (page, index)
+        }
     }
 }
 
 impl Page {
-    fn key_start(&self, at: usize) -> usize {
-        at.checked_sub(1)
-            .map_or(0, |previous| self.entries[previous].key_end as usize)
+    fn key_start(&self, index: usize) -> usize {
+        match index {
+            0 => 0,
+            _ => self.entries[index - 1].key_end as usize,
+        }
     }
 
-    fn key(&self, at: usize) -> &[u8] {
-        &self.keys[self.key_start(at)..self.entries[at].key_end as usize]
+    fn key(&self, index: usize) -> &[u8] {
+        &self.keys[self.key_start(index)..self.entries[index].key_end as usize]
     }
 
-    fn location(&self, at: usize) -> Location {
-        Location::unpacked(self.entries[at].extent)
+    fn location(&self, index: usize) -> Location {
+        Location::from_packed(self.entries[index].extent)
     }
 
-    fn insert(&mut self, at: usize, key: &[u8], extent: Extent) {
-        let start = self.key_start(at);
-        reserve(&mut self.keys, key.len());
+    fn insert(&mut self, index: usize, key: &[u8], extent: Extent) {
+        let start = self.key_start(index);
+        reserve_tightly(&mut self.keys, key.len());
         self.keys.extend_from_slice(key);
         self.keys[start..].rotate_right(key.len());
-        reserve(&mut self.entries, 1);
-        let key_end = narrow(start);
-        self.entries.insert(at, Entry { key_end, extent });
-        for entry in &mut self.entries[at..] {
-            entry.key_end = narrow(entry.key_end as usize + key.len());
+
+        reserve_tightly(&mut self.entries, 1);
+        let key_end = offset_to_u32(start);
+        self.entries.insert(index, PageEntry { key_end, extent });
+        for entry in &mut self.entries[index..] {
+            entry.key_end = offset_to_u32(entry.key_end as usize + key.len());
         }
-        self.head = head(self.key(0));
+        self.first_prefix = key_prefix(self.key(0));
     }
 
-    fn remove(&mut self, at: usize) {
-        let key = self.key_start(at)..self.entries[at].key_end as usize;
-        self.entries.remove(at);
-        for entry in &mut self.entries[at..] {
-            entry.key_end -= narrow(key.len());
+    fn remove(&mut self, index: usize) {
+        let key_range = self.key_start(index)..self.entries[index].key_end as usize;
+        self.entries.remove(index);
+        for entry in &mut self.entries[index..] {
+            entry.key_end -= offset_to_u32(key_range.len());
         }
-        self.keys.drain(key);
+        self.keys.drain(key_range);
+
         if !self.entries.is_empty() {
-            self.head = head(self.key(0));
+            self.first_prefix = key_prefix(self.key(0));
         }
         if self.entries.capacity() > self.entries.len() + self.entries.len() / 6 {
             self.shrink();
@@ -232,13 +254,14 @@ impl Page {
         let half = self.entries.len() / 2;
         let start = self.key_start(half);
         let mut upper = Page {
-            head: head(self.key(half)),
+            first_prefix: key_prefix(self.key(half)),
             keys: self.keys.split_off(start),
             entries: self.entries.split_off(half),
         };
         for entry in &mut upper.entries {
-            entry.key_end -= narrow(start);
+            entry.key_end -= offset_to_u32(start);
         }
+
         self.shrink();
         upper
     }
@@ -246,10 +269,11 @@ impl Page {
     fn append(&mut self, next: &Page) {
         let start = self.keys.len();
         self.keys.extend_from_slice(&next.keys);
-        self.entries.extend(next.entries.iter().map(|entry| Entry {
-            key_end: narrow(start + entry.key_end as usize),
-            ..*entry
-        }));
+        self.entries
+            .extend(next.entries.iter().map(|entry| PageEntry {
+                key_end: offset_to_u32(start + entry.key_end as usize),
+                ..*entry
+            }));
         self.shrink();
     }
 
@@ -261,7 +285,7 @@ impl Page {
 }
 
 /// The first bytes of a key as a number. A higher key never has a lower one.
-fn head(key: &[u8]) -> u128 {
+fn key_prefix(key: &[u8]) -> u128 {
     let mut bytes = [0; 16];
     let length = key.len().min(bytes.len());
     bytes[..length].copy_from_slice(&key[..length]);
@@ -269,13 +293,13 @@ fn head(key: &[u8]) -> u128 {
 }
 
 /// Grows by an eighth, where a `Vec` would double.
-fn reserve<T>(items: &mut Vec<T>, more: usize) {
-    if items.capacity() - items.len() < more {
-        items.reserve_exact(more.max(items.len() / 8));
+fn reserve_tightly<T>(items: &mut Vec<T>, additional: usize) {
+    if items.capacity() - items.len() < additional {
+        items.reserve_exact(additional.max(items.len() / 8));
     }
 }
 
-fn narrow(offset: usize) -> u32 {
+fn offset_to_u32(offset: usize) -> u32 {
     u32::try_from(offset).expect("the keys of a page have less than 4 GiB")
 }
 
@@ -286,21 +310,21 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::engine::is_empty;
+    use crate::engine::is_empty_range;
 
-    fn key() -> impl Strategy<Value = Vec<u8>> {
+    fn arbitrary_key() -> impl Strategy<Value = Vec<u8>> {
         prop::collection::vec(0..4_u8, 0..4)
     }
 
-    fn bound() -> impl Strategy<Value = Bound<Vec<u8>>> {
+    fn arbitrary_bound() -> impl Strategy<Value = Bound<Vec<u8>>> {
         prop_oneof![
-            3 => key().prop_map(Bound::Included),
-            3 => key().prop_map(Bound::Excluded),
+            3 => arbitrary_key().prop_map(Bound::Included),
+            3 => arbitrary_key().prop_map(Bound::Excluded),
             1 => Just(Bound::Unbounded),
         ]
     }
 
-    fn location() -> impl Strategy<Value = Location> {
+    fn arbitrary_location() -> impl Strategy<Value = Location> {
         any::<(u32, u32)>().prop_map(|(offset, bytes)| match offset % 3 {
             0 => Location::Inline {
                 bytes,
@@ -314,37 +338,57 @@ mod tests {
         })
     }
 
+    /// A key, its new location (`None` removes it), and the bounds of a range to read afterwards.
+    type Step = (Vec<u8>, Option<Location>, Bound<Vec<u8>>, Bound<Vec<u8>>);
+
+    fn arbitrary_step(insert_probability: f64) -> impl Strategy<Value = Step> {
+        (
+            arbitrary_key(),
+            prop::option::weighted(insert_probability, arbitrary_location()),
+            arbitrary_bound(),
+            arbitrary_bound(),
+        )
+    }
+
     proptest! {
         #[test]
-        fn it_is_an_ordered_map(
-            growing in prop::collection::vec((key(), prop::option::weighted(0.9, location()), bound(), bound()), 0..100),
-            shrinking in prop::collection::vec((key(), prop::option::weighted(0.1, location()), bound(), bound()), 0..150),
+        fn location_map_behaves_like_a_btree_map(
+            growing in prop::collection::vec(arbitrary_step(0.9), 0..100),
+            shrinking in prop::collection::vec(arbitrary_step(0.1), 0..150),
         ) {
-            let mut locations = Locations::default();
+            let mut locations = LocationMap::default();
             let mut model = BTreeMap::new();
             for (key, location, from, to) in growing.into_iter().chain(shrinking) {
                 match location {
                     Some(location) => {
-                        prop_assert_eq!(locations.insert(&key, location), model.insert(key.clone(), location));
+                        let previous = locations.insert(&key, location);
+                        prop_assert_eq!(previous, model.insert(key.clone(), location));
                     }
                     None => prop_assert_eq!(locations.remove(&key), model.remove(&key)),
                 }
                 prop_assert_eq!(locations.get(&key), location);
+
                 let range = (from.as_ref().map(Vec::as_slice), to.as_ref().map(Vec::as_slice));
-                let within = |range: KeyRange<'_>| -> Vec<(&[u8], Location)> {
-                    let entries = (!is_empty(&range)).then(|| model.range::<[u8], _>(range));
-                    entries.into_iter().flatten().map(|(key, location)| (&key[..], *location)).collect()
+                let expected_in = |range: KeyRange<'_>| -> Vec<(&[u8], Location)> {
+                    if is_empty_range(&range) {
+                        return Vec::new();
+                    }
+                    let entries = model.range::<[u8], _>(range);
+                    entries.map(|(key, location)| (&key[..], *location)).collect()
                 };
-                prop_assert_eq!(locations.range(range).collect::<Vec<_>>(), within(range));
-                prop_assert_eq!(locations.last(range), within(range).last().copied());
-                prop_assert_eq!(locations.from(range.0).collect::<Vec<_>>(), within((range.0, Bound::Unbounded)));
+                prop_assert_eq!(locations.range(range).collect::<Vec<_>>(), expected_in(range));
+                prop_assert_eq!(locations.last(range), expected_in(range).last().copied());
+                prop_assert_eq!(
+                    locations.iter_from(range.0).collect::<Vec<_>>(),
+                    expected_in((range.0, Bound::Unbounded))
+                );
             }
         }
     }
 
     #[test]
     fn pages_are_merged_when_their_keys_are_removed() {
-        let mut locations = Locations::default();
+        let mut locations = LocationMap::default();
         for key in 0..=255 {
             locations.insert(
                 &[key],
@@ -354,10 +398,12 @@ mod tests {
                 },
             );
         }
+
         for key in (0..=255).filter(|key| key % 8 != 0) {
             locations.remove(&[key]);
         }
-        assert_eq!(locations.from(Bound::Unbounded).count(), 32);
+
+        assert_eq!(locations.iter_from(Bound::Unbounded).count(), 32);
         assert!(locations.pages.len() <= 16, "{locations:?}");
     }
 }

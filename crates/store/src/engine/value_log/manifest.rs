@@ -15,31 +15,31 @@ use std::{io, sync::Arc};
 use bytes::{BufMut, Bytes};
 use kv_wal::{Disk, DiskFile};
 
-use super::digest::Digest;
+use super::digest::IndexDigest;
 use crate::{
     codec::{Damage, put_varint, take_bytes, take_varint},
     engine::{Batch, EngineError},
 };
 
-const NAME: &str = "MANIFEST";
+const FILE_NAME: &str = "MANIFEST";
 /// The file name of a manifest that is being written.
-const NEXT: &str = "MANIFEST.new";
+const NEXT_FILE_NAME: &str = "MANIFEST.new";
 const HEADER_BYTES: usize = 8;
 /// How much is read at a time, unless a record is larger.
-const READ_BYTES: u64 = 256 << 10;
+const READ_BUFFER_BYTES: u64 = 256 << 10;
 
 /// A manifest that can be appended to.
 #[derive(Clone)]
 pub(super) struct Manifest {
     file: Arc<dyn DiskFile>,
-    pub(super) bytes: u64,
+    pub(super) size_bytes: u64,
     /// The digest in the last record.
-    pub(super) digest: Option<Digest>,
+    pub(super) digest: Option<IndexDigest>,
 }
 
 /// A record with a valid checksum.
-pub(super) struct Record {
-    pub(super) digest: Option<Digest>,
+pub(super) struct ManifestRecord {
+    pub(super) digest: Option<IndexDigest>,
     pub(super) writes: Bytes,
 }
 
@@ -48,15 +48,15 @@ impl Manifest {
     pub(super) fn create(disk: &dyn Disk) -> io::Result<Manifest> {
         Manifest::remove_next(disk)?;
         Ok(Manifest {
-            file: disk.create(NEXT)?,
-            bytes: 0,
+            file: disk.create(NEXT_FILE_NAME)?,
+            size_bytes: 0,
             digest: None,
         })
     }
 
     /// Removes what [`Manifest::create`] has begun.
     pub(super) fn remove_next(disk: &dyn Disk) -> io::Result<()> {
-        match disk.remove(NEXT) {
+        match disk.remove(NEXT_FILE_NAME) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,
         }
@@ -64,15 +64,15 @@ impl Manifest {
 
     /// Puts the next manifest, which must be synced, in the place of the present one.
     pub(super) fn switch(disk: &dyn Disk) -> io::Result<()> {
-        disk.rename(NEXT, NAME)?;
+        disk.rename(NEXT_FILE_NAME, FILE_NAME)?;
         disk.sync_dir()
     }
 
     /// After an error, the next record takes the place of this one.
-    pub(super) fn append(&mut self, batch: &Batch, digest: Option<Digest>) -> io::Result<()> {
-        let record = encode(self.bytes, batch, digest)?;
-        self.file.write_all_at(&record, self.bytes)?;
-        self.bytes += record.len() as u64;
+    pub(super) fn append(&mut self, batch: &Batch, digest: Option<IndexDigest>) -> io::Result<()> {
+        let record = encode_record(self.size_bytes, batch, digest)?;
+        self.file.write_all_at(&record, self.size_bytes)?;
+        self.size_bytes += record.len() as u64;
         self.digest = digest;
         Ok(())
     }
@@ -85,43 +85,50 @@ impl Manifest {
     /// exists and is whole.
     pub(super) fn read(
         disk: &dyn Disk,
-        mut visit: impl FnMut(Record) -> Result<(), EngineError>,
+        mut visit: impl FnMut(ManifestRecord) -> Result<(), EngineError>,
     ) -> Result<Option<Manifest>, EngineError> {
-        let file = match disk.open(NAME) {
+        let file = match disk.open(FILE_NAME) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             file => file?,
         };
-        let bytes = file.size()?;
-        let mut reader = Reader {
+
+        let size_bytes = file.size()?;
+        let mut reader = RecordReader {
             file: &*file,
-            size: bytes,
+            size_bytes,
             offset: 0,
-            ahead: Bytes::new(),
+            buffer: Bytes::new(),
         };
+
         let mut digest = None;
-        while reader.offset < bytes {
-            let Some(record) = reader.record()? else {
+        while reader.offset < size_bytes {
+            let Some(record) = reader.next_record()? else {
                 return Ok(None);
             };
             digest = record.digest;
             visit(record)?;
         }
-        Ok(digest.is_some().then_some(Manifest {
+
+        // Without a final digest, the records do not describe a whole index.
+        if digest.is_none() {
+            return Ok(None);
+        }
+        Ok(Some(Manifest {
             file,
-            bytes,
+            size_bytes,
             digest,
         }))
     }
 }
 
-impl Record {
+impl ManifestRecord {
     /// The record's writes, as a batch for the index.
-    pub(super) fn batch(&self) -> Result<Batch, EngineError> {
+    pub(super) fn to_batch(&self) -> Result<Batch, EngineError> {
         let mut batch = Batch::default();
         let mut input = &self.writes[..];
         while !input.is_empty() {
-            let key = take_part(&mut input)?;
-            match take_part(&mut input)? {
+            let key = take_length_prefixed(&mut input)?;
+            match take_length_prefixed(&mut input)? {
                 slot if slot.is_empty() => batch.delete(key),
                 slot => batch.put(key, slot),
             }
@@ -129,39 +136,41 @@ impl Record {
         Ok(batch)
     }
 
-    fn decode(payload: &Bytes) -> Option<Record> {
+    fn decode(payload: &Bytes) -> Option<ManifestRecord> {
         let (digest, writes) = match payload.split_first()? {
             (0, writes) => (None, writes),
             (1, rest) => {
                 let (digest, writes) = rest.split_first_chunk()?;
-                (Some(Digest(u64::from_le_bytes(*digest))), writes)
+                (Some(IndexDigest(u64::from_le_bytes(*digest))), writes)
             }
             _ => return None,
         };
         let writes = payload.slice_ref(writes);
-        Some(Record { digest, writes })
+        Some(ManifestRecord { digest, writes })
     }
 }
 
 /// Copies, so that an entry does not keep the buffer of many records in memory.
-fn take_part(input: &mut &[u8]) -> Result<Bytes, EngineError> {
+fn take_length_prefixed(input: &mut &[u8]) -> Result<Bytes, EngineError> {
     let part = take_varint(input).and_then(|length| take_bytes(input, length));
     part.map(Bytes::copy_from_slice)
         .map_err(|damage: Damage| EngineError::Corrupt(format!("the manifest has {damage}")))
 }
 
-fn encode(offset: u64, batch: &Batch, digest: Option<Digest>) -> io::Result<Vec<u8>> {
+fn encode_record(offset: u64, batch: &Batch, digest: Option<IndexDigest>) -> io::Result<Vec<u8>> {
     let mut record = vec![0; HEADER_BYTES];
     record.put_u8(digest.is_some().into());
     if let Some(digest) = digest {
         record.put_u64_le(digest.0);
     }
+
     for (key, slot) in &batch.writes {
         for part in [key, slot.as_deref().unwrap_or_default()] {
             put_varint(&mut record, part.len() as u64);
             record.put_slice(part);
         }
     }
+
     let (mut header, payload) = record.split_at_mut(HEADER_BYTES);
     header.put_u32_le(u32::try_from(payload.len()).map_err(|_| io::ErrorKind::FileTooLarge)?);
     header.put_u32_le(checksum(offset, payload));
@@ -172,39 +181,46 @@ fn checksum(offset: u64, payload: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&offset.to_le_bytes()), payload)
 }
 
-struct Reader<'a> {
+struct RecordReader<'a> {
     file: &'a dyn DiskFile,
-    size: u64,
+    size_bytes: u64,
     offset: u64,
     /// The bytes at `offset`.
-    ahead: Bytes,
+    buffer: Bytes,
 }
 
-impl Reader<'_> {
-    fn record(&mut self) -> io::Result<Option<Record>> {
+impl RecordReader<'_> {
+    /// `None` if the record is torn or damaged.
+    fn next_record(&mut self) -> io::Result<Option<ManifestRecord>> {
         use bytes::Buf;
 
         let start = self.offset;
         let Some(mut header) = self.take(HEADER_BYTES as u64)? else {
             return Ok(None);
         };
-        let payload = self.take(header.get_u32_le().into())?;
-        let verified = payload.filter(|payload| checksum(start, payload) == header.get_u32_le());
-        Ok(verified.as_ref().and_then(Record::decode))
+        let Some(payload) = self.take(header.get_u32_le().into())? else {
+            return Ok(None);
+        };
+
+        if checksum(start, &payload) != header.get_u32_le() {
+            return Ok(None);
+        }
+        Ok(ManifestRecord::decode(&payload))
     }
 
     /// `None` beyond the end of the file, which also limits what a damaged length can allocate.
     fn take(&mut self, bytes: u64) -> io::Result<Option<Bytes>> {
-        let left = self.size - self.offset;
-        if bytes > left {
+        let remaining_bytes = self.size_bytes - self.offset;
+        if bytes > remaining_bytes {
             return Ok(None);
         }
-        if bytes > self.ahead.len() as u64 {
-            let length = bytes.max(READ_BYTES).min(left) as usize;
-            self.ahead = self.file.read_vec_at(length, self.offset)?.into();
+
+        if bytes > self.buffer.len() as u64 {
+            let length = bytes.max(READ_BUFFER_BYTES).min(remaining_bytes) as usize;
+            self.buffer = self.file.read_vec_at(length, self.offset)?.into();
         }
         self.offset += bytes;
-        Ok(Some(self.ahead.split_to(bytes as usize)))
+        Ok(Some(self.buffer.split_to(bytes as usize)))
     }
 }
 
@@ -213,14 +229,15 @@ mod tests {
     use super::{super::slot::Slot, *};
 
     #[test]
-    fn a_record_keeps_its_bytes() {
+    fn record_encoding_is_stable() {
         let slot = Slot::Inline("v".into());
-        let mut digest = Digest::default();
+        let mut digest = IndexDigest::default();
         digest.replace(b"a", None, Some(slot.location()));
         let mut batch = Batch::default();
         batch.put("a".into(), slot.encode());
         batch.delete("b".into());
-        let record = Bytes::from(encode(7, &batch, Some(digest)).unwrap());
+
+        let record = Bytes::from(encode_record(7, &batch, Some(digest)).unwrap());
         assert_eq!(
             format!("{record:x}"),
             "1100000023fba52a017f6f27b28adfaedc0161020076016200"

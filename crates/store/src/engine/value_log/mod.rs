@@ -7,7 +7,8 @@
 //! 2016), and the values are appended to files:
 //!
 //! ```text
-//! batch ─→ append to value files ─→ locations, pending ─→ commit: sync files, then one batch to the manifest and the index
+//! batch ─→ append to value files ─→ locations, pending ─→ commit: sync files, then one batch
+//!                                                         to the manifest and the index
 //! get ───→ locations ─→ value file
 //! ```
 //!
@@ -61,46 +62,47 @@ use bytes::Bytes;
 use kv_wal::Disk;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
-pub(crate) use self::options::Schema;
+pub(crate) use self::options::EngineSchema;
 use self::{
-    digest::Digest,
-    files::Files,
-    indexes::Indexes,
-    locations::Locations,
+    digest::IndexDigest,
+    files::ValueFiles,
+    indexes::IndexDirs,
+    locations::LocationMap,
     options::ValueLogOptions,
     slot::{Extent, Location, Slot},
-    writer_state::{Effort, WriterState},
+    writer_state::{CleaningMode, WriterState},
 };
-use super::{Batch, Engine, EngineError, KeyRange, Scan, Size, SledOptions, guard::Guard};
+use super::{Batch, Engine, EngineError, KeyRange, Scan, Size, SledOptions, guard::FailureGuard};
 
 /// Maximum size on disk of an index with hardly any entries.
-const INDEX_LEAST_BYTES: u64 = 256 << 10;
+const EMPTY_INDEX_BYTES_MAX: u64 = 256 << 10;
 
 /// Pause between two slices of background work.
 const SLICE_PAUSE: Duration = Duration::from_millis(10);
 /// Background work does not pause while garbage exceeds the live bytes by more than this.
 const GARBAGE_BYTES_MAX: u64 = 48 << 20;
 
-/// The state after the last batch.
-struct Contents {
-    locations: Locations,
+/// The in-memory state after the last batch.
+struct MemoryIndex {
+    locations: LocationMap,
     /// Writes that are not yet in the index; `None` for removed keys.
     pending: BTreeMap<Bytes, Option<Slot>>,
 }
 
-impl Contents {
+impl MemoryIndex {
     /// Adds a pending write. Returns the previous location of the key, and the new one.
     fn set(
         &mut self,
         key: Bytes,
         slot: Option<Slot>,
-        digest: &mut Digest,
+        digest: &mut IndexDigest,
     ) -> [Option<Location>; 2] {
         let new = slot.as_ref().map(Slot::location);
         let old = match new {
             Some(location) => self.locations.insert(&key, location),
             None => self.locations.remove(&key),
         };
+
         digest.replace(&key, old, new);
         self.pending.insert(key, slot);
         [old, new]
@@ -110,32 +112,33 @@ impl Contents {
 /// An engine in a directory, with values in files and an index of them.
 pub struct ValueLog {
     options: ValueLogOptions,
-    files: Files,
+    files: ValueFiles,
     /// The directory that contains the manifest.
-    directory: Arc<dyn Disk>,
+    manifest_dir: Arc<dyn Disk>,
     /// Changed only with `writer` locked.
-    contents: RwLock<Contents>,
+    memory_index: RwLock<MemoryIndex>,
     index: RwLock<Arc<dyn Engine>>,
     is_index_damaged: AtomicBool,
-    absorbed_error: Mutex<Option<EngineError>>,
+    /// See [`Engine::take_absorbed_error`].
+    recovered_error: Mutex<Option<EngineError>>,
     /// Locked during writes, syncs and background work.
     writer: Mutex<WriterState>,
-    guard: Guard,
+    guard: FailureGuard,
     /// Size on disk of the index and the manifest, and how much of it is in use, as of the last
     /// commit.
     index_disk_bytes: AtomicU64,
     index_used_bytes: AtomicU64,
     /// Dropped after the index, whose files it may remove.
-    indexes: Arc<dyn Indexes>,
+    index_dirs: Arc<dyn IndexDirs>,
 }
 
-fn as_slice(bound: &Bound<Bytes>) -> Bound<&[u8]> {
+fn borrow_bound(bound: &Bound<Bytes>) -> Bound<&[u8]> {
     bound.as_ref().map(|key| &key[..])
 }
 
 impl Engine for ValueLog {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.with_fallback(|| self.read_value(key))
+        self.with_index_fallback(|| self.read_value(key))
     }
 
     fn scan(&self, range: KeyRange<'_>) -> Scan<'_> {
@@ -147,9 +150,9 @@ impl Engine for ValueLog {
         range: KeyRange<'_>,
         visit: &mut dyn FnMut(&[u8], u64),
     ) -> Result<(), EngineError> {
-        let contents = self.contents.read();
-        for (key, location) in contents.locations.range(range) {
-            visit(key, location.packed().bytes.into());
+        let memory_index = self.memory_index.read();
+        for (key, location) in memory_index.locations.range(range) {
+            visit(key, location.to_packed().bytes.into());
         }
         Ok(())
     }
@@ -159,10 +162,10 @@ impl Engine for ValueLog {
     }
 
     fn batch(&self, batch: &Batch) -> Result<(), EngineError> {
-        self.with_fallback(|| {
+        self.with_index_fallback(|| {
             let mut writer = self.lock_writer()?;
-            self.indexes.check_space(batch.bytes())?;
-            if self.is_full(&writer) {
+            self.index_dirs.check_space(batch.bytes())?;
+            if self.should_commit(&writer) {
                 self.commit(&mut writer)?;
             }
             self.write(&mut writer, &batch.writes)
@@ -170,7 +173,7 @@ impl Engine for ValueLog {
     }
 
     fn sync(&self) -> Result<(), EngineError> {
-        self.with_fallback(|| {
+        self.with_index_fallback(|| {
             self.commit(&mut *self.lock_writer()?)?;
             // Sync without the writer lock, so that others can write. The committed writes are in
             // this index, or in a newer one that was synced.
@@ -179,17 +182,18 @@ impl Engine for ValueLog {
     }
 
     fn size(&self) -> Result<Size, EngineError> {
-        let files = self.files.size();
+        let files_size = self.files.size();
         Ok(Size {
-            disk_bytes: files.disk_bytes + self.index_disk_bytes.load(Ordering::Relaxed),
-            used_bytes: files.used_bytes + self.index_used_bytes.load(Ordering::Relaxed),
+            disk_bytes: files_size.disk_bytes + self.index_disk_bytes.load(Ordering::Relaxed),
+            used_bytes: files_size.used_bytes + self.index_used_bytes.load(Ordering::Relaxed),
         })
     }
 
     fn upkeep(&self) -> Result<Option<Duration>, EngineError> {
-        if !self.with_fallback(|| self.upkeep_slice())? {
-            return Ok(self.writer.lock().commit_due_in());
+        if !self.with_index_fallback(|| self.run_upkeep_slice())? {
+            return Ok(self.writer.lock().time_until_commit());
         }
+
         let size = self.files.size();
         let is_behind = size.disk_bytes > 2 * size.used_bytes + GARBAGE_BYTES_MAX;
         Ok(Some(if is_behind {
@@ -203,43 +207,48 @@ impl Engine for ValueLog {
         self.begin_defragmenting()?;
         // Unlocked after each slice, so that writes can continue.
         while self.is_defragmenting() {
-            self.with_fallback(|| self.upkeep_slice())?;
+            self.with_index_fallback(|| self.run_upkeep_slice())?;
         }
+
         // A damaged value file could not be cleaned, and still contains garbage.
-        self.files.damage().next().map_or(Ok(()), Err)
+        self.files.check_readable()
     }
 
     fn begin_defragmenting(&self) -> Result<(), EngineError> {
-        self.with_fallback(|| {
+        self.with_index_fallback(|| {
             let mut writer = self.lock_writer()?;
             self.remove_unused(&mut writer)?;
-            self.files.forget_damage();
-            let through = self.files.fills().last().map_or(0, |fill| fill.number);
-            writer.effort = Effort::Thorough { through };
+            self.files.clear_unreadable_flags();
+
+            let last_file = self.files.usages().last().map_or(0, |file| file.number);
+            writer.cleaning_mode = CleaningMode::Defragment { last_file };
+
             // The index and the manifest retain deleted inline values, and so may their partly
             // built replacements.
-            writer.rebuilding = None;
-            writer.wants_rebuild = true;
+            writer.rebuild = None;
+            writer.needs_rebuild = true;
             writer.checkpoint = None;
-            writer.wants_checkpoint = true;
+            writer.needs_checkpoint = true;
             Ok(())
         })
     }
 
     fn take_absorbed_error(&self) -> Option<EngineError> {
-        self.absorbed_error.lock().take()
+        self.recovered_error.lock().take()
     }
 
     fn is_defragmenting(&self) -> bool {
         let writer = self.writer.lock();
-        writer.effort != Effort::Usual || writer.wants_rebuild || writer.wants_checkpoint
+        writer.cleaning_mode != CleaningMode::Normal
+            || writer.needs_rebuild
+            || writer.needs_checkpoint
     }
 }
 
 impl Drop for ValueLog {
     fn drop(&mut self) {
-        if self.writer.get_mut().is_adopted
-            && self.guard.writable().is_ok()
+        if self.writer.get_mut().is_active
+            && self.guard.check_writable().is_ok()
             && let Err(error) = self.commit(&mut self.writer.lock())
         {
             tracing::warn!(
@@ -254,43 +263,47 @@ impl ValueLog {
     /// manifest.
     fn lock_writer(&self) -> Result<MutexGuard<'_, WriterState>, EngineError> {
         let mut writer = self.writer.lock();
-        assert!(
-            writer.is_adopted,
-            "a state is verified before it is changed"
-        );
-        self.guard.writable()?;
+        assert!(writer.is_active, "a state is verified before it is changed");
+
+        self.guard.check_writable()?;
         self.ensure_manifest(&mut writer)?;
         Ok(writer)
     }
 
-    fn note_index_size(&self, writer: &WriterState) {
+    fn update_index_size(&self, writer: &WriterState) {
         let disk_bytes = writer.sled_bytes
             + writer
                 .manifest
                 .as_ref()
-                .map_or(0, |manifest| manifest.bytes);
+                .map_or(0, |manifest| manifest.size_bytes);
+
         // Without the manifest, because the quota counts this, and must not be reached by an
         // upgrade.
         let used_bytes = writer
             .sled_bytes
-            .min(INDEX_LEAST_BYTES + 2 * writer.index_bytes);
+            .min(EMPTY_INDEX_BYTES_MAX + 2 * writer.index_bytes);
+
         self.index_disk_bytes.store(disk_bytes, Ordering::Relaxed);
         self.index_used_bytes.store(used_bytes, Ordering::Relaxed);
     }
 
     /// Does a slice of background work; false if there is nothing to do.
-    fn upkeep_slice(&self) -> Result<bool, EngineError> {
+    fn run_upkeep_slice(&self) -> Result<bool, EngineError> {
         let writer = &mut *self.lock_writer()?;
-        if writer.commit_due_in().is_some_and(|due| due.is_zero()) {
+        if writer
+            .time_until_commit()
+            .is_some_and(|remaining| remaining.is_zero())
+        {
             self.commit(writer)?;
         }
+
         // Under load, cleaning may never end, so rebuilds and checkpoints do not wait for it. It
         // may free the space that they need.
-        let has_cleaned = self.clean(writer)?;
-        match self
-            .rebuild(writer)
-            .and_then(|has_rebuilt| Ok(has_rebuilt || self.checkpoint(writer)?))
-        {
+        let has_cleaned = self.clean_step(writer)?;
+        let result = self
+            .rebuild_step(writer)
+            .and_then(|has_rebuilt| Ok(has_rebuilt || self.checkpoint_if_due(writer)?));
+        match result {
             Err(EngineError::NoSpace { .. }) if has_cleaned => Ok(true),
             has_worked => Ok(has_worked? || has_cleaned),
         }
@@ -302,7 +315,7 @@ impl ValueLog {
         writer: &mut WriterState,
         writes: &[(Bytes, Option<Bytes>)],
     ) -> Result<(), EngineError> {
-        let large: Vec<&Bytes> = writes
+        let large_values: Vec<&Bytes> = writes
             .iter()
             .filter_map(|(key, value)| {
                 value
@@ -311,10 +324,11 @@ impl ValueLog {
             })
             .collect();
         let mut extents = writer
-            .tail
-            .append(&self.files, &large, &self.options)?
+            .appender
+            .append(&self.files, &large_values, &self.options)?
             .into_iter();
-        let mut contents = self.contents.write();
+
+        let mut memory_index = self.memory_index.write();
         for (key, value) in writes {
             let slot = value.as_ref().map(|value| {
                 if self.options.is_inline(key, value) {
@@ -323,8 +337,9 @@ impl ValueLog {
                     Slot::Extent(extents.next().expect("each large value was appended"))
                 }
             });
-            writer.wrote((key.len() + value.as_ref().map_or(0, Bytes::len)) as u64);
-            let [old, new] = contents.set(key.clone(), slot, &mut writer.digest);
+
+            writer.record_pending_write((key.len() + value.as_ref().map_or(0, Bytes::len)) as u64);
+            let [old, new] = memory_index.set(key.clone(), slot, &mut writer.digest);
             writer.index_bytes += new.map_or(0, |new| new.entry_bytes(key));
             writer.index_bytes -= old.map_or(0, |old| old.entry_bytes(key));
             if let Some(Location::Extent(extent)) = old {

@@ -14,10 +14,10 @@ use kv_wal::{Disk, RealDisk};
 use parking_lot::{Mutex, RwLock};
 
 use super::{
-    Engine, EngineError, Guard, Schema, SledOptions, ValueLog, ValueLogOptions,
-    files::{self, Files},
-    image::{Image, Recent, Source},
-    indexes::{Indexes, SledIndexes},
+    Engine, EngineError, EngineSchema, FailureGuard, SledOptions, ValueLog, ValueLogOptions,
+    files::{self, FileReferences, ValueFiles},
+    image::{ImageSource, IndexImage, RecentRecords},
+    indexes::{IndexDirs, SledIndexDirs},
     manifest::Manifest,
     slot::Location,
     writer_state::WriterState,
@@ -25,14 +25,14 @@ use super::{
 use crate::engine::MemEngine;
 
 /// An index up to this size is rebuilt at once, and a larger one in the background.
-const REBUILT_AT_ONCE_BYTES: u64 = 256 << 10;
+const IMMEDIATE_REBUILD_BYTES_MAX: u64 = 256 << 10;
 
 /// Everything that an engine keeps on disk.
-pub(super) struct Parts {
-    pub(super) values: Arc<dyn Disk>,
+pub(super) struct ValueLogStorage {
+    pub(super) values_dir: Arc<dyn Disk>,
     /// The directory that contains the manifest.
-    pub(super) directory: Arc<dyn Disk>,
-    pub(super) indexes: Arc<dyn Indexes>,
+    pub(super) manifest_dir: Arc<dyn Disk>,
+    pub(super) index_dirs: Arc<dyn IndexDirs>,
     pub(super) options: ValueLogOptions,
 }
 
@@ -43,8 +43,9 @@ impl ValueLog {
     /// As [`SledEngine::open`](crate::SledEngine::open), and [`EngineError::Corrupt`] if the index
     /// refers to missing values.
     pub fn open(dir: &Path, options: &SledOptions) -> Result<ValueLog, EngineError> {
-        let verify = |log: &ValueLog| log.files.damage().next().map_or(Ok(()), Err);
-        Ok(Parts::real(dir, options, Schema::NONE)?.open(verify)?.0)
+        let storage = ValueLogStorage::on_disk(dir, options, EngineSchema::NONE)?;
+        let (log, ()) = storage.open(|log| log.files.check_readable())?;
+        Ok(log)
     }
 
     /// Opens the best state that `verify` accepts, which must only read. If there is none, no data
@@ -52,58 +53,60 @@ impl ValueLog {
     pub(crate) fn open_verified<T>(
         dir: &Path,
         options: &SledOptions,
-        schema: Schema,
+        schema: EngineSchema,
         verify: impl Fn(&dyn Engine) -> Result<T, EngineError>,
     ) -> Result<(ValueLog, T), EngineError> {
-        Parts::real(dir, options, schema)?.open(|log| verify(log))
+        ValueLogStorage::on_disk(dir, options, schema)?.open(|log| verify(log))
     }
 
     /// Records an I/O error for the node's status. Corruption is not recorded, because a power cut
     /// can corrupt sled on a healthy disk.
-    pub(super) fn absorb(&self, error: EngineError) {
+    pub(super) fn record_recovered_error(&self, error: EngineError) {
         if matches!(error, EngineError::Io(_)) {
-            *self.absorbed_error.lock() = Some(error);
+            *self.recovered_error.lock() = Some(error);
         }
     }
 
     /// An index that is out of date names files that were cleaned since, and takes their moved
     /// values for garbage. So a file only counts as lost if both copies name it.
     fn check_files(&self) -> Result<(), EngineError> {
-        let is_confirmed = self.writer.lock().is_confirmed;
-        self.files
-            .damage()
-            .next()
-            .filter(|_| !is_confirmed)
-            .map_or(Ok(()), Err)
+        if self.writer.lock().is_confirmed {
+            return Ok(());
+        }
+        self.files.check_readable()
     }
 
     /// Makes a verified state durable in both copies of the index, and then removes what it does
     /// not need.
-    fn adopt(&self, source: Source) -> Result<(), EngineError> {
+    fn activate(&self, source: ImageSource) -> Result<(), EngineError> {
         let writer = &mut *self.writer.lock();
-        if source == Source::SledCopy {
+        if source == ImageSource::SledCopy {
             tracing::info!(
                 "the store's manifest is missing or incomplete: writing it from the index"
             );
             self.sync_index()?;
-            self.indexes.switch()?;
+            self.index_dirs.switch()?;
         }
+
         // A process that was killed may not have synced these.
-        writer.manifest.as_ref().map_or(Ok(()), Manifest::sync)?;
-        self.directory.sync_dir()?;
-        writer.is_adopted = true;
-        match self.complete(writer) {
+        if let Some(manifest) = &writer.manifest {
+            manifest.sync()?;
+        }
+        self.manifest_dir.sync_dir()?;
+
+        writer.is_active = true;
+        match self.finish_recovery(writer) {
             // Reads need none of it, and the background work continues once there is space.
             Err(EngineError::NoSpace { .. }) => Ok(()),
-            completed => completed,
+            result => result,
         }
     }
 
-    fn complete(&self, writer: &mut WriterState) -> Result<(), EngineError> {
-        Manifest::remove_next(&*self.directory)?;
+    fn finish_recovery(&self, writer: &mut WriterState) -> Result<(), EngineError> {
+        Manifest::remove_next(&*self.manifest_dir)?;
         self.commit(writer)?;
-        while writer.wants_rebuild && writer.index_bytes <= REBUILT_AT_ONCE_BYTES {
-            self.rebuild(writer)?;
+        while writer.needs_rebuild && writer.index_bytes <= IMMEDIATE_REBUILD_BYTES_MAX {
+            self.rebuild_step(writer)?;
         }
         self.remove_unused(writer)
     }
@@ -112,16 +115,20 @@ impl ValueLog {
     pub(super) fn remove_unused(&self, writer: &mut WriterState) -> Result<(), EngineError> {
         self.commit(writer)?;
         self.files.remove_unused(|| self.sync_index())?;
-        self.indexes.remove_unused()
+        self.index_dirs.remove_unused()
     }
 }
 
-impl Parts {
-    fn real(dir: &Path, options: &SledOptions, schema: Schema) -> Result<Parts, EngineError> {
-        Ok(Parts {
-            directory: Arc::new(RealDisk::new(dir)?),
-            values: Arc::new(RealDisk::new(dir.join("values"))?),
-            indexes: Arc::new(SledIndexes::new(dir, options.clone())),
+impl ValueLogStorage {
+    fn on_disk(
+        dir: &Path,
+        options: &SledOptions,
+        schema: EngineSchema,
+    ) -> Result<ValueLogStorage, EngineError> {
+        Ok(ValueLogStorage {
+            manifest_dir: Arc::new(RealDisk::new(dir)?),
+            values_dir: Arc::new(RealDisk::new(dir.join("values"))?),
+            index_dirs: Arc::new(SledIndexDirs::new(dir, options.clone())),
             options: ValueLogOptions {
                 schema,
                 ..ValueLogOptions::default()
@@ -129,12 +136,13 @@ impl Parts {
         })
     }
 
+    /// Opens the first candidate that `verify` accepts.
     pub(super) fn open<T>(
         &self,
         verify: impl Fn(&ValueLog) -> Result<T, EngineError>,
     ) -> Result<(ValueLog, T), EngineError> {
         let mut errors = Vec::new();
-        let mut candidates = self.candidates(&mut errors)?.into_iter();
+        let mut candidates = self.open_candidates(&mut errors)?.into_iter();
         while let Some((log, source)) = candidates.next() {
             match log.check_files().and_then(|()| verify(&log)) {
                 Ok(verified) => {
@@ -143,16 +151,18 @@ impl Parts {
                         tracing::warn!(
                             "restoring one copy of the store's index from the other: {error}"
                         );
-                        log.absorb(error);
+                        log.record_recovered_error(error);
                     }
-                    log.adopt(source)?;
+                    log.activate(source)?;
                     return Ok((log, verified));
                 }
                 Err(error @ EngineError::Corrupt(_)) => errors.insert(0, error),
                 Err(error) => return Err(error),
             }
         }
-        // A copy that could not be read may be intact.
+
+        // A copy that could not be read may be intact, so report corruption only if there is no
+        // other error.
         let cause = errors
             .into_iter()
             .min_by_key(|error| matches!(error, EngineError::Corrupt(_)));
@@ -163,20 +173,25 @@ impl Parts {
 
     /// Engines that only read, the most promising first. `errors` gets the reasons why there are no
     /// others.
-    pub(super) fn candidates(
+    pub(super) fn open_candidates(
         &self,
         errors: &mut Vec<EngineError>,
-    ) -> Result<Vec<(ValueLog, Source)>, EngineError> {
-        let mut recent = Recent::default();
-        let manifest = Manifest::read(&*self.directory, |record| {
+    ) -> Result<Vec<(ValueLog, ImageSource)>, EngineError> {
+        let mut recent = RecentRecords::default();
+        let manifest = Manifest::read(&*self.manifest_dir, |record| {
             recent.push(record);
             Ok(())
         });
-        let manifest = tolerate(manifest, errors)?;
-        let sled = tolerate(self.read_sled(manifest.is_some(), &recent), errors)?;
-        let is_confirmed = sled.as_ref().is_some_and(|image| image.is_confirmed);
-        let mut images = Vec::from_iter(sled);
-        if !is_confirmed && let Some(image) = tolerate(Image::replay(&*self.directory), errors)? {
+        let manifest = collect_recoverable_error(manifest, errors)?;
+
+        let sled_image =
+            collect_recoverable_error(self.read_sled(manifest.is_some(), &recent), errors)?;
+        let is_confirmed = sled_image.as_ref().is_some_and(|image| image.is_confirmed);
+        let mut images = Vec::from_iter(sled_image);
+        if !is_confirmed
+            && let Some(image) =
+                collect_recoverable_error(IndexImage::from_manifest(&*self.manifest_dir), errors)?
+        {
             if errors.is_empty() {
                 tracing::info!(
                     "sled and the manifest differ, as after a crash or an earlier release: using the later state"
@@ -184,37 +199,52 @@ impl Parts {
             }
             images.push(image);
         }
-        if images.is_empty() && errors.is_empty() && files::numbers(&*self.values)?.is_empty() {
-            images.push(Image::scan(Arc::new(MemEngine::default()), Source::Memory)?);
+
+        // Nothing is stored yet: this is a new engine.
+        if images.is_empty()
+            && errors.is_empty()
+            && files::list_file_numbers(&*self.values_dir)?.is_empty()
+        {
+            images.push(IndexImage::from_index(
+                Arc::new(MemEngine::default()),
+                ImageSource::Memory,
+            )?);
         }
-        let assembled = images
+
+        let results = images
             .into_iter()
-            .map(|image| self.assemble(image, manifest.clone()));
-        let mut candidates = assembled.collect::<Result<Vec<_>, _>>()?;
+            .map(|image| self.build_candidate(image, manifest.clone()));
+        let mut candidates = results.collect::<Result<Vec<_>, _>>()?;
         candidates.sort_by_cached_key(|(log, source)| {
             let progress = (self.options.schema.progress)(log);
             // Only the manifest's state is verified by a digest. If that file ends early, it may
             // still be the older one.
-            let is_preferred = *source == Source::Memory && (manifest.is_some() || progress > 0);
-            (Reverse(progress), log.files.damage().count(), !is_preferred)
+            let is_preferred =
+                *source == ImageSource::Memory && (manifest.is_some() || progress > 0);
+            (
+                Reverse(progress),
+                log.files.damage_errors().count(),
+                !is_preferred,
+            )
         });
         Ok(candidates)
     }
 
     fn read_sled(
         &self,
-        is_dispensable: bool,
-        recent: &Recent,
-    ) -> Result<Option<Image>, EngineError> {
-        let image = if is_dispensable {
-            self.indexes
+        has_intact_manifest: bool,
+        recent: &RecentRecords,
+    ) -> Result<Option<IndexImage>, EngineError> {
+        let image = if has_intact_manifest {
+            self.index_dirs
                 .open()?
-                .map(|index| Image::scan(index, Source::Sled))
+                .map(|index| IndexImage::from_index(index, ImageSource::Sled))
         } else {
-            self.indexes
+            self.index_dirs
                 .open_copy()?
-                .map(|index| Image::scan(index, Source::SledCopy))
+                .map(|index| IndexImage::from_index(index, ImageSource::SledCopy))
         };
+
         let Some(mut image) = image.transpose()? else {
             return Ok(None);
         };
@@ -222,58 +252,61 @@ impl Parts {
         Ok(Some(image))
     }
 
-    fn assemble(
+    fn build_candidate(
         &self,
-        image: Image,
+        image: IndexImage,
         manifest: Option<Manifest>,
-    ) -> Result<(ValueLog, Source), EngineError> {
-        let mut named = BTreeMap::new();
+    ) -> Result<(ValueLog, ImageSource), EngineError> {
+        let mut referenced = BTreeMap::<u32, FileReferences>::new();
         let mut index_bytes = 0;
-        for (key, location) in image.contents.locations.from(Bound::Unbounded) {
+        for (key, location) in image.memory_index.locations.iter_from(Bound::Unbounded) {
             index_bytes += location.entry_bytes(key);
             if let Location::Extent(extent) = location {
-                let (live, end) = named.entry(extent.file).or_insert((0, 0));
-                *live += u64::from(extent.bytes);
-                *end = extent.end().max(*end);
+                let references = referenced.entry(extent.file).or_default();
+                references.live_bytes += u64::from(extent.bytes);
+                references.end_offset = extent.end().max(references.end_offset);
             }
         }
-        let (files, tail) = Files::open(self.values.clone(), &named)?;
-        let mut writer = WriterState::new(tail, index_bytes, image.digest);
+        let (files, appender) = ValueFiles::open(self.values_dir.clone(), &referenced)?;
+
+        let mut writer = WriterState::new(appender, index_bytes, image.digest);
         writer.manifest = manifest.filter(|manifest| manifest.digest == Some(image.digest));
         writer.is_confirmed = image.is_confirmed;
         writer.sled_bytes = image.index.size()?.disk_bytes;
-        writer.wants_rebuild = image.source == Source::Memory;
-        if !image.contents.pending.is_empty() {
-            writer.wrote(0);
+        writer.needs_rebuild = image.source == ImageSource::Memory;
+        if !image.memory_index.pending.is_empty() {
+            writer.record_pending_write(0);
             // sled may be behind because it is damaged. It would then accept the writes, and lose
             // them again.
-            writer.wants_rebuild = true;
+            writer.needs_rebuild = true;
         }
+
         let log = ValueLog {
             options: self.options.clone(),
             files,
-            directory: self.directory.clone(),
-            contents: RwLock::new(image.contents),
+            manifest_dir: self.manifest_dir.clone(),
+            memory_index: RwLock::new(image.memory_index),
             index: RwLock::new(image.index),
             is_index_damaged: false.into(),
-            absorbed_error: Mutex::default(),
+            recovered_error: Mutex::default(),
             writer: Mutex::new(writer),
-            guard: Guard::default(),
+            guard: FailureGuard::default(),
             index_disk_bytes: 0.into(),
             index_used_bytes: 0.into(),
-            indexes: self.indexes.clone(),
+            index_dirs: self.index_dirs.clone(),
         };
-        log.note_index_size(&log.writer.lock());
+        log.update_index_size(&log.writer.lock());
         Ok((log, image.source))
     }
 }
 
-/// Notes why one copy of the index cannot be read, unless the other one cannot help either.
-fn tolerate<T>(
-    read: Result<Option<T>, EngineError>,
+/// Moves the error of reading one copy of the index to `errors`, unless it also affects the other
+/// copy.
+fn collect_recoverable_error<T>(
+    result: Result<Option<T>, EngineError>,
     errors: &mut Vec<EngineError>,
 ) -> Result<Option<T>, EngineError> {
-    read.or_else(|error| match error {
+    result.or_else(|error| match error {
         EngineError::Locked(_) | EngineError::NotWritable(_) => Err(error),
         _ => {
             errors.push(error);

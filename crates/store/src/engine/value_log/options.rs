@@ -5,56 +5,56 @@ use crate::engine::Engine;
 /// Values up to this many bytes are stored in the index. These are mostly the applied point and
 /// leases.
 pub(super) const INLINE_BYTES_MAX: usize = 256;
-/// The inline limit for vital values. Inline values are stored twice: in the index and in the
+/// The inline limit for critical values. Inline values are stored twice: in the index and in the
 /// manifest.
-const VITAL_INLINE_BYTES_MAX: usize = 8 << 10;
+const CRITICAL_INLINE_BYTES_MAX: usize = 8 << 10;
 
 /// What the owner of an engine knows about its contents.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Schema {
+pub(crate) struct EngineSchema {
     /// A number that grows with the batches; 0 if it is unknown.
     pub(crate) progress: fn(&dyn Engine) -> u64,
     /// Whether the loss of a key's value would cost more than that value.
-    pub(crate) is_vital: fn(&[u8]) -> bool,
+    pub(crate) is_critical: fn(&[u8]) -> bool,
 }
 
-impl Schema {
-    pub(super) const NONE: Schema = Schema {
+impl EngineSchema {
+    pub(super) const NONE: EngineSchema = EngineSchema {
         progress: |_| 0,
-        is_vital: |_| false,
+        is_critical: |_| false,
     };
 }
 
 /// Limits, which tests reduce.
 #[derive(Debug, Clone)]
 pub(super) struct ValueLogOptions {
-    /// See [`ValueLogOptions::file_bytes`].
+    /// See [`ValueLogOptions::target_file_bytes`].
     pub(super) file_bytes_max: u64,
     /// Garbage that is tolerated even if there is little live data.
-    pub(super) garbage_bytes: u64,
+    pub(super) garbage_allowance_bytes: u64,
     /// Size up to which the index is not rebuilt during normal upkeep.
-    pub(super) index_bytes: u64,
+    pub(super) index_allowance_bytes: u64,
     /// Pending writes are committed once they reach this many bytes, which a sync of the log may
     /// have to wait for.
-    pub(super) pending_bytes: u64,
+    pub(super) pending_bytes_max: u64,
     /// Pending writes are also committed once they reach this many entries. Reads of the index wait
     /// while it applies them, and it keeps every page that they replace.
-    pub(super) pending_entries: usize,
+    pub(super) pending_entries_max: usize,
     /// Index entries that a slice of background work examines. Writes wait meanwhile.
-    pub(super) slice_entries: usize,
-    pub(super) schema: Schema,
+    pub(super) entries_per_slice: usize,
+    pub(super) schema: EngineSchema,
 }
 
 impl Default for ValueLogOptions {
     fn default() -> Self {
         Self {
             file_bytes_max: 32 << 20,
-            garbage_bytes: 4 << 20,
-            index_bytes: 16 << 20,
-            pending_bytes: 2 << 20,
-            pending_entries: 1024,
-            slice_entries: 1024,
-            schema: Schema::NONE,
+            garbage_allowance_bytes: 4 << 20,
+            index_allowance_bytes: 16 << 20,
+            pending_bytes_max: 2 << 20,
+            pending_entries_max: 1024,
+            entries_per_slice: 1024,
+            schema: EngineSchema::NONE,
         }
     }
 }
@@ -62,17 +62,17 @@ impl Default for ValueLogOptions {
 impl ValueLogOptions {
     pub(super) fn is_inline(&self, key: &[u8], value: &[u8]) -> bool {
         value.len() <= INLINE_BYTES_MAX
-            || (value.len() <= VITAL_INLINE_BYTES_MAX && (self.schema.is_vital)(key))
+            || (value.len() <= CRITICAL_INLINE_BYTES_MAX && (self.schema.is_critical)(key))
     }
 
     /// How much cleaning may copy before it deletes a file.
-    pub(super) fn copied_bytes(&self, live_bytes: u64) -> u64 {
-        self.file_bytes(live_bytes).max(live_bytes / 8)
+    pub(super) fn copy_budget_bytes(&self, live_bytes: u64) -> u64 {
+        self.target_file_bytes(live_bytes).max(live_bytes / 8)
     }
 
     /// Size from which on a value file accepts no further batch. Space is freed in whole files, so
     /// a small store has smaller ones.
-    pub(super) fn file_bytes(&self, live_bytes: u64) -> u64 {
+    pub(super) fn target_file_bytes(&self, live_bytes: u64) -> u64 {
         (live_bytes / 16).clamp(self.file_bytes_max / 8, self.file_bytes_max)
     }
 }

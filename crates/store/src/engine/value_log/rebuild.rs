@@ -1,56 +1,69 @@
 //! Rebuilds an index that is in memory, or overgrown: sled reuses free space, but hardly ever
 //! returns it to the file system.
 
-use std::ops::Bound;
+use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 
 use super::{
-    EngineError, ValueLog, as_slice,
-    writer_state::{Rebuilding, WriterState},
+    EngineError, ValueLog, borrow_bound,
+    writer_state::{RebuildProgress, WriterState},
 };
-use crate::engine::{Batch, Engine, guard::failed_sync};
+use crate::engine::{Batch, Engine, guard::to_sync_error};
 
 impl ValueLog {
     /// Does a slice of the work; false if there is nothing to do.
-    pub(super) fn rebuild(&self, writer: &mut WriterState) -> Result<bool, EngineError> {
-        match writer.rebuilding.take() {
-            None if !writer.wants_rebuild && !self.is_overgrown(writer) => return Ok(false),
-            None => self.begin_rebuilding(writer)?,
-            Some(Rebuilding {
+    pub(super) fn rebuild_step(&self, writer: &mut WriterState) -> Result<bool, EngineError> {
+        match writer.rebuild.take() {
+            None if !writer.needs_rebuild && !self.is_overgrown(writer) => return Ok(false),
+            None => self.begin_rebuild(writer)?,
+            Some(RebuildProgress {
                 index,
-                next: Some(from),
+                cursor: Some(from),
             }) => {
-                let next = self.copy_entries(&*index, &from)?;
-                writer.rebuilding = Some(Rebuilding { index, next });
+                let cursor = self.copy_entries(&*index, &from)?;
+                writer.rebuild = Some(RebuildProgress { index, cursor });
             }
-            Some(Rebuilding { index, next: None }) => {
-                index.sync()?;
-                // Before the switch: nothing may fail between it and the use of the new index.
-                let disk_bytes = index.size()?.disk_bytes;
-                // After an error, the next start may open either index, so neither may change any
-                // more.
-                let switched = self.indexes.switch().map_err(failed_sync);
-                self.guard.stop_writes_on_error(switched)?;
-                writer.index_began_with_bytes = disk_bytes;
-                writer.sled_bytes = disk_bytes;
-                writer.wants_rebuild = false;
-                self.note_index_size(writer);
-                // Closing the old index deletes its files, for which readers should not wait.
-                let old = std::mem::replace(&mut *self.index.write(), index);
-                drop(old);
-                self.indexes.remove_unused()?;
-            }
+            Some(RebuildProgress {
+                index,
+                cursor: None,
+            }) => self.finish_rebuild(writer, index)?,
         }
         Ok(true)
     }
 
-    pub(super) fn begin_rebuilding(&self, writer: &mut WriterState) -> Result<(), EngineError> {
+    /// Makes a completely copied index the live one.
+    fn finish_rebuild(
+        &self,
+        writer: &mut WriterState,
+        index: Arc<dyn Engine>,
+    ) -> Result<(), EngineError> {
+        index.sync()?;
+        // Before the switch: nothing may fail between it and the use of the new index.
+        let disk_bytes = index.size()?.disk_bytes;
+
+        // After an error, the next start may open either index, so neither may change any
+        // more.
+        let switched = self.index_dirs.switch().map_err(to_sync_error);
+        self.guard.stop_writes_on_error(switched)?;
+
+        writer.sled_bytes_after_rebuild = disk_bytes;
+        writer.sled_bytes = disk_bytes;
+        writer.needs_rebuild = false;
+        self.update_index_size(writer);
+
+        // Closing the old index deletes its files, for which readers should not wait.
+        let old = std::mem::replace(&mut *self.index.write(), index);
+        drop(old);
+        self.index_dirs.remove_unused()
+    }
+
+    pub(super) fn begin_rebuild(&self, writer: &mut WriterState) -> Result<(), EngineError> {
         // Otherwise, an index would be created and given up again with every attempt.
-        self.indexes.check_space(2 * writer.index_bytes)?;
-        writer.rebuilding = Some(Rebuilding {
-            index: self.indexes.create()?,
-            next: Some(Bound::Unbounded),
+        self.index_dirs.check_space(2 * writer.index_bytes)?;
+        writer.rebuild = Some(RebuildProgress {
+            index: self.index_dirs.create()?,
+            cursor: Some(Bound::Unbounded),
         });
         Ok(())
     }
@@ -58,41 +71,47 @@ impl ValueLog {
     /// sled tolerates up to five times the space that it needs. After a rebuild, the index must
     /// double in size before the next one, which would otherwise free nothing.
     fn is_overgrown(&self, writer: &WriterState) -> bool {
-        writer.sled_bytes > self.options.index_bytes + 5 * writer.index_bytes
-            && writer.sled_bytes / 2 > writer.index_began_with_bytes
+        writer.sled_bytes > self.options.index_allowance_bytes + 5 * writer.index_bytes
+            && writer.sled_bytes / 2 > writer.sled_bytes_after_rebuild
     }
 
+    /// Copies a slice of the live index. Returns where to continue; `None` at its end.
     fn copy_entries(
         &self,
-        to: &dyn Engine,
+        new_index: &dyn Engine,
         from: &Bound<Bytes>,
     ) -> Result<Option<Bound<Bytes>>, EngineError> {
-        let count = self.options.slice_entries;
+        let limit = self.options.entries_per_slice;
         let mut batch = Batch::default();
-        let mut last = None;
+        let mut last_key = None;
         let pairs: Vec<_> = self.with_index(|index| {
             index
-                .scan((as_slice(from), Bound::Unbounded))
-                .take(count)
+                .scan((borrow_bound(from), Bound::Unbounded))
+                .take(limit)
                 .collect()
         })?;
+
         for (key, value) in pairs {
-            last = Some(key.clone());
+            last_key = Some(key.clone());
             batch.put(key, value);
         }
-        to.batch(&batch)?;
-        Ok(last.filter(|_| batch.len() == count).map(Bound::Excluded))
+        new_index.batch(&batch)?;
+
+        if batch.len() < limit {
+            return Ok(None);
+        }
+        Ok(last_key.map(Bound::Excluded))
     }
 
     /// Applies a batch of the live index to the one that is being built.
-    pub(super) fn keep_up(&self, writer: &mut WriterState, batch: &Batch) {
-        let Some(rebuilding) = &writer.rebuilding else {
+    pub(super) fn mirror_to_new_index(&self, writer: &mut WriterState, batch: &Batch) {
+        let Some(rebuilding) = &writer.rebuild else {
             return;
         };
         if let Err(error) = rebuilding.index.batch(batch) {
             tracing::warn!("cannot rebuild the index yet: {error}");
-            self.absorb(error);
-            writer.rebuilding = None;
+            self.record_recovered_error(error);
+            writer.rebuild = None;
         }
     }
 }

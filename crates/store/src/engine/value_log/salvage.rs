@@ -16,8 +16,8 @@ use bytes::Bytes;
 use kv_wal::RealDisk;
 
 use super::{
-    digest::Digest,
-    image::{Image, Source},
+    digest::IndexDigest,
+    image::{ImageSource, IndexImage},
     sled_bits,
     slot::{Extent, Slot},
 };
@@ -31,7 +31,7 @@ const SLED_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes lost from a copied file for each unreadable sector.
 const PAGE_BYTES: usize = 4096;
 
-/// A way to read the index of an engine.
+/// A source from which the index of an engine can be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum IndexCopy {
     Manifest,
@@ -46,18 +46,22 @@ pub(crate) enum IndexCopy {
 
 impl IndexCopy {
     /// The index copies in an engine's directory, the most promising first.
-    pub(crate) fn all_in(dir: &Path) -> io::Result<Vec<IndexCopy>> {
+    pub(crate) fn list(dir: &Path) -> io::Result<Vec<IndexCopy>> {
         if dir.join("db").exists() {
             return Ok(vec![IndexCopy::OnlySled]);
         }
-        let mut all = Vec::from_iter(dir.join(MANIFEST).exists().then_some(IndexCopy::Manifest));
+
+        let mut copies = Vec::new();
+        if dir.join(MANIFEST).exists() {
+            copies.push(IndexCopy::Manifest);
+        }
         for entry in fs::read_dir(dir)? {
             let name = entry?.file_name().to_string_lossy().into_owned();
             if name.starts_with("index-") {
-                all.extend([IndexCopy::Sled(name.clone()), IndexCopy::SledSegments(name)]);
+                copies.extend([IndexCopy::Sled(name.clone()), IndexCopy::SledSegments(name)]);
             }
         }
-        Ok(all)
+        Ok(copies)
     }
 
     /// The name of its file or directory.
@@ -72,9 +76,9 @@ impl IndexCopy {
 
 /// The values that one copy of the index leads to.
 pub(crate) struct ReadOnlyLog {
-    values: PathBuf,
+    values_dir: PathBuf,
     index: Arc<dyn Engine>,
-    digest: Digest,
+    digest: IndexDigest,
     /// False if the index may lack entries.
     pub(crate) is_complete: bool,
 }
@@ -88,27 +92,31 @@ impl ReadOnlyLog {
         scratch: &Path,
     ) -> io::Result<Result<ReadOnlyLog, EngineError>> {
         let original = dir.join(copy.name());
-        let read = if *copy == IndexCopy::Manifest {
+        let result = if *copy == IndexCopy::Manifest {
             copy_file(&original, &scratch.join(MANIFEST))?;
-            let damaged = || EngineError::Corrupt("its first records cannot be read".into());
-            Image::replay(&RealDisk::new(scratch)?)
-                .and_then(|image| Ok((image.ok_or_else(damaged)?, true)))
+            IndexImage::from_manifest(&RealDisk::new(scratch)?).and_then(|image| match image {
+                Some(image) => Ok((image, true)),
+                None => Err(EngineError::Corrupt(
+                    "its first records cannot be read".into(),
+                )),
+            })
         } else {
             let has_snapshot = !matches!(copy, IndexCopy::SledSegments(_));
             let bytes = copy_sled(&original, scratch, has_snapshot)?;
             let is_live = has_snapshot && original.join("COMPLETE").exists();
-            read_sled_within(
+            read_sled_with_timeout(
                 scratch,
                 *copy == IndexCopy::OnlySled,
                 SLED_TIMEOUT + Duration::from_secs(bytes >> 20),
             )
             .map(|(image, is_complete)| (image, is_complete && is_live))
         };
-        if let Err(full @ (EngineError::NoSpace { .. } | EngineError::SpaceRanOut(_))) = read {
+
+        if let Err(full @ (EngineError::NoSpace { .. } | EngineError::SpaceRanOut(_))) = result {
             return Err(io::Error::new(ErrorKind::StorageFull, full));
         }
-        Ok(read.map(|(image, is_complete)| ReadOnlyLog {
-            values: dir.join("values"),
+        Ok(result.map(|(image, is_complete)| ReadOnlyLog {
+            values_dir: dir.join("values"),
             index: image.index,
             digest: image.digest,
             is_complete,
@@ -116,34 +124,38 @@ impl ReadOnlyLog {
     }
 
     /// Whether both have the same values.
-    pub(crate) fn is_like(&self, other: &ReadOnlyLog) -> bool {
-        self.values == other.values && self.digest == other.digest
+    pub(crate) fn has_same_values(&self, other: &ReadOnlyLog) -> bool {
+        self.values_dir == other.values_dir && self.digest == other.digest
     }
 
-    fn value(&self, slot: &Bytes) -> Result<Bytes, EngineError> {
+    fn read_value(&self, slot: &Bytes) -> Result<Bytes, EngineError> {
         match Slot::decode(slot)? {
             Slot::Inline(value) => Ok(value),
-            Slot::Extent(extent) => self.read(extent).map_err(|error| match error.kind() {
-                ErrorKind::PermissionDenied => {
-                    EngineError::Io(format!("{}: {error}", self.values.display()))
-                }
-                _ => EngineError::Corrupt(format!("cannot read the {extent}: {error}")),
-            }),
+            Slot::Extent(extent) => self
+                .read_extent(extent)
+                .map_err(|error| match error.kind() {
+                    ErrorKind::PermissionDenied => {
+                        EngineError::Io(format!("{}: {error}", self.values_dir.display()))
+                    }
+                    _ => EngineError::Corrupt(format!("cannot read the {extent}: {error}")),
+                }),
         }
     }
 
-    fn read(&self, extent: Extent) -> io::Result<Bytes> {
-        let file = File::open(self.values.join(format!("{:08}.values", extent.file)))?;
+    fn read_extent(&self, extent: Extent) -> io::Result<Bytes> {
+        let file = File::open(self.values_dir.join(format!("{:08}.values", extent.file)))?;
         if file.metadata()?.len() < extent.end() {
             return Err(ErrorKind::UnexpectedEof.into());
         }
+
         let mut value = vec![0; extent.bytes as usize];
         file.read_exact_at(&mut value, extent.offset.into())?;
         Ok(value.into())
     }
 
-    fn pair(&self, (key, slot): (Bytes, Bytes)) -> Result<(Bytes, Bytes), EngineError> {
-        Ok((key, self.value(&slot)?))
+    fn read_pair(&self, index_entry: (Bytes, Bytes)) -> Result<(Bytes, Bytes), EngineError> {
+        let (key, slot) = index_entry;
+        Ok((key, self.read_value(&slot)?))
     }
 }
 
@@ -151,14 +163,16 @@ impl Engine for ReadOnlyLog {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.index
             .get(key)?
-            .map(|slot| self.value(&slot))
+            .map(|slot| self.read_value(&slot))
             .transpose()
     }
 
     fn scan(&self, range: KeyRange<'_>) -> Scan<'_> {
-        let pairs = self.index.scan(range).map(|entry| self.pair(entry?));
+        let pairs = self.index.scan(range).map(|entry| self.read_pair(entry?));
+        // The scan ends after its first error.
         Box::new(pairs.scan(false, |has_failed, pair| {
-            (!std::mem::replace(has_failed, pair.is_err())).then_some(pair)
+            let has_failed_before = std::mem::replace(has_failed, pair.is_err());
+            if has_failed_before { None } else { Some(pair) }
         }))
     }
 
@@ -169,7 +183,10 @@ impl Engine for ReadOnlyLog {
     ) -> Result<(), EngineError> {
         for entry in self.index.scan(range) {
             let (key, slot) = entry?;
-            visit(&key, Slot::decode(&slot)?.location().packed().bytes.into());
+            visit(
+                &key,
+                Slot::decode(&slot)?.location().to_packed().bytes.into(),
+            );
         }
         Ok(())
     }
@@ -177,7 +194,7 @@ impl Engine for ReadOnlyLog {
     fn last(&self, range: KeyRange<'_>) -> Result<Option<(Bytes, Bytes)>, EngineError> {
         self.index
             .last(range)?
-            .map(|entry| self.pair(entry))
+            .map(|entry| self.read_pair(entry))
             .transpose()
     }
 
@@ -199,56 +216,70 @@ impl Engine for ReadOnlyLog {
     }
 }
 
-fn read_sled_within(
+fn read_sled_with_timeout(
     dir: &Path,
     has_values: bool,
     timeout: Duration,
-) -> Result<(Image, bool), EngineError> {
+) -> Result<(IndexImage, bool), EngineError> {
     let (sender, receiver) = mpsc::channel();
     let dir = dir.to_owned();
     thread::Builder::new().spawn(move || drop(sender.send(read_sled(&dir, has_values))))?;
-    let answer = receiver.recv_timeout(timeout);
-    answer.map_err(|_| EngineError::Corrupt("sled does not finish reading it".into()))?
+
+    let result = receiver.recv_timeout(timeout);
+    result.map_err(|_| EngineError::Corrupt("sled does not finish reading it".into()))?
 }
 
-/// The entries that can be reached from either end, and whether those are all.
-fn read_sled(dir: &Path, has_values: bool) -> Result<(Image, bool), EngineError> {
+/// The entries that can be reached from either end, and whether those are all. With `has_values`,
+/// sled stores the values themselves, as in format 2.
+fn read_sled(dir: &Path, has_values: bool) -> Result<(IndexImage, bool), EngineError> {
     let sled = SledEngine::open(dir, &SledOptions::default())?;
     let mut batch = Batch::default();
-    let slot = |stored| {
+    let to_slot = |stored| {
         if has_values {
             Slot::Inline(stored).encode()
         } else {
             stored
         }
     };
-    let is_complete = sled.scan((Unbounded, Unbounded)).all(|entry| {
-        entry
-            .map(|(key, stored)| batch.put(key, slot(stored)))
-            .is_ok()
-    });
-    let mut end: Option<Bytes> = None;
-    while !is_complete
-        && let Ok(Some((key, stored))) =
-            sled.last((Unbounded, end.as_deref().map_or(Unbounded, Excluded)))
-    {
-        end = Some(key.clone());
-        batch.put(key, slot(stored));
+
+    let mut is_complete = true;
+    for entry in sled.scan((Unbounded, Unbounded)) {
+        let Ok((key, stored)) = entry else {
+            is_complete = false;
+            break;
+        };
+        batch.put(key, to_slot(stored));
     }
+
+    // Read the entries behind the damage backwards, from the end.
+    let mut upper_bound: Option<Bytes> = None;
+    while !is_complete
+        && let Ok(Some((key, stored))) = sled.last((
+            Unbounded,
+            upper_bound.as_deref().map_or(Unbounded, Excluded),
+        ))
+    {
+        upper_bound = Some(key.clone());
+        batch.put(key, to_slot(stored));
+    }
+
     let index = MemEngine::default();
     index.batch(&batch)?;
-    Ok((Image::scan(Arc::new(index), Source::Memory)?, is_complete))
+    Ok((
+        IndexImage::from_index(Arc::new(index), ImageSource::Memory)?,
+        is_complete,
+    ))
 }
 
 /// Returns the number of bytes copied. Skips `conf`, which sled recreates, so that damage there
 /// does not matter.
 fn copy_sled(from: &Path, to: &Path, with_snapshot: bool) -> io::Result<u64> {
+    let Some(entries) = none_if_damaged(fs::read_dir(from))? else {
+        return Ok(0);
+    };
+
     let mut bytes = 0;
-    for entry in unless_damaged(fs::read_dir(from))?
-        .into_iter()
-        .flatten()
-        .map_while(Result::ok)
-    {
+    for entry in entries.map_while(Result::ok) {
         let name = entry.file_name();
         let target = to.join(&name);
         if name == "blobs" {
@@ -268,9 +299,10 @@ fn copy_sled(from: &Path, to: &Path, with_snapshot: bool) -> io::Result<u64> {
 
 /// Returns the number of bytes copied. Unreadable pages become zeros, which fail their checksum.
 fn copy_file(from: &Path, to: &Path) -> io::Result<u64> {
-    let Some(original) = unless_damaged(File::open(from))? else {
+    let Some(original) = none_if_damaged(File::open(from))? else {
         return Ok(0);
     };
+
     let bytes = original.metadata()?.len();
     let mut copy = File::create_new(to)?;
     let mut page = [0; PAGE_BYTES];
@@ -284,8 +316,8 @@ fn copy_file(from: &Path, to: &Path) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// A file that only another user may read is not lost.
-fn unless_damaged<T>(opened: io::Result<T>) -> io::Result<Option<T>> {
+/// Treats every error as damage, except for a missing permission: such a file is not lost.
+fn none_if_damaged<T>(opened: io::Result<T>) -> io::Result<Option<T>> {
     match opened {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(error),
         opened => Ok(opened.ok()),

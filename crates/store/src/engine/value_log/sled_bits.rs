@@ -6,8 +6,10 @@
 //!
 //! ```text
 //! segment = checksum u32, 16 bytes, message*
-//! message = checksum u32, kind u8, length varint, two more varints, body      the checksum covers the body first
+//! message = checksum u32, kind u8, length varint, two more varints, body
 //! ```
+//!
+//! The checksum of a message covers its body first, and then the rest of its header.
 
 use std::{fs::File, io, os::unix::fs::FileExt, path::Path};
 
@@ -35,9 +37,11 @@ fn correct_segment(segment: &mut [u8]) {
     let Some((header, mut rest)) = segment.split_at_mut_checked(SEGMENT_HEADER_BYTES) else {
         return;
     };
-    correct_head(header, |mut header| {
+
+    correct_header(header, |mut header| {
         (header.get_u32_le() == !crc32fast::hash(header)).then_some(())
     });
+
     while let Some(end) = correct_message(rest) {
         rest = &mut rest[end..];
     }
@@ -45,61 +49,69 @@ fn correct_segment(segment: &mut [u8]) {
 
 /// Corrects the first message. Returns its end offset, or `None` if it stays invalid.
 fn correct_message(bytes: &mut [u8]) -> Option<usize> {
-    let valid_end = |bytes: &[u8]| {
-        Message::parse(bytes)
-            .filter(|message| message.syndrome == 0)
-            .map(|message| message.end)
-    };
-    correct_head(bytes, valid_end).or_else(|| {
-        let Message {
-            body,
-            end,
-            syndrome,
-        } = Message::parse(bytes)?;
-        let bit = wrong_bit::find(CRC32, syndrome, end - CHECKSUM_BYTES)
-            .filter(|bit| body + bit / 8 < end)?;
-        flip(&mut bytes[body..], bit);
-        Some(end)
-    })
+    if let Some(end) = correct_header(bytes, valid_message_end) {
+        return Some(end);
+    }
+
+    // The wrong bit can only be in the body, where the checksum locates it.
+    let SledMessage {
+        body_start,
+        end,
+        syndrome,
+    } = SledMessage::parse(bytes)?;
+    let bit = wrong_bit::find(CRC32, syndrome, end - CHECKSUM_BYTES)
+        .filter(|bit| body_start + bit / 8 < end)?;
+    flip(&mut bytes[body_start..], bit);
+    Some(end)
 }
 
-/// Tries the first bits one by one, because those decide what the checksum covers.
-fn correct_head<T>(bytes: &mut [u8], verify: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
-    verify(bytes).or_else(|| {
-        (0..8 * bytes.len().min(HEADER_BYTES_MAX)).find_map(|bit| {
-            flip(bytes, bit);
-            let verified = verify(bytes);
-            if verified.is_none() {
-                flip(bytes, bit);
-            }
-            verified
-        })
-    })
+/// The end offset of the first message, if its checksum matches.
+fn valid_message_end(bytes: &[u8]) -> Option<usize> {
+    let message = SledMessage::parse(bytes)?;
+    (message.syndrome == 0).then_some(message.end)
 }
 
-struct Message {
-    body: usize,
+/// Flips the first bits one by one until `verify` accepts them. The checksum cannot locate a wrong
+/// bit among those, because they decide what it covers.
+fn correct_header<T>(bytes: &mut [u8], verify: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
+    if let Some(verified) = verify(bytes) {
+        return Some(verified);
+    }
+
+    for bit in 0..8 * bytes.len().min(HEADER_BYTES_MAX) {
+        flip(bytes, bit);
+        if let Some(verified) = verify(bytes) {
+            return Some(verified);
+        }
+        flip(bytes, bit);
+    }
+    None
+}
+
+struct SledMessage {
+    body_start: usize,
     end: usize,
     /// How the checksum differs from the stored one.
     syndrome: u32,
 }
 
-impl Message {
-    fn parse(bytes: &[u8]) -> Option<Message> {
+impl SledMessage {
+    fn parse(bytes: &[u8]) -> Option<SledMessage> {
         let mut rest = bytes;
-        let stored = rest.try_get_u32_le().ok()?;
+        let stored_checksum = rest.try_get_u32_le().ok()?;
         rest.try_get_u8().ok()?;
         let length = usize::try_from(take_varint(&mut rest)?).ok()?;
         take_varint(&mut rest)?;
         take_varint(&mut rest)?;
-        let body = bytes.len() - rest.len();
+        let body_start = bytes.len() - rest.len();
+
         let mut checksum = crc32fast::Hasher::new();
         checksum.update(rest.get(..length)?);
-        checksum.update(&bytes[CHECKSUM_BYTES..body]);
-        Some(Message {
-            body,
-            end: body + length,
-            syndrome: stored ^ !checksum.finalize(),
+        checksum.update(&bytes[CHECKSUM_BYTES..body_start]);
+        Some(SledMessage {
+            body_start,
+            end: body_start + length,
+            syndrome: stored_checksum ^ !checksum.finalize(),
         })
     }
 }

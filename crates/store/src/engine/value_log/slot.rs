@@ -7,8 +7,8 @@ use bytes::{BufMut, Bytes};
 use super::EngineError;
 use crate::codec::{Damage, put_varint, take_varint};
 
-const INLINE: u8 = 0;
-const EXTENT: u8 = 1;
+const INLINE_TAG: u8 = 0;
+const EXTENT_TAG: u8 = 1;
 
 /// Approximate size of an index entry, besides its key and slot.
 const ENTRY_OVERHEAD_BYTES: u64 = 8;
@@ -48,7 +48,7 @@ impl Extent {
 
 impl Location {
     /// An inline value as an extent in file 0, which does not exist.
-    pub(super) fn packed(self) -> Extent {
+    pub(super) fn to_packed(self) -> Extent {
         match self {
             Location::Extent(extent) => extent,
             Location::Inline { bytes, checksum } => Extent {
@@ -59,8 +59,8 @@ impl Location {
         }
     }
 
-    /// Reverses [`Location::packed`].
-    pub(super) fn unpacked(extent: Extent) -> Location {
+    /// Reverses [`Location::to_packed`].
+    pub(super) fn from_packed(extent: Extent) -> Location {
         match extent.file {
             0 => Location::Inline {
                 bytes: extent.bytes,
@@ -103,10 +103,10 @@ impl Slot {
 
     pub(super) fn encode(&self) -> Bytes {
         match self {
-            Slot::Inline(value) => [&[INLINE], &value[..]].concat().into(),
+            Slot::Inline(value) => [&[INLINE_TAG], &value[..]].concat().into(),
             Slot::Extent(extent) => {
                 let mut out = Vec::with_capacity(16);
-                out.put_u8(EXTENT);
+                out.put_u8(EXTENT_TAG);
                 for number in [extent.file, extent.offset, extent.bytes] {
                     put_varint(&mut out, number.into());
                 }
@@ -117,8 +117,8 @@ impl Slot {
 
     pub(super) fn decode(bytes: &Bytes) -> Result<Slot, EngineError> {
         match bytes.first() {
-            Some(&INLINE) => Ok(Slot::Inline(bytes.slice(1..))),
-            Some(&EXTENT) => decode_extent(&bytes[1..]).map(Slot::Extent),
+            Some(&INLINE_TAG) => Ok(Slot::Inline(bytes.slice(1..))),
+            Some(&EXTENT_TAG) => decode_extent(&bytes[1..]).map(Slot::Extent),
             _ => Err(Damage("an entry of an unknown kind")),
         }
         .map_err(|damage| EngineError::Corrupt(format!("the index has {damage}")))
@@ -126,17 +126,19 @@ impl Slot {
 }
 
 fn decode_extent(mut input: &[u8]) -> Result<Extent, Damage> {
-    let mut take =
+    let mut take_u32 =
         || u32::try_from(take_varint(&mut input)?).map_err(|_| Damage("an extent beyond 32 bits"));
-    let file = take()?;
-    let offset = take()?;
-    let bytes = take()?;
+    let file = take_u32()?;
+    let offset = take_u32()?;
+    let bytes = take_u32()?;
+
     if !input.is_empty() {
         return Err(Damage("an extent with trailing bytes"));
     }
     if file == 0 {
         return Err(Damage("an extent without a file"));
     }
+
     Ok(Extent {
         file,
         offset,
@@ -152,7 +154,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn slots_come_back(file in 1_u32.., offset: u32, bytes: u32, value: Vec<u8>) {
+        fn slots_round_trip(file in 1_u32.., offset: u32, bytes: u32, value: Vec<u8>) {
             for slot in [Slot::Extent(Extent { file, offset, bytes }), Slot::Inline(value.into())] {
                 prop_assert_eq!(Slot::decode(&slot.encode()).expect("whole"), slot);
             }
@@ -161,7 +163,7 @@ mod tests {
 
     /// Indexes of existing stores contain these bytes.
     #[test]
-    fn the_bytes_of_a_slot_stay_what_they_are() {
+    fn slot_encoding_is_stable() {
         let extent = Extent {
             file: 3,
             offset: 300,
@@ -172,6 +174,7 @@ mod tests {
             [1, 3, 0xac, 0x02, 0xf0, 0xa2, 0x04]
         );
         assert_eq!(Slot::Inline("v".into()).encode()[..], *b"\0v");
+
         assert!(Slot::decode(&Bytes::from_static(&[1, 0, 1, 1])).is_err());
         assert!(Slot::decode(&Bytes::from_static(&[2])).is_err());
         assert!(Slot::decode(&Bytes::from_static(&[1, 3, 0xac])).is_err());

@@ -3,38 +3,38 @@
 use kv_wal::sim::{Crash, Fault, SimDisk};
 use proptest::prelude::*;
 
-use super::{open::Parts, options::INLINE_BYTES_MAX, *};
-use crate::{current::Current, sim::SimDir};
+use super::{open::ValueLogStorage, options::INLINE_BYTES_MAX, *};
+use crate::{current::CurrentGeneration, sim::SimDir};
 
 type Map = BTreeMap<Bytes, Bytes>;
 
 /// Small enough for a few batches to reach every limit.
 const OPTIONS: ValueLogOptions = ValueLogOptions {
     file_bytes_max: 16 << 10,
-    garbage_bytes: 1 << 10,
-    index_bytes: 256,
-    pending_bytes: 6 << 10,
-    pending_entries: 12,
-    slice_entries: 5,
-    schema: Schema {
+    garbage_allowance_bytes: 1 << 10,
+    index_allowance_bytes: 256,
+    pending_bytes_max: 6 << 10,
+    pending_entries_max: 12,
+    entries_per_slice: 5,
+    schema: EngineSchema {
         progress: |_| 1,
-        is_vital: |key| key == [23],
+        is_critical: |key| key == [23],
     },
 };
 
 /// Indexes as generations of a simulated directory.
-struct SimIndexes {
+struct SimIndexDirs {
     dir: SimDir,
-    next: Mutex<Option<u64>>,
+    next_generation: Mutex<Option<u64>>,
 }
 
-impl Indexes for SimIndexes {
+impl IndexDirs for SimIndexDirs {
     fn open(&self) -> Result<Option<Arc<dyn Engine>>, EngineError> {
         Ok(Some(self.dir.engine(self.dir.current().generation)))
     }
 
     fn open_copy(&self) -> Result<Option<Arc<dyn Engine>>, EngineError> {
-        *self.next.lock() = Some(self.dir.current().generation);
+        *self.next_generation.lock() = Some(self.dir.current().generation);
         self.open()
     }
 
@@ -44,13 +44,13 @@ impl Indexes for SimIndexes {
 
     fn create(&self) -> Result<Arc<dyn Engine>, EngineError> {
         let number = self.dir.next_generation();
-        *self.next.lock() = Some(number);
+        *self.next_generation.lock() = Some(number);
         Ok(self.dir.engine(number))
     }
 
     fn switch(&self) -> Result<(), EngineError> {
-        let generation = self.next.lock().take().expect("created before");
-        self.dir.set_current(Current {
+        let generation = self.next_generation.lock().take().expect("created before");
+        self.dir.set_current(CurrentGeneration {
             generation,
             durable_index: 0,
         })
@@ -63,6 +63,7 @@ impl Indexes for SimIndexes {
 
 #[derive(Debug, Clone)]
 enum Step {
+    /// Keys and the lengths of their new values; `None` deletes the key.
     Batch(Vec<(u8, Option<usize>)>),
     Sync,
     Upkeep,
@@ -74,13 +75,13 @@ enum Step {
     DamageIndex(u8),
     /// The power fails at one of the next writes to a file, or right after the next step.
     PowerCut {
-        after: u64,
-        kept: usize,
+        after_operations: u64,
+        kept_batches: usize,
         seed: u64,
     },
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn arbitrary_step() -> impl Strategy<Value = Step> {
     let bytes = prop_oneof![0..INLINE_BYTES_MAX, INLINE_BYTES_MAX + 1..2_000];
     let write = (0..24_u8, prop::option::weighted(0.8, bytes));
     prop_oneof![
@@ -91,86 +92,102 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Rebuild),
         1 => Just(Step::Reopen),
         1 => (0..24_u8).prop_map(Step::DamageIndex),
-        2 => (0..12_u64, 0..4_usize, any::<u64>()).prop_map(|(after, kept, seed)| Step::PowerCut { after, kept, seed }),
+        2 => (0..12_u64, 0..4_usize, any::<u64>()).prop_map(
+            |(after_operations, kept_batches, seed)| {
+                Step::PowerCut { after_operations, kept_batches, seed }
+            }
+        ),
     ]
 }
 
-struct World {
+/// A power cut that takes effect during or after the next step.
+#[derive(Clone, Copy)]
+struct PendingPowerCut {
+    /// How many unsynced batches of the index survive.
+    kept_batches: usize,
+    seed: u64,
+}
+
+/// An engine on simulated storage, and a model of its contents.
+struct Fixture {
     disk: SimDisk,
     dir: SimDir,
     engine: Option<ValueLog>,
     /// The state at the last sync, and after each batch since.
     states: Vec<Map>,
-    written: u64,
-    power_cut: Option<(usize, u64)>,
+    write_count: u64,
+    power_cut: Option<PendingPowerCut>,
 }
 
-impl World {
-    fn new() -> World {
-        let mut world = World {
+impl Fixture {
+    fn new() -> Fixture {
+        let mut fixture = Fixture {
             disk: SimDisk::new(),
             dir: SimDir::new(),
             engine: None,
             states: vec![Map::new()],
-            written: 0,
+            write_count: 0,
             power_cut: None,
         };
-        world.open();
-        world
+        fixture.open();
+        fixture
     }
 
     fn open(&mut self) {
         self.engine = None;
-        let indexes = SimIndexes {
+        let index_dirs = SimIndexDirs {
             dir: self.dir.mount(),
-            next: Mutex::default(),
+            next_generation: Mutex::default(),
         };
         let disk = self.disk.mount();
-        let parts = Parts {
-            values: disk.clone(),
-            directory: disk,
-            indexes: Arc::new(indexes),
+        let storage = ValueLogStorage {
+            values_dir: disk.clone(),
+            manifest_dir: disk,
+            index_dirs: Arc::new(index_dirs),
             options: OPTIONS,
         };
-        self.engine = Some(parts.open(|_| Ok(())).expect("opens").0);
+        self.engine = Some(storage.open(|_| Ok(())).expect("opens").0);
     }
 
     fn engine(&self) -> &ValueLog {
         self.engine.as_ref().expect("open")
     }
 
-    fn state(&self) -> &Map {
+    fn expected_state(&self) -> &Map {
         self.states.last().expect("never empty")
     }
 
-    fn take(&mut self, step: &Step) -> Result<(), EngineError> {
-        match step {
-            Step::Batch(writes) => {
-                let mut batch = Batch::default();
-                let mut state = self.state().clone();
-                for &(key, bytes) in writes {
-                    let key = Bytes::from(vec![key]);
-                    // All values differ, so that none can be mistaken for another.
-                    self.written += 1;
-                    let value = bytes.map(|bytes| {
-                        let unique = self.written.to_le_bytes();
-                        Bytes::from(unique.into_iter().cycle().take(bytes).collect::<Vec<_>>())
-                    });
-                    match value {
-                        Some(value) => {
-                            state.insert(key.clone(), value.clone());
-                            batch.put(key, value);
-                        }
-                        None => {
-                            state.remove(&key);
-                            batch.delete(key);
-                        }
-                    }
+    fn write_batch(&mut self, writes: &[(u8, Option<usize>)]) -> Result<(), EngineError> {
+        let mut batch = Batch::default();
+        let mut state = self.expected_state().clone();
+        for &(key, bytes) in writes {
+            let key = Bytes::from(vec![key]);
+            // All values differ, so that none can be mistaken for another.
+            self.write_count += 1;
+            let value = bytes.map(|bytes| {
+                let unique = self.write_count.to_le_bytes();
+                Bytes::from(unique.into_iter().cycle().take(bytes).collect::<Vec<_>>())
+            });
+            match value {
+                Some(value) => {
+                    state.insert(key.clone(), value.clone());
+                    batch.put(key, value);
                 }
-                // A failed batch may or may not survive a power cut.
-                self.states.push(state);
-                self.engine().batch(&batch)
+                None => {
+                    state.remove(&key);
+                    batch.delete(key);
+                }
             }
+        }
+
+        // A failed batch may or may not survive a power cut.
+        self.states.push(state);
+        self.engine().batch(&batch)
+    }
+
+    fn run_step(&mut self, step: &Step) -> Result<(), EngineError> {
+        match step {
+            Step::Batch(writes) => self.write_batch(writes),
             Step::Sync => {
                 self.engine().sync()?;
                 self.states.drain(..self.states.len() - 1);
@@ -185,8 +202,8 @@ impl World {
             }
             Step::Rebuild => {
                 let mut writer = self.engine().writer.lock();
-                match writer.rebuilding {
-                    None => self.engine().begin_rebuilding(&mut writer),
+                match writer.rebuild {
+                    None => self.engine().begin_rebuild(&mut writer),
                     Some(_) => Ok(()),
                 }
             }
@@ -201,36 +218,44 @@ impl World {
                 }
                 Ok(())
             }
-            &Step::PowerCut { after, kept, seed } => {
-                self.power_cut = Some((kept, seed));
-                self.disk
-                    .fail_at(self.disk.operations() + after + 1, Fault::PowerOff);
+            &Step::PowerCut {
+                after_operations,
+                kept_batches,
+                seed,
+            } => {
+                self.power_cut = Some(PendingPowerCut { kept_batches, seed });
+                self.disk.fail_at(
+                    self.disk.operations() + after_operations + 1,
+                    Fault::PowerOff,
+                );
                 Ok(())
             }
         }
     }
 
     /// Power returns: the engine must contain one of the states since the last sync.
-    fn cut_power(&mut self, (kept, seed): (usize, u64)) {
+    fn crash_and_recover(&mut self, power_cut: PendingPowerCut) {
+        let PendingPowerCut { kept_batches, seed } = power_cut;
         let crash = match seed % 4 {
             0 => Crash::LoseAll,
             1 => Crash::KeepAll,
             _ => Crash::Random(seed),
         };
         self.disk.crash(crash);
-        self.dir.crash(kept);
+        self.dir.crash(kept_batches);
         if seed.is_multiple_of(5) {
             // sled does not survive it.
             self.dir = SimDir::new();
         }
+
         self.open();
-        let found = self.scan();
+        let actual = self.scan();
         assert!(
-            self.states.contains(&found),
+            self.states.contains(&actual),
             "it matches none of {} states",
             self.states.len()
         );
-        self.states = vec![found];
+        self.states = vec![actual];
     }
 
     fn scan(&self) -> Map {
@@ -238,26 +263,32 @@ impl World {
         pairs.map(|pair| pair.expect("reads")).collect()
     }
 
-    fn check(&self) {
-        let state = self.state();
+    fn assert_matches_model(&self) {
+        let state = self.expected_state();
         assert_eq!(&self.scan(), state);
+
         let mut lengths = Vec::new();
-        let mut visit = |key: &[u8], bytes| lengths.push((Bytes::copy_from_slice(key), bytes));
         self.engine()
-            .lengths((Bound::Unbounded, Bound::Unbounded), &mut visit)
+            .lengths((Bound::Unbounded, Bound::Unbounded), &mut |key, bytes| {
+                lengths.push((Bytes::copy_from_slice(key), bytes));
+            })
             .expect("reads");
         let expected = state
             .iter()
             .map(|(key, value)| (key.clone(), value.len() as u64));
         assert_eq!(lengths, expected.collect::<Vec<_>>());
+
         for key in 0..24_u8 {
             let value = self.engine().get(&[key]).expect("reads");
             assert_eq!(value.as_ref(), state.get(&[key][..]));
+
             let range = (Bound::Included(&[3][..]), Bound::Included(&[key][..]));
             let last = self.engine().last(range).expect("reads");
-            let expected = (key >= 3)
-                .then(|| state.range::<[u8], _>(range).next_back())
-                .flatten();
+            let expected = if key >= 3 {
+                state.range::<[u8], _>(range).next_back()
+            } else {
+                None
+            };
             assert_eq!(last.as_ref().map(|(key, value)| (key, value)), expected);
         }
     }
@@ -267,25 +298,27 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn it_is_a_map_that_survives_power_cuts(steps in prop::collection::vec(step(), 1..120)) {
-        run(&steps);
+    fn engine_matches_a_map_across_power_cuts(
+        steps in prop::collection::vec(arbitrary_step(), 1..120),
+    ) {
+        run_steps(&steps);
     }
 }
 
-fn run(steps: &[Step]) {
-    let mut world = World::new();
+fn run_steps(steps: &[Step]) {
+    let mut fixture = Fixture::new();
     for step in steps {
-        let before = world.power_cut;
-        let result = world.take(step);
-        match before {
+        let pending_cut = fixture.power_cut;
+        let result = fixture.run_step(step);
+        match pending_cut {
             // The power failed during this step, or fails after it.
             Some(cut) => {
-                world.power_cut = None;
-                world.cut_power(cut);
+                fixture.power_cut = None;
+                fixture.crash_and_recover(cut);
             }
             None => result.expect("nothing fails"),
         }
-        world.check();
+        fixture.assert_matches_model();
     }
 }
 
@@ -294,14 +327,14 @@ fn run(steps: &[Step]) {
 #[test]
 fn an_unreferenced_file_is_deleted_only_once_the_index_is_durable() {
     let put = |key, bytes| Step::Batch(vec![(key, Some(bytes))]);
-    run(&[
+    run_steps(&[
         put(1, 300),
         Step::Sync,
         Step::Batch(vec![(1, None)]),
         Step::Reopen,
         Step::PowerCut {
-            after: 9,
-            kept: 0,
+            after_operations: 9,
+            kept_batches: 0,
             seed: 0,
         },
         put(2, 1),
@@ -311,26 +344,30 @@ fn an_unreferenced_file_is_deleted_only_once_the_index_is_durable() {
 /// Whatever is written, upkeep leaves little garbage in the files.
 #[test]
 fn the_space_of_overwritten_values_is_freed() {
-    let mut world = World::new();
+    let mut fixture = Fixture::new();
     for round in 0..400_usize {
         let writes = (0..4).map(|n| ((round * 7 + n) as u8 % 16, Some(300 + round % 900)));
-        world.take(&Step::Batch(writes.collect())).expect("writes");
-        world.take(&Step::Sync).expect("syncs");
-        while world.engine().upkeep().expect("works").is_some() {}
-        let files = world.engine().files.size();
-        let bound = files.used_bytes * 3 / 2 + OPTIONS.garbage_bytes;
+        fixture
+            .run_step(&Step::Batch(writes.collect()))
+            .expect("writes");
+        fixture.run_step(&Step::Sync).expect("syncs");
+        while fixture.engine().upkeep().expect("works").is_some() {}
+
+        let files = fixture.engine().files.size();
+        let bound = files.used_bytes * 3 / 2 + OPTIONS.garbage_allowance_bytes;
         assert!(files.disk_bytes <= bound, "round {round}: {files:?}");
-        let on_disk: usize = world
+
+        let on_disk: usize = fixture
             .disk
             .list()
             .expect("lists")
             .iter()
             .filter(|name| name.ends_with(".values"))
-            .filter_map(|name| Some(world.disk.contents(name)?.len()))
+            .filter_map(|name| Some(fixture.disk.contents(name)?.len()))
             .sum();
         assert_eq!(on_disk as u64, files.disk_bytes);
     }
-    world.check();
+    fixture.assert_matches_model();
 }
 
 /// sled never returns space to the file system. An overgrown index is detected even if another
@@ -339,7 +376,7 @@ fn the_space_of_overwritten_values_is_freed() {
 fn an_index_that_is_overgrown_when_it_opens_is_rebuilt() {
     let dir = tempfile::tempdir().expect("a directory");
     let open = || ValueLog::open(dir.path(), &SledOptions::default()).expect("opens");
-    let write = |log: &ValueLog, value: Option<Bytes>| {
+    let write_all_keys = |log: &ValueLog, value: Option<Bytes>| {
         let keys: Vec<Bytes> = (0..60_000_u32)
             .map(|key| key.to_be_bytes().to_vec().into())
             .collect();
@@ -355,17 +392,20 @@ fn an_index_that_is_overgrown_when_it_opens_is_rebuilt() {
         }
         log.sync().expect("syncs");
     };
+
     let log = open();
-    write(&log, Some(vec![7; 100].into()));
-    write(&log, None);
+    write_all_keys(&log, Some(vec![7; 100].into()));
+    write_all_keys(&log, None);
     drop(log);
+
     let log = open();
-    let before = log.size().expect("known").disk_bytes;
+    let bytes_before = log.size().expect("known").disk_bytes;
     log.defragment().expect("works");
-    let after = log.size().expect("known").disk_bytes;
+    let bytes_after = log.size().expect("known").disk_bytes;
+
     assert!(
-        before > 3 << 20 && after < 1 << 20,
-        "{before} bytes became {after}"
+        bytes_before > 3 << 20 && bytes_after < 1 << 20,
+        "{bytes_before} bytes became {bytes_after}"
     );
     assert!(
         log.scan((Bound::Unbounded, Bound::Unbounded))
@@ -376,15 +416,16 @@ fn an_index_that_is_overgrown_when_it_opens_is_rebuilt() {
 
 #[test]
 fn a_value_that_the_index_has_lost_is_read_from_the_manifest_and_reported_once() {
-    let mut world = World::new();
+    let mut fixture = Fixture::new();
     for step in [
         Step::Batch(vec![(1, Some(9))]),
         Step::Sync,
         Step::DamageIndex(1),
     ] {
-        world.take(&step).expect("works");
+        fixture.run_step(&step).expect("works");
     }
-    world.check();
-    assert!(world.engine().take_absorbed_error().is_some());
-    assert!(world.engine().take_absorbed_error().is_none());
+
+    fixture.assert_matches_model();
+    assert!(fixture.engine().take_absorbed_error().is_some());
+    assert!(fixture.engine().take_absorbed_error().is_none());
 }

@@ -3,23 +3,23 @@
 
 use std::io;
 
-use super::{Home, generations};
+use super::{StoreDir, list_generations};
 use crate::disk_space;
 
-impl Home {
+impl StoreDir {
     /// Whether a snapshot is being received, or a reader still holds a generation that a snapshot
     /// has replaced.
     pub(crate) fn has_other_generations(&self) -> io::Result<bool> {
         match self {
-            Home::Memory | Home::Simulated(_) => Ok(false),
-            Home::Disk(home) => Ok(generations(&home.dir)?.len() > 1),
+            StoreDir::Memory | StoreDir::Simulated(_) => Ok(false),
+            StoreDir::Disk(disk) => Ok(list_generations(&disk.dir)?.len() > 1),
         }
     }
 
     pub(crate) fn free_bytes(&self) -> io::Result<u64> {
         match self {
-            Home::Memory | Home::Simulated(_) => Ok(u64::MAX),
-            Home::Disk(home) => disk_space::free_bytes(&home.dir),
+            StoreDir::Memory | StoreDir::Simulated(_) => Ok(u64::MAX),
+            StoreDir::Disk(disk) => disk_space::free_bytes(&disk.dir),
         }
     }
 }

@@ -9,7 +9,7 @@
 //!
 //! A store of format 2, whose engine was sled alone, is copied into a new generation when it is
 //! opened. A store of format 3 stays in that format, so that release 0.1.1 can still open it, until
-//! [`Home::upgrade`] is called.
+//! [`StoreDir::upgrade`] is called.
 //!
 //! `CURRENT` is replaced by an atomic rename, synced before and after, so a crash leaves either the
 //! old text or the new one. All other generations are abandoned, and removed once the next open has
@@ -34,9 +34,12 @@ use kv_wal::internals::incidents::{self, noted};
 use parking_lot::Mutex;
 
 use crate::{
-    current::{Current, FIRST, FORMAT, Format, PLAIN_FORMAT, parse, write},
+    current::{
+        CurrentGeneration, FIRST_GENERATION, FORMAT, PLAIN_FORMAT, StoreFormat, parse_current,
+        write_current,
+    },
     engine::{
-        CLOSING_POLL, CLOSING_WAIT_MAX, Engine, EngineError, MemEngine, SledOptions, ValueLog,
+        CLOSE_POLL_INTERVAL, CLOSE_TIMEOUT, Engine, EngineError, MemEngine, SledOptions, ValueLog,
     },
     error::OpenError,
     load::SCHEMA,
@@ -44,32 +47,32 @@ use crate::{
     sim::SimDir,
 };
 
-const VERIFY: &str = "VERIFY";
+const VERIFY_MARKER: &str = "VERIFY";
 
 /// Accepts or rejects the contents of an engine, without changing them.
-pub(crate) type Verify<'a, T> = &'a dyn Fn(&dyn Engine) -> Result<T, EngineError>;
+pub(crate) type VerifyFn<'a, T> = &'a dyn Fn(&dyn Engine) -> Result<T, EngineError>;
 
 /// Where generations are stored.
 #[derive(Debug)]
-pub(crate) enum Home {
+pub(crate) enum StoreDir {
     /// In memory, until they are dropped.
     Memory,
     /// In a directory.
-    Disk(DiskHome),
+    Disk(DiskDir),
     /// In a simulated directory.
     Simulated(SimDir),
 }
 
 /// An open store directory.
 #[derive(Debug)]
-pub(crate) struct DiskHome {
+pub(crate) struct DiskDir {
     dir: PathBuf,
-    sled: SledOptions,
-    current: Mutex<Current>,
+    sled_options: SledOptions,
+    current: Mutex<CurrentGeneration>,
     /// Changed only while `current` is locked.
-    format: Format,
+    format: StoreFormat,
     /// The format that `CURRENT` named at the start; `None` if that file was missing or damaged.
-    found_format: Option<u32>,
+    format_at_open: Option<u32>,
     /// Closing the file unlocks it.
     _lock: File,
 }
@@ -80,28 +83,28 @@ pub(crate) struct DiskHome {
 pub(crate) struct Generation {
     pub(crate) number: u64,
     dir: Option<PathBuf>,
-    abandoned: AtomicBool,
+    is_abandoned: AtomicBool,
 }
 
 impl Generation {
-    fn in_memory(number: u64, abandoned: bool) -> Generation {
+    fn in_memory(number: u64, is_abandoned: bool) -> Generation {
         Generation {
             number,
             dir: None,
-            abandoned: abandoned.into(),
+            is_abandoned: is_abandoned.into(),
         }
     }
 
     pub(crate) fn abandon(&self) {
-        self.abandoned.store(true, Ordering::Relaxed);
+        self.is_abandoned.store(true, Ordering::Relaxed);
     }
 
-    fn keep(&self) {
-        self.abandoned.store(false, Ordering::Relaxed);
+    fn clear_abandoned(&self) {
+        self.is_abandoned.store(false, Ordering::Relaxed);
     }
 
     pub(crate) fn is_abandoned(&self) -> bool {
-        self.abandoned.load(Ordering::Relaxed)
+        self.is_abandoned.load(Ordering::Relaxed)
     }
 }
 
@@ -117,119 +120,130 @@ impl Drop for Generation {
     }
 }
 
-impl Home {
+impl StoreDir {
     /// Locks a directory, which is created in `new_format` if it is missing.
-    pub(crate) fn open(dir: &Path, sled: SledOptions, new_format: u32) -> Result<Home, OpenError> {
+    pub(crate) fn open(
+        dir: &Path,
+        sled_options: SledOptions,
+        new_format: u32,
+    ) -> Result<StoreDir, OpenError> {
         assert!(
             (PLAIN_FORMAT..=FORMAT).contains(&new_format),
             "format {new_format} cannot be written"
         );
-        let failed = |error: io::Error| open_error(dir, error.into());
-        fs::create_dir_all(dir).map_err(failed)?;
+
+        let to_open_error = |error: io::Error| open_error(dir, error.into());
+        fs::create_dir_all(dir).map_err(to_open_error)?;
         let lock = File::options()
             .write(true)
             .create(true)
             .truncate(false)
             .open(dir.join("LOCK"))
-            .map_err(failed)?;
-        lock_when_closed(&lock).map_err(|error| match error {
+            .map_err(to_open_error)?;
+        lock_with_retries(&lock).map_err(|error| match error {
             TryLockError::WouldBlock => OpenError::Locked {
                 dir: dir.to_owned(),
             },
-            TryLockError::Error(error) => failed(error),
+            TryLockError::Error(error) => to_open_error(error),
         })?;
-        let found = match fs::read(dir.join("CURRENT")) {
-            Ok(text) => match parse(dir, &text) {
+
+        // `None` if `CURRENT` is damaged or lost. Recovery then searches for the live generation.
+        let stored = match fs::read(dir.join("CURRENT")) {
+            Ok(text) => match parse_current(dir, &text) {
                 Err(OpenError::Damaged { .. }) => None,
                 parsed => Some(parsed?),
             },
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
-            Err(_) if generations(dir).map_err(failed)?.is_empty() => {
-                sync_parent(dir).map_err(failed)?;
-                write(dir, new_format, FIRST).map_err(failed)?;
-                Some((new_format, FIRST))
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(to_open_error(error));
+            }
+            Err(_) if list_generations(dir).map_err(to_open_error)?.is_empty() => {
+                sync_parent(dir).map_err(to_open_error)?;
+                write_current(dir, new_format, FIRST_GENERATION).map_err(to_open_error)?;
+                Some((new_format, FIRST_GENERATION))
             }
             Err(_) => None,
         };
+
         // The newest format includes format 3, so it is right for both.
-        let (format, current) = found.unwrap_or((FORMAT, FIRST));
-        Ok(Home::Disk(DiskHome {
+        let (format, current) = stored.unwrap_or((FORMAT, FIRST_GENERATION));
+        Ok(StoreDir::Disk(DiskDir {
             dir: dir.to_owned(),
-            sled,
+            sled_options,
             current: Mutex::new(current),
-            format: Format::new(format == FORMAT),
-            found_format: found.map(|(format, _)| format),
+            format: StoreFormat::new(format == FORMAT),
+            format_at_open: stored.map(|(format, _)| format),
             _lock: lock,
         }))
     }
 
     /// The contents of `CURRENT`.
-    pub(crate) fn current(&self) -> Current {
+    pub(crate) fn current(&self) -> CurrentGeneration {
         match self {
-            Home::Memory => FIRST,
-            Home::Disk(home) => *home.current.lock(),
-            Home::Simulated(dir) => dir.current(),
+            StoreDir::Memory => FIRST_GENERATION,
+            StoreDir::Disk(disk) => *disk.current.lock(),
+            StoreDir::Simulated(dir) => dir.current(),
         }
     }
 
     pub(crate) fn tuning(&self) -> Tuning {
         match self {
-            Home::Memory | Home::Disk(_) => Tuning::REAL,
-            Home::Simulated(_) => Tuning::SIMULATED,
+            StoreDir::Memory | StoreDir::Disk(_) => Tuning::REAL,
+            StoreDir::Simulated(_) => Tuning::SIMULATED,
         }
     }
 
     /// What may be written here.
-    pub(crate) fn format(&self) -> Format {
+    pub(crate) fn format(&self) -> StoreFormat {
         match self {
-            Home::Memory => Format::new(true),
-            Home::Simulated(dir) => dir.format(),
-            Home::Disk(home) => home.format.clone(),
+            StoreDir::Memory => StoreFormat::new(true),
+            StoreDir::Simulated(dir) => dir.format(),
+            StoreDir::Disk(disk) => disk.format.clone(),
         }
     }
 
     /// Changes to the current format, which includes all of format 3.
     pub(crate) fn upgrade(&self) -> Result<(), EngineError> {
-        let Home::Disk(home) = self else {
+        let StoreDir::Disk(disk) = self else {
             self.format().upgrade();
             return Ok(());
         };
-        let current = home.current.lock();
-        if !home.format.is_current() {
+
+        let current = disk.current.lock();
+        if !disk.format.is_current() {
             noted(
-                &home.dir,
+                &disk.dir,
                 "write CURRENT in",
-                write(&home.dir, FORMAT, *current),
+                write_current(&disk.dir, FORMAT, *current),
             )?;
-            home.format.upgrade();
+            disk.format.upgrade();
         }
         Ok(())
     }
 
     /// Whether damage was found since the store was last read completely.
-    pub(crate) fn is_distrusted(&self) -> bool {
+    pub(crate) fn is_verification_required(&self) -> bool {
         match self {
-            Home::Memory => false,
-            Home::Simulated(dir) => dir.is_distrusted(),
-            Home::Disk(home) => {
-                let marker = home.dir.join(VERIFY);
+            StoreDir::Memory => false,
+            StoreDir::Simulated(dir) => dir.is_distrusted(),
+            StoreDir::Disk(disk) => {
+                let marker = disk.dir.join(VERIFY_MARKER);
                 noted(&marker, "examine", marker.try_exists()).unwrap_or(true)
             }
         }
     }
 
-    /// Changes the answer of [`Home::is_distrusted`], durably.
-    pub(crate) fn set_distrusted(&self, distrusted: bool) -> io::Result<()> {
+    /// Changes the result of [`StoreDir::is_verification_required`], durably.
+    pub(crate) fn set_verification_required(&self, is_required: bool) -> io::Result<()> {
         match self {
-            Home::Memory => {}
-            Home::Simulated(dir) => dir.set_distrusted(distrusted),
-            Home::Disk(home) => {
-                if distrusted {
-                    File::create(home.dir.join(VERIFY))?;
+            StoreDir::Memory => {}
+            StoreDir::Simulated(dir) => dir.set_distrusted(is_required),
+            StoreDir::Disk(disk) => {
+                if is_required {
+                    File::create(disk.dir.join(VERIFY_MARKER))?;
                 } else {
-                    fs::remove_file(home.dir.join(VERIFY))?;
+                    fs::remove_file(disk.dir.join(VERIFY_MARKER))?;
                 }
-                File::open(&home.dir)?.sync_all()?;
+                File::open(&disk.dir)?.sync_all()?;
             }
         }
         Ok(())
@@ -238,22 +252,23 @@ impl Home {
     /// Opens the engine of the live generation. Nothing is deleted unless `verify` accepts it.
     pub(crate) fn open_live<T>(
         &self,
-        verify: Verify<'_, T>,
+        verify: VerifyFn<'_, T>,
     ) -> Result<(Arc<dyn Engine>, Generation, T), EngineError> {
         let engine: Arc<dyn Engine> = match self {
-            Home::Memory => Arc::new(MemEngine::default()),
-            Home::Simulated(dir) => dir.open_live()?,
-            Home::Disk(home) => {
-                let (engine, verified) = home.recover(verify)?;
+            StoreDir::Memory => Arc::new(MemEngine::default()),
+            StoreDir::Simulated(dir) => dir.open_live()?,
+            StoreDir::Disk(disk) => {
+                let (engine, verified) = disk.recover(verify)?;
                 let number = self.current().generation;
                 let generation = Generation {
                     number,
-                    dir: Some(home.generation_dir(number)),
-                    abandoned: false.into(),
+                    dir: Some(disk.generation_dir(number)),
+                    is_abandoned: false.into(),
                 };
                 return Ok((Arc::new(engine), generation, verified));
             }
         };
+
         let verified = verify(&*engine)?;
         Ok((
             engine,
@@ -262,54 +277,62 @@ impl Home {
         ))
     }
 
-    /// Creates an engine for a new generation, which is marked as abandoned until [`Home::switch`].
-    pub(crate) fn create_next(&self) -> Result<(Arc<dyn Engine>, Generation), EngineError> {
-        let home = match self {
-            Home::Memory => {
+    /// Creates an engine for a new generation, which is marked as abandoned until
+    /// [`StoreDir::switch_generation`].
+    pub(crate) fn create_next_generation(
+        &self,
+    ) -> Result<(Arc<dyn Engine>, Generation), EngineError> {
+        let disk = match self {
+            StoreDir::Memory => {
                 return Ok((
                     Arc::new(MemEngine::default()),
                     Generation::in_memory(0, true),
                 ));
             }
-            Home::Simulated(dir) => {
+            StoreDir::Simulated(dir) => {
                 let number = dir.next_generation();
                 return Ok((dir.engine(number), Generation::in_memory(number, true)));
             }
-            Home::Disk(home) => home,
+            StoreDir::Disk(disk) => disk,
         };
-        let last = generations(&home.dir)?
+
+        let last_number = list_generations(&disk.dir)?
             .into_iter()
             .map(|(number, _)| number)
             .max();
-        let number = last.unwrap_or(0).max(home.current.lock().generation) + 1;
-        let dir = home.generation_dir(number);
+        let number = last_number.unwrap_or(0).max(disk.current.lock().generation) + 1;
+        let dir = disk.generation_dir(number);
+
         // Marked as abandoned before anything is written, so that a failure leaves nothing behind.
         let generation = Generation {
             number,
             dir: Some(dir.clone()),
-            abandoned: true.into(),
+            is_abandoned: true.into(),
         };
         noted(&dir, "create", fs::create_dir(&dir))?;
-        Ok((
-            Arc::new(home.open_engine(number, &|_| Ok(()))?.0),
-            generation,
-        ))
+        let (engine, ()) = disk.open_engine(number, &|_| Ok(()))?;
+        Ok((Arc::new(engine), generation))
     }
 
     /// Makes a generation the live one, with `durable_index` as its durable index.
-    pub(crate) fn switch(&self, to: &Generation, durable_index: u64) -> Result<(), EngineError> {
-        let next = Current {
-            generation: to.number,
+    pub(crate) fn switch_generation(
+        &self,
+        generation: &Generation,
+        durable_index: u64,
+    ) -> Result<(), EngineError> {
+        let next = CurrentGeneration {
+            generation: generation.number,
             durable_index,
         };
+
         // Before the write, which may replace `CURRENT` even if it fails.
-        to.keep();
+        generation.clear_abandoned();
         match self {
-            Home::Memory => {}
-            Home::Simulated(dir) => dir.set_current(next)?,
-            Home::Disk(home) => {
-                let mut current = home.current.lock();
-                home.write(next)?;
+            StoreDir::Memory => {}
+            StoreDir::Simulated(dir) => dir.set_current(next)?,
+            StoreDir::Disk(disk) => {
+                let mut current = disk.current.lock();
+                disk.save_current(next)?;
                 *current = next;
             }
         }
@@ -319,27 +342,29 @@ impl Home {
     /// Records the durable index of a generation, unless it is no longer the live one.
     pub(crate) fn record_durable(
         &self,
-        of: &Generation,
+        generation: &Generation,
         durable_index: u64,
     ) -> Result<(), EngineError> {
-        let newer = |current: Current| {
-            let is_newer = current.generation == of.number && current.durable_index < durable_index;
-            is_newer.then_some(Current {
+        let advance = |current: CurrentGeneration| {
+            let is_newer =
+                current.generation == generation.number && current.durable_index < durable_index;
+            is_newer.then_some(CurrentGeneration {
                 durable_index,
                 ..current
             })
         };
+
         match self {
-            Home::Memory => {}
-            Home::Simulated(dir) => {
-                if let Some(next) = newer(dir.current()) {
+            StoreDir::Memory => {}
+            StoreDir::Simulated(dir) => {
+                if let Some(next) = advance(dir.current()) {
                     dir.set_current(next)?;
                 }
             }
-            Home::Disk(home) => {
-                let mut current = home.current.lock();
-                if let Some(next) = newer(*current) {
-                    home.write(next)?;
+            StoreDir::Disk(disk) => {
+                let mut current = disk.current.lock();
+                if let Some(next) = advance(*current) {
+                    disk.save_current(next)?;
                     *current = next;
                 }
             }
@@ -348,9 +373,9 @@ impl Home {
     }
 }
 
-impl DiskHome {
-    fn write(&self, current: Current) -> io::Result<()> {
-        let written = write(&self.dir, self.format.version(), current);
+impl DiskDir {
+    fn save_current(&self, current: CurrentGeneration) -> io::Result<()> {
+        let written = write_current(&self.dir, self.format.version(), current);
         noted(&self.dir, "write CURRENT in", written)
     }
 
@@ -361,10 +386,14 @@ impl DiskHome {
     fn open_engine<T>(
         &self,
         number: u64,
-        verify: Verify<'_, T>,
+        verify: VerifyFn<'_, T>,
     ) -> Result<(ValueLog, T), EngineError> {
-        let opened =
-            ValueLog::open_verified(&self.generation_dir(number), &self.sled, SCHEMA, verify)?;
+        let opened = ValueLog::open_verified(
+            &self.generation_dir(number),
+            &self.sled_options,
+            SCHEMA,
+            verify,
+        )?;
         noted(
             &self.dir,
             "sync",
@@ -380,12 +409,12 @@ fn sync_parent(dir: &Path) -> io::Result<()> {
 }
 
 /// Locks the file. An earlier store of this process may take a moment to close.
-fn lock_when_closed(lock: &File) -> Result<(), TryLockError> {
-    let deadline = Instant::now() + CLOSING_WAIT_MAX;
+fn lock_with_retries(lock: &File) -> Result<(), TryLockError> {
+    let deadline = Instant::now() + CLOSE_TIMEOUT;
     loop {
         match lock.try_lock() {
             Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
-                thread::sleep(CLOSING_POLL)
+                thread::sleep(CLOSE_POLL_INTERVAL)
             }
             result => return result,
         }
@@ -411,23 +440,24 @@ pub(crate) fn set_aside(dir: &Path) -> io::Result<PathBuf> {
     let name = dir
         .file_name()
         .ok_or_else(|| io::Error::other("the directory has no name"))?;
+
     let mut number = 1;
     loop {
-        let mut aside = name.to_owned();
-        aside.push(format!(".damaged-{number}"));
-        let aside = parent.join(aside);
-        if !aside.try_exists()? {
-            fs::rename(dir, &aside)?;
+        let mut target = name.to_owned();
+        target.push(format!(".damaged-{number}"));
+        let target = parent.join(target);
+        if !target.try_exists()? {
+            fs::rename(dir, &target)?;
             File::open(parent)?.sync_all()?;
-            return Ok(aside);
+            return Ok(target);
         }
         number += 1;
     }
 }
 
 /// The existing generations and their numbers, the oldest first.
-fn generations(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
-    let mut found = Vec::new();
+fn list_generations(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+    let mut dirs = Vec::new();
     let entries = fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     for entry in noted(dir, "list", entries)? {
         let name = entry.file_name();
@@ -435,9 +465,10 @@ fn generations(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
             .to_str()
             .and_then(|name| name.strip_prefix("generation-")?.parse().ok());
         if let Some(number) = number {
-            found.push((number, entry.path()));
+            dirs.push((number, entry.path()));
         }
     }
-    found.sort();
-    Ok(found)
+
+    dirs.sort();
+    Ok(dirs)
 }

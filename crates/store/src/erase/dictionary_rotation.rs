@@ -18,9 +18,9 @@ use kv_core::Revision;
 use crate::{
     block::Block,
     codec::{Damage, Key},
-    compression::Sample,
+    compression::TrainingSample,
     engine::{Batch, Engine},
-    erasure::{Ledger, Retirement, Stage},
+    erase_state::{DictionaryRetirement, EraseLedger, EraseStage},
     error::StoreFault,
     job::Edit,
     leftover,
@@ -36,37 +36,42 @@ const SLICE_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
 
 /// The dictionaries to retire: all, unless an earlier pass has left a choice. The compaction must
 /// have been swept.
-pub(super) fn choose(live: &Live, compacted: i64) -> Result<Retirement, StoreFault> {
+pub(super) fn choose_retirement(
+    live: &Live,
+    compacted: i64,
+) -> Result<DictionaryRetirement, StoreFault> {
     live.edit(move |edit| {
         if !leftover::all(edit.engine)?.is_empty() {
             return Err(Damage(leftover::WHY).into());
         }
+
         let compressor = &mut edit.builder.compressor;
-        compressor.drop_sample();
-        let all = Retirement {
+        compressor.discard_sample();
+        let full_retirement = DictionaryRetirement {
             compacted,
             dictionaries: compressor.dictionaries().numbers(),
         };
-        Ledger::change(edit.engine, edit.batch, |ledger| {
-            ledger.retirement.get_or_insert(all).clone()
+        EraseLedger::update(edit.engine, edit.batch, |ledger| {
+            ledger.retirement.get_or_insert(full_retirement).clone()
         })
     })
 }
 
-/// Changes to a dictionary from all over the store. Where it fits badly, the compressor learns
-/// others during the walk.
-pub(super) fn learn(
+/// Switches to a dictionary that is trained on blocks from all over the store. Where it fits badly,
+/// the compressor learns others during the walk.
+pub(super) fn train_replacement(
     live: &Live,
     retiring: BTreeSet<u32>,
     sample_bytes: usize,
-) -> Result<Stage, StoreFault> {
+) -> Result<EraseStage, StoreFault> {
     // In a job, because readers would queue up behind a writer that waits for the listing.
-    let keys = live.edit(|edit| random_blocks(edit.engine))?;
-    let mut sample = Sample::default();
-    for (done, key) in keys.iter().enumerate() {
+    let keys = live.edit(|edit| sample_block_keys(edit.engine))?;
+
+    let mut sample = TrainingSample::default();
+    for (position, key) in keys.iter().enumerate() {
         let share_bytes = sample_bytes
             .saturating_sub(sample.bytes())
-            .div_ceil(keys.len() - done);
+            .div_ceil(keys.len() - position);
         if share_bytes > 0
             && let Some(value) = live.engine.get(key)?
         {
@@ -77,19 +82,20 @@ pub(super) fn learn(
             )?;
         }
     }
+
     live.edit(move |edit| {
         edit.builder
             .compressor
             .begin_retiring(edit.engine, &retiring, &sample)?;
-        Ok(Stage::Recompress {
+        Ok(EraseStage::Recompress {
             from: Revision::default(),
-            through: edit.meta.revision,
+            last_revision: edit.meta.revision,
         })
     })
 }
 
 /// The keys of the blocks with the lowest hashes, in the order of those.
-fn random_blocks(engine: &dyn Engine) -> Result<Vec<Bytes>, StoreFault> {
+fn sample_block_keys(engine: &dyn Engine) -> Result<Vec<Bytes>, StoreFault> {
     let from = Key::FIRST_BLOCK.to_bytes();
     let to = Key::LAST_BLOCK.to_bytes();
     let mut chosen = BinaryHeap::<(u32, Bytes)>::new();
@@ -107,6 +113,7 @@ fn random_blocks(engine: &dyn Engine) -> Result<Vec<Bytes>, StoreFault> {
             }
         },
     )?;
+
     Ok(chosen
         .into_sorted_vec()
         .into_iter()
@@ -115,11 +122,11 @@ fn random_blocks(engine: &dyn Engine) -> Result<Vec<Bytes>, StoreFault> {
 }
 
 /// A slice of the walk; `None` while a snapshot is open.
-pub(super) fn recompress(
+pub(super) fn recompress_slice(
     edit: Edit<'_>,
     from: Revision,
-    through: i64,
-) -> Result<Option<Stage>, StoreFault> {
+    last_revision: i64,
+) -> Result<Option<EraseStage>, StoreFault> {
     let Edit {
         engine,
         builder,
@@ -127,51 +134,59 @@ pub(super) fn recompress(
         batch,
         ..
     } = edit;
-    if builder.compressor.dictionaries().is_held() {
+    if builder.compressor.dictionaries().is_pinned() {
         return Ok(None);
     }
+
     // A sweep may have moved the next frames to a block that the walk has passed.
-    let first = Key::block_bytes(Block::find(engine, from)?.map_or(from, |block| block.first()));
-    let last = Key::block_bytes(Revision {
-        main: through,
+    let first_key = Key::encode_block_key(
+        Block::find(engine, from)?.map_or(from, |block| block.first_revision()),
+    );
+    let last_key = Key::encode_block_key(Revision {
+        main: last_revision,
         sub: i64::MAX,
     });
+
     let mut bytes = 0;
-    for pair in engine.scan((Bound::Included(&first), Bound::Included(&last))) {
+    for pair in engine.scan((Bound::Included(&first_key), Bound::Included(&last_key))) {
         let (key, value) = pair?;
         let block = Block::decode(&key, &value)?;
         if bytes >= SLICE_BYTES {
-            return Ok(Some(Stage::Recompress {
-                from: block.first(),
-                through,
+            return Ok(Some(EraseStage::Recompress {
+                from: block.first_revision(),
+                last_revision,
             }));
         }
+
         bytes += block.stored_bytes();
-        if let Some(draft) = block.recompressed(&mut builder.compressor)? {
+        if let Some(draft) = block.recompress(&mut builder.compressor)? {
             bytes += block.plain_bytes() as u64;
-            meta.blocks.remove(block.first(), block.stored_bytes());
+            meta.blocks
+                .remove(block.first_revision(), block.stored_bytes());
             put_block(&draft, meta, batch);
         }
     }
-    Ok(Some(Stage::Retire))
+    Ok(Some(EraseStage::RetireDictionaries))
 }
 
 /// Follows a complete walk; `None` while a snapshot is open. No crash keeps this batch without
 /// those of the walk.
-pub(super) fn retire(edit: Edit<'_>) -> Result<Option<Stage>, StoreFault> {
+pub(super) fn retire_dictionaries(edit: Edit<'_>) -> Result<Option<EraseStage>, StoreFault> {
     let Edit {
         engine, builder, ..
     } = edit;
-    if builder.compressor.dictionaries().is_held() {
+    if builder.compressor.dictionaries().is_pinned() {
         return Ok(None);
     }
+
     // Not the batch of the job: the numbers become free in memory only if it is written.
     let mut batch = Batch::default();
-    Ledger::change(engine, &mut batch, |ledger| {
+    EraseLedger::update(engine, &mut batch, |ledger| {
         if let Some(retirement) = &mut ledger.retirement {
             retirement.dictionaries.clear();
         }
     })?;
+
     builder.compressor.finish_retiring(engine, batch)?;
-    Ok(Some(Stage::BeginIndex))
+    Ok(Some(EraseStage::BeginIndexSave))
 }

@@ -1,7 +1,7 @@
 //! How far compacted values have been erased, and when to continue. `erase` does the work.
 //!
 //! ```text
-//! Key::Erasure   erased varint, owed since varint, [ compacted varint, { dictionary varint }* ]
+//! Key::Erasure   erased varint, pending since varint, [ compacted varint, { dictionary varint }* ]
 //! ```
 //!
 //! If this ledger is missing or damaged, nothing counts as erased. That is right for a store of an
@@ -20,128 +20,135 @@ use crate::{
 
 /// The in-memory state of erasure.
 #[derive(Debug, Default)]
-pub(crate) struct Erasure {
-    pub(crate) pass: Option<Pass>,
+pub(crate) struct EraseState {
+    pub(crate) pass: Option<ErasePass>,
     /// Whether the dictionaries are known to have their second copy, which release 0.1.2 does not
     /// write.
-    pub(crate) has_copies: bool,
+    pub(crate) has_dictionary_replicas: bool,
 }
 
 /// One run through the stages.
 #[derive(Debug)]
-pub(crate) struct Pass {
+pub(crate) struct ErasePass {
     /// The compaction whose garbage it erases.
     pub(crate) compacted: i64,
-    pub(crate) stage: Stage,
+    pub(crate) stage: EraseStage,
     /// Why it had to skip stages.
-    pub(crate) obstacle: Option<StoreFault>,
+    pub(crate) fault: Option<StoreFault>,
 }
 
 /// What a pass does next, in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Stage {
+pub(crate) enum EraseStage {
+    /// Removes the compacted records from their blocks.
     Sweep,
-    Learn,
+    TrainDictionary,
     /// The frames from one revision on, up to the last that may use a retiring dictionary.
     Recompress {
         from: Revision,
-        through: i64,
+        last_revision: i64,
     },
-    Retire,
-    BeginIndex,
+    RetireDictionaries,
+    BeginIndexSave,
     SaveIndex,
-    BeginFiles,
+    BeginFileRewrite,
     RewriteFiles,
-    End,
+    Finished,
 }
 
-impl Pass {
-    pub(crate) fn new(compacted: i64) -> Pass {
-        Pass {
+impl ErasePass {
+    pub(crate) fn new(compacted: i64) -> ErasePass {
+        ErasePass {
             compacted,
-            stage: Stage::Sweep,
-            obstacle: None,
+            stage: EraseStage::Sweep,
+            fault: None,
         }
     }
 
     /// Skips what depends on the stage that has failed. The files are still rewritten, which erases
     /// most values and frees space.
     pub(crate) fn fail(&mut self, fault: StoreFault) {
-        self.obstacle.get_or_insert(fault);
-        self.stage = if self.stage < Stage::BeginFiles {
-            Stage::BeginFiles
+        self.fault.get_or_insert(fault);
+        self.stage = if self.stage < EraseStage::BeginFileRewrite {
+            EraseStage::BeginFileRewrite
         } else {
-            Stage::End
+            EraseStage::Finished
         };
     }
 }
 
 /// The persistent state of erasure.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Ledger {
+pub(crate) struct EraseLedger {
     /// The last compaction of whose garbage nothing is left.
-    pub(crate) erased: i64,
+    pub(crate) erased_revision: i64,
     /// When a later compaction was first noticed, in seconds since 1970.
-    pub(crate) owed_since_s: Option<u64>,
+    pub(crate) pending_since_s: Option<u64>,
     /// The retirement of an unfinished pass. The next pass continues it, so that failed attempts do
     /// not accumulate dictionaries.
-    pub(crate) retirement: Option<Retirement>,
+    pub(crate) retirement: Option<DictionaryRetirement>,
 }
 
 /// The dictionaries that may contain garbage of a compaction. All others were learned after its
 /// sweep.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Retirement {
+pub(crate) struct DictionaryRetirement {
     pub(crate) compacted: i64,
     pub(crate) dictionaries: BTreeSet<u32>,
 }
 
-/// What to do about a pass that is owed.
+/// What to do about a pass that is pending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Timing {
-    NoteTime,
+pub(crate) enum ScheduleAction {
+    StartDelay,
     Wait,
-    Begin,
+    BeginPass,
 }
 
-impl Ledger {
-    const EMPTY: Ledger = Ledger {
-        erased: State::NEVER_COMPACTED,
-        owed_since_s: None,
+impl EraseLedger {
+    const EMPTY: EraseLedger = EraseLedger {
+        erased_revision: State::NEVER_COMPACTED,
+        pending_since_s: None,
         retirement: None,
     };
 
     /// If the clock was set back, the delay begins again, instead of lasting until the clock has
     /// caught up.
-    pub(crate) fn timing(&self, now_s: u64, delay_s: u64) -> Timing {
+    pub(crate) fn next_action(&self, now_s: u64, delay_s: u64) -> ScheduleAction {
         match self
-            .owed_since_s
+            .pending_since_s
             .and_then(|since_s| now_s.checked_sub(since_s))
         {
-            None => Timing::NoteTime,
-            Some(waited_s) if waited_s < delay_s => Timing::Wait,
-            Some(_) => Timing::Begin,
+            None => ScheduleAction::StartDelay,
+            Some(waited_s) if waited_s < delay_s => ScheduleAction::Wait,
+            Some(_) => ScheduleAction::BeginPass,
         }
     }
 
-    pub(crate) fn read(engine: &dyn Engine) -> Result<Ledger, StoreFault> {
+    /// Reads the engine's ledger; an empty one if it is missing or damaged.
+    pub(crate) fn read(engine: &dyn Engine) -> Result<EraseLedger, StoreFault> {
+        match EraseLedger::try_read(engine) {
+            Err(StoreFault::Damaged(_)) => Ok(EraseLedger::EMPTY),
+            result => result,
+        }
+    }
+
+    fn try_read(engine: &dyn Engine) -> Result<EraseLedger, StoreFault> {
         let key = Key::Erasure.to_bytes();
-        let read = || match engine.get(&key)? {
-            Some(value) => Ok(Ledger::decode(&codec::unseal(&key, &value)?)?),
-            None => Ok(Ledger::EMPTY),
-        };
-        match read() {
-            Err(StoreFault::Damaged(_)) => Ok(Ledger::EMPTY),
-            read => read,
+        match engine.get(&key)? {
+            Some(value) => Ok(EraseLedger::decode(&codec::unseal(&key, &value)?)?),
+            None => Ok(EraseLedger::EMPTY),
         }
     }
 
-    fn decode(mut input: &[u8]) -> Result<Ledger, Damage> {
-        let mut ledger = Ledger {
-            erased: take_varint(&mut input)?.cast_signed(),
-            owed_since_s: take_varint(&mut input)?.checked_sub(1),
+    fn decode(mut input: &[u8]) -> Result<EraseLedger, Damage> {
+        let mut ledger = EraseLedger {
+            erased_revision: take_varint(&mut input)?.cast_signed(),
+            // Stored plus one, so that 0 stands for `None`.
+            pending_since_s: take_varint(&mut input)?.checked_sub(1),
             retirement: None,
         };
+
         if !input.is_empty() {
             let compacted = take_varint(&mut input)?.cast_signed();
             let mut dictionaries = BTreeSet::new();
@@ -149,7 +156,7 @@ impl Ledger {
                 let number = u32::try_from(take_varint(&mut input)?);
                 dictionaries.insert(number.map_err(|_| Damage("a number beyond 32 bits"))?);
             }
-            ledger.retirement = Some(Retirement {
+            ledger.retirement = Some(DictionaryRetirement {
                 compacted,
                 dictionaries,
             });
@@ -158,13 +165,14 @@ impl Ledger {
     }
 
     /// Adds a change of the engine's ledger to a batch.
-    pub(crate) fn change<T>(
+    pub(crate) fn update<T>(
         engine: &dyn Engine,
         batch: &mut Batch,
-        change: impl FnOnce(&mut Ledger) -> T,
+        change: impl FnOnce(&mut EraseLedger) -> T,
     ) -> Result<T, StoreFault> {
-        let mut ledger = Ledger::read(engine)?;
+        let mut ledger = EraseLedger::read(engine)?;
         let result = change(&mut ledger);
+
         let key = Key::Erasure.to_bytes();
         batch.put(key.clone(), codec::seal(&key, &ledger.encode()));
         Ok(result)
@@ -172,12 +180,13 @@ impl Ledger {
 
     fn encode(&self) -> Vec<u8> {
         let mut payload = Vec::new();
-        put_varint(&mut payload, self.erased.cast_unsigned());
+        put_varint(&mut payload, self.erased_revision.cast_unsigned());
         put_varint(
             &mut payload,
-            self.owed_since_s
+            self.pending_since_s
                 .map_or(0, |since_s| since_s.saturating_add(1)),
         );
+
         if let Some(retirement) = &self.retirement {
             put_varint(&mut payload, retirement.compacted.cast_unsigned());
             for &number in &retirement.dictionaries {
@@ -195,26 +204,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_of_a_ledger_never_change() {
-        let ledger = Ledger {
-            erased: 5,
-            owed_since_s: Some(300),
-            retirement: Some(Retirement {
+    fn ledger_encoding_is_stable() {
+        let ledger = EraseLedger {
+            erased_revision: 5,
+            pending_since_s: Some(300),
+            retirement: Some(DictionaryRetirement {
                 compacted: 9,
                 dictionaries: [0, 2].into(),
             }),
         };
+
         assert_eq!(ledger.encode(), [5, 173, 2, 9, 0, 2]);
-        for ledger in [ledger, Ledger::EMPTY] {
-            assert_eq!(Ledger::decode(&ledger.encode()), Ok(ledger));
+        for ledger in [ledger, EraseLedger::EMPTY] {
+            assert_eq!(EraseLedger::decode(&ledger.encode()), Ok(ledger));
         }
     }
 
     proptest! {
         #[test]
-        fn any_bytes_are_rejected_or_come_back(bytes in prop::collection::vec(any::<u8>(), 0..16)) {
-            if let Ok(ledger) = Ledger::decode(&bytes) {
-                prop_assert_eq!(Ledger::decode(&ledger.encode()), Ok(ledger));
+        fn any_bytes_are_rejected_or_round_trip(bytes in prop::collection::vec(any::<u8>(), 0..16)) {
+            if let Ok(ledger) = EraseLedger::decode(&bytes) {
+                prop_assert_eq!(EraseLedger::decode(&ledger.encode()), Ok(ledger));
             }
         }
     }
