@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use crate::{
     Archive, ArchiveError, BackupInfo, Head,
-    log::{cover, hole_after, name_of},
+    log::{first_missing_range, log_object_name, without_redundant},
 };
 
 /// The longest interval between full backups while there are changes.
-const INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const BACKUP_INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
 /// A full backup is also due once the segments since the last one reach this size, or a quarter of
 /// that backup's size if that is more. Segments are compressed, so a restore then reads about twice
 /// the size of the store.
@@ -17,7 +17,7 @@ const LOG_BYTES_MIN: u64 = 64 << 20;
 
 /// What an archive has for a restore of its newest point.
 #[derive(Debug)]
-pub enum Audit {
+pub enum AuditResult {
     /// A full backup and all later segments are present.
     Restorable {
         /// The backup.
@@ -27,7 +27,7 @@ pub enum Audit {
     },
     /// The span has no backup yet.
     NoBackup,
-    /// An object is gone or damaged. A new backup heals that.
+    /// An object is gone or damaged. A new backup repairs that.
     Broken(ArchiveError),
     /// The newest segment is gone. The shipper has to find the end again.
     NoHead(ArchiveError),
@@ -37,7 +37,7 @@ pub enum Audit {
 #[derive(Debug, Default)]
 pub struct Auditor {
     /// The backup whose next segment is known to continue it.
-    linked: Option<String>,
+    verified_backup: Option<String>,
     /// Merging has found damage before this segment, see [`Archive::merge_from`].
     pub intact_from: u64,
 }
@@ -53,75 +53,94 @@ impl Auditor {
         head: &Head,
         now_ms: u64,
         retention: Duration,
-    ) -> Result<Audit, ArchiveError> {
-        let (mut backups, _) = archive.backups(head.timeline).await?;
-        let last = backups.pop().filter(|last| last.span >= head.header.span);
-        let after = last
+    ) -> Result<AuditResult, ArchiveError> {
+        let (mut backups, _) = archive.list_backups(head.timeline).await?;
+        let last_backup = backups
+            .pop()
+            .filter(|backup| backup.span >= head.header.span);
+        let head_sequence = head.header.sequence;
+        let backup_sequence = last_backup
             .as_ref()
-            .map_or(head.header.sequence, |last| last.after);
-        let objects = cover(
-            archive
-                .log_objects(head.timeline, after.min(head.header.sequence))
-                .await?,
-        )
-        .0;
-        let end = objects.last().map(|object| object.last);
-        if end < Some(head.header.sequence) && !archive.has(head).await? {
-            let name = name_of(head.timeline, head.header.sequence, head.header.sequence);
-            return Ok(Audit::NoHead(archive.damaged(&name, "is missing")));
+            .map_or(head_sequence, |backup| backup.after);
+        let listing = archive
+            .list_log_objects(head.timeline, backup_sequence.min(head_sequence))
+            .await?;
+        let objects = without_redundant(listing);
+
+        let last_listed = objects.last().map(|object| object.last);
+        if last_listed < Some(head_sequence) && !archive.contains_head(head).await? {
+            let name = log_object_name(head.timeline, head_sequence, head_sequence);
+            return Ok(AuditResult::NoHead(
+                archive.damage_error(&name, "is missing"),
+            ));
         }
-        let Some(last) = last else {
-            return Ok(Audit::NoBackup);
+        let Some(backup) = last_backup else {
+            return Ok(AuditResult::NoBackup);
         };
-        let hole = hole_after(&objects, after).map(|(first, _)| first);
-        let checked = self.check(archive, head, &last, hole).await;
-        planted!("missing-objects-unnoticed" => let checked = Ok(()));
-        match checked {
-            Err(damage @ ArchiveError::Damaged { .. }) => return Ok(Audit::Broken(damage)),
-            checked => checked?,
+
+        let first_missing = first_missing_range(&objects, backup_sequence).map(|(first, _)| first);
+        let result = self
+            .verify_chain(archive, head, &backup, first_missing)
+            .await;
+        planted!("missing-objects-unnoticed" => let result = Ok(()));
+        match result {
+            Err(damage @ ArchiveError::Damaged { .. }) => return Ok(AuditResult::Broken(damage)),
+            result => result?,
         }
-        let later = objects.iter().filter(|object| object.first > after);
-        let is_long =
-            later.map(|object| object.bytes).sum::<u64>() >= LOG_BYTES_MIN.max(last.bytes / 4);
+
+        let log_bytes: u64 = objects
+            .iter()
+            .filter(|object| object.first > backup_sequence)
+            .map(|object| object.bytes)
+            .sum();
+        let is_log_large = log_bytes >= LOG_BYTES_MIN.max(backup.bytes / 4);
         // A backup from the future had a wrong clock, and would otherwise never grow old.
-        let is_old =
-            Duration::from_millis(now_ms.abs_diff(last.unix_ms)) >= INTERVAL.min(retention / 2);
-        let is_behind = head.header.to.index > last.position.index;
+        let backup_age = Duration::from_millis(now_ms.abs_diff(backup.unix_ms));
+        let is_backup_old = backup_age >= BACKUP_INTERVAL_MAX.min(retention / 2);
+        let has_new_changes = head.header.to.index > backup.position.index;
         // After a change of the flags, everything from now on is to be protected by the new ones.
-        let is_due =
-            (is_behind && (is_long || is_old)) || last.recipients != archive.recipients.fingerprint;
-        Ok(Audit::Restorable {
-            backup: last.into(),
-            is_due,
+        let has_new_recipients = backup.recipients != archive.recipients.fingerprint;
+
+        Ok(AuditResult::Restorable {
+            backup: backup.into(),
+            is_due: (has_new_changes && (is_log_large || is_backup_old)) || has_new_recipients,
         })
     }
 
-    /// Fails with the damage that is between a backup and `head`. `hole` is the first segment that
-    /// a list did not have.
-    async fn check(
+    /// Checks that an unbroken chain of segments leads from a backup to `head`. `first_missing` is
+    /// the first segment that the listing lacked.
+    async fn verify_chain(
         &mut self,
         archive: &Archive,
         head: &Head,
         backup: &BackupInfo,
-        hole: Option<u64>,
+        first_missing: Option<u64>,
     ) -> Result<(), ArchiveError> {
-        if let Some(damage) = archive.absence_of(backup) {
+        if let Some(damage) = archive.missing_backup_error(backup) {
             return Err(damage);
         }
         if self.intact_from > backup.after + 1 {
-            let last = self.intact_from - 1;
-            return Err(archive.damaged(&name_of(head.timeline, last, last), "cannot be read"));
+            let damaged_sequence = self.intact_from - 1;
+            return Err(archive.damage_error(
+                &log_object_name(head.timeline, damaged_sequence, damaged_sequence),
+                "cannot be read",
+            ));
         }
-        if let Some(missing) = hole.filter(|missing| *missing <= head.header.sequence) {
+
+        if let Some(missing) = first_missing
+            && missing <= head.header.sequence
+        {
             // A listing can miss objects that are being merged. A log reader retries the listing.
             archive.log(head.timeline, missing).next().await?;
         }
-        if self.linked.as_ref() == Some(&backup.name) {
+
+        if self.verified_backup.as_ref() == Some(&backup.name) {
             return Ok(());
         }
+
         // If the newest segments were lost, a later leader has written others under their names.
-        let named = archive.log(head.timeline, backup.after).next().await;
-        let is_linked = match named {
+        let base_segment = archive.log(head.timeline, backup.after).next().await;
+        let is_linked = match base_segment {
             Ok(segment) => segment.is_some_and(|segment| segment.hash == backup.after_hash),
             // A restore begins with the next segment.
             Err(ArchiveError::Damaged { .. }) => archive
@@ -132,9 +151,10 @@ impl Auditor {
             Err(error) => return Err(error),
         };
         if !is_linked {
-            return Err(archive.damaged(&backup.name, "follows a segment that is gone"));
+            return Err(archive.damage_error(&backup.name, "follows a segment that is gone"));
         }
-        self.linked = Some(backup.name.clone());
+
+        self.verified_backup = Some(backup.name.clone());
         Ok(())
     }
 }
@@ -150,14 +170,12 @@ impl Archive {
         now_ms: u64,
         retention: Duration,
     ) -> Result<(Option<BackupInfo>, bool), ArchiveError> {
-        Ok(
-            match Auditor::default()
-                .audit(self, head, now_ms, retention)
-                .await?
-            {
-                Audit::Restorable { backup, is_due } => (Some(*backup), is_due),
-                Audit::NoBackup | Audit::Broken(_) | Audit::NoHead(_) => (None, true),
-            },
-        )
+        let result = Auditor::default()
+            .audit(self, head, now_ms, retention)
+            .await?;
+        Ok(match result {
+            AuditResult::Restorable { backup, is_due } => (Some(*backup), is_due),
+            AuditResult::NoBackup | AuditResult::Broken(_) | AuditResult::NoHead(_) => (None, true),
+        })
     }
 }

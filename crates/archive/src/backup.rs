@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Archive, ArchiveError, Head, LogReader, Reached, scratch_file,
     segment::{seal, unseal},
-    spool::{FromStart, blocking},
+    spool::{OffsetReader, run_blocking},
 };
 
-pub(crate) const INFO: &str = ".info";
-pub(crate) const ALTERED: &str = "is altered: its hash does not match";
+pub(crate) const INFO_SUFFIX: &str = ".info";
+pub(crate) const HASH_MISMATCH: &str = "is altered: its hash does not match";
 
 /// Describes a full backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub struct BackupInfo {
     pub bytes: u64,
     /// The BLAKE3 hash of its object.
     pub hash: String,
-    /// A segment that it contains completely. A restore continues with the next.
+    /// The number of a segment that the backup contains completely. A restore replays later ones.
     pub after: u64,
     /// The hash of that segment.
     pub after_hash: String,
@@ -47,12 +47,12 @@ pub struct BackupInfo {
     /// The cluster's lineage, as a fallback if the timeline's segments cannot be read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lineage: Option<Lineage>,
-    /// Hashes of the members' peer URLs, see `practice`.
+    /// Hashes of the members' peer URLs, see `practice_restore`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) peers: Vec<String>,
     /// What is wrong with the backup's object, as far as a listing shows.
     #[serde(skip)]
-    absence: Option<&'static str>,
+    defect: Option<&'static str>,
 }
 
 impl BackupInfo {
@@ -67,58 +67,62 @@ impl BackupInfo {
     /// Whether its object was there, with the right size, when it was listed.
     #[doc(hidden)]
     pub fn is_present(&self) -> bool {
-        self.absence.is_none()
+        self.defect.is_none()
     }
 
-    pub(crate) fn info_name(&self) -> String {
+    pub(crate) fn info_object_name(&self) -> String {
         let stem = self.name.split('.').next().unwrap_or_default();
-        format!("{stem}{INFO}")
+        format!("{stem}{INFO_SUFFIX}")
     }
 }
 
 /// What is wrong with a backup whose object has this size.
-fn absence(backup: &BackupInfo, bytes: Option<u64>) -> Option<&'static str> {
-    match bytes {
+fn size_defect(backup: &BackupInfo, stored_bytes: Option<u64>) -> Option<&'static str> {
+    match stored_bytes {
         None => Some("is missing"),
-        Some(bytes) => (bytes < backup.bytes).then_some("is truncated"),
+        Some(size) if size < backup.bytes => Some("is truncated"),
+        Some(_) => None,
     }
 }
 
 impl Archive {
     /// The complete backups of a timeline, the oldest first, and those whose description is
     /// damaged.
-    pub(crate) async fn backups(
+    pub(crate) async fn list_backups(
         &self,
         timeline: u32,
     ) -> Result<(Vec<BackupInfo>, Vec<ArchiveError>), ArchiveError> {
-        let folder = format!("{timeline:04}/backup");
+        let prefix = format!("{timeline:04}/backup");
         let mut backups = Vec::new();
         let mut problems = Vec::new();
-        let objects = self.list(&folder, "0").await?;
+        let objects = self.list(&prefix, "0").await?;
+
         for object in &objects {
             let name = format!(
-                "{folder}/{}",
+                "{prefix}/{}",
                 object.location.filename().unwrap_or_default()
             );
             // The object may have been deleted since the listing.
-            if name.ends_with(INFO)
+            if name.ends_with(INFO_SUFFIX)
                 && let Some(mut bytes) = self.get(&name).await?
             {
                 match unseal::<BackupInfo>(&mut bytes) {
                     Ok((info, ..)) => backups.push(info),
-                    Err(why) => problems.push(self.damaged(&name, why)),
+                    Err(reason) => problems.push(self.damage_error(&name, reason)),
                 }
             }
         }
+
         for backup in &mut backups {
-            let is_listed = |object: &object_store::ObjectMeta| {
+            let is_listed = objects.iter().any(|object| {
                 object.size == backup.bytes && object.location.as_ref().ends_with(&backup.name)
-            };
-            if !objects.iter().any(is_listed) {
+            });
+            if !is_listed {
                 // The backup may have been written since the listing began.
-                backup.absence = absence(backup, self.size_of(&backup.name).await?);
+                backup.defect = size_defect(backup, self.size_of(&backup.name).await?);
             }
         }
+
         // The replacement for a lost backup can have the same contents as the lost one.
         backups.sort_by_key(|backup| {
             (
@@ -132,30 +136,33 @@ impl Archive {
         Ok((backups, problems))
     }
 
-    /// The damage of a backup that is not present.
-    pub(crate) fn absence_of(&self, backup: &BackupInfo) -> Option<ArchiveError> {
-        backup.absence.map(|why| self.damaged(&backup.name, why))
+    /// The error for a backup whose object is missing or truncated.
+    pub(crate) fn missing_backup_error(&self, backup: &BackupInfo) -> Option<ArchiveError> {
+        backup
+            .defect
+            .map(|reason| self.damage_error(&backup.name, reason))
     }
 
     /// Reads the segments that continue a backup.
     pub(crate) fn log_after(&self, timeline: u32, backup: &BackupInfo) -> LogReader {
         let mut log = self.log(timeline, backup.after + 1);
-        log.previous = Some(backup.after_hash.clone());
+        log.previous_hash = Some(backup.after_hash.clone());
         log
     }
 
     /// Whether readers get this segment, and can continue from it. A late writer can have put it
     /// under a name that merging or retention had freed, and no restore could continue a backup
     /// that names it.
-    pub(crate) async fn has(&self, head: &Head) -> Result<bool, ArchiveError> {
+    pub(crate) async fn contains_head(&self, head: &Head) -> Result<bool, ArchiveError> {
         let mut log = self.log(head.timeline, head.header.sequence);
         let read = async {
-            let found = log.next().await?;
-            log.next().await.map(|_| found)
+            let segment = log.next().await?;
+            log.next().await.map(|_| segment)
         };
+
         match read.await {
             Err(ArchiveError::Damaged { .. }) => Ok(false),
-            found => Ok(found?.is_some_and(|segment| segment.hash == head.hash)),
+            segment => Ok(segment?.is_some_and(|segment| segment.hash == head.hash)),
         }
     }
 
@@ -167,44 +174,50 @@ impl Archive {
         &self,
         head: &Head,
         taken_at: (Position, u64),
-        pieces: impl Stream<Item = Result<Bytes, ArchiveError>>,
+        chunks: impl Stream<Item = Result<Bytes, ArchiveError>>,
     ) -> Result<BackupInfo, ArchiveError> {
-        self.put_backup_of(&[], head, taken_at, pieces).await
+        let (position, unix_ms) = taken_at;
+        self.put_backup_with_peers(&[], head, position, unix_ms, chunks)
+            .await
     }
 
     /// Like [`Archive::put_backup`], for a cluster whose members have these peer URLs.
     #[doc(hidden)]
-    pub async fn put_backup_of(
+    pub async fn put_backup_with_peers(
         &self,
         peer_urls: &[String],
         head: &Head,
-        (position, unix_ms): (Position, u64),
-        pieces: impl Stream<Item = Result<Bytes, ArchiveError>>,
+        position: Position,
+        unix_ms: u64,
+        chunks: impl Stream<Item = Result<Bytes, ArchiveError>>,
     ) -> Result<BackupInfo, ArchiveError> {
         assert!(
             position.revision >= head.header.to.revision,
             "the backup is older than its segment"
         );
-        if !self.has(head).await? {
+        if !self.contains_head(head).await? {
             return Err(ArchiveError::Cluster(
                 "another leader has continued the archive".to_owned(),
             ));
         }
+
         let is_encrypted = !self.recipients.is_empty();
         // With an earlier time, a restore could take it for a point before its own revisions.
         let unix_ms = unix_ms.max(head.header.clock.latest_ms);
         let timeline = head.timeline;
-        let ending = if is_encrypted { "db.age" } else { "db" };
+        let extension = if is_encrypted { "db.age" } else { "db" };
         // An upload in parts cannot be conditional, so its name is one that no other upload gets,
         // even if the clock stands still.
         let name = format!(
-            "{timeline:04}/backup/{:016}-{unix_ms}-{}-{:04x}.{ending}",
+            "{timeline:04}/backup/{:016}-{unix_ms}-{}-{:04x}.{extension}",
             position.revision,
             position.index,
             rand::random::<u16>()
         );
+
         // Without extended retries, because the leader reports a failure at once.
-        let (bytes, hash) = self.put_parts(&name, pieces).await?;
+        let (bytes, hash) = self.upload_multipart(&name, chunks).await?;
+
         let info = BackupInfo {
             name,
             cluster_id: head.header.cluster_id,
@@ -222,9 +235,11 @@ impl Archive {
                 .iter()
                 .map(|url| blake3::hash(url.as_bytes()).to_hex()[..16].to_owned())
                 .collect(),
-            absence: None,
+            defect: None,
         };
-        self.create(&info.info_name(), seal(&info, &[]).0).await?;
+        let (sealed_info, _) = seal(&info, &[]);
+        self.create_if_absent(&info.info_object_name(), sealed_info)
+            .await?;
         Ok(info)
     }
 
@@ -240,28 +255,29 @@ impl Archive {
         dir: &Path,
         progress: &(dyn Fn(u64) + Sync),
     ) -> Result<Database<File>, ArchiveError> {
-        let archive = self.for_transfer()?;
-        if let Some(why) = absence(info, archive.size_of(&info.name).await?) {
-            return Err(self.damaged(&info.name, why));
+        let archive = self.for_large_transfer()?;
+        if let Some(reason) = size_defect(info, archive.size_of(&info.name).await?) {
+            return Err(self.damage_error(&info.name, reason));
         }
         if info.is_encrypted {
-            self.identities.check()?;
+            self.identities.ensure_not_empty()?;
         }
+
         let mut file = scratch_file(dir)?;
-        if archive
+        let hash = archive
             .download(&info.name, info.bytes, &file, progress)
-            .await?
-            != info.hash
-        {
-            return Err(self.damaged(&info.name, ALTERED));
+            .await?;
+        if hash != info.hash {
+            return Err(self.damage_error(&info.name, HASH_MISMATCH));
         }
+
         if info.is_encrypted {
-            let plain = scratch_file(dir)?;
-            blocking(|| {
+            let plaintext = scratch_file(dir)?;
+            run_blocking(|| {
                 self.identities
-                    .decrypt(FromStart(&file, 0), BufWriter::new(&plain))
+                    .decrypt(OffsetReader::new(&file), BufWriter::new(&plaintext))
             })?;
-            file = plain;
+            file = plaintext;
         }
         Ok(Database::open(file)?)
     }

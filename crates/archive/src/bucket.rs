@@ -22,25 +22,25 @@ use url::Url;
 use crate::{
     ArchiveError, Identities, Recipients,
     deadline::Deadline,
-    provider::{not_a_url, store_of},
-    retry::Retries,
+    provider::{build_store, invalid_url_error},
+    retry::RetryPolicy,
 };
 
 /// The parts of an upload. S3 allows 10,000, which makes 160 GiB.
 const PART_BYTES: usize = 16 << 20;
-const PARTS: usize = 2;
+const CONCURRENT_PARTS_MAX: usize = 2;
 /// The parts of a download, and how many are requested at a time.
 const RANGE_BYTES: u64 = 8 << 20;
-const RANGES: usize = 3;
+const CONCURRENT_RANGES_MAX: usize = 3;
 
 /// Whether a command-line argument is a URL rather than a file path. Tools that normalize paths
 /// turn `s3://b` into `s3:/b`.
 pub fn is_url(text: &str) -> bool {
-    text.trim().split_once(":/").is_some_and(|(scheme, rest)| {
-        let is_scheme =
-            !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric());
-        (is_scheme && rest.starts_with('/')) || ["s3", "gs", "az", "file"].contains(&scheme)
-    })
+    let Some((scheme, rest)) = text.trim().split_once(":/") else {
+        return false;
+    };
+    let is_scheme = !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    (is_scheme && rest.starts_with('/')) || ["s3", "gs", "az", "file"].contains(&scheme)
 }
 
 /// Whether an entry of `--standby-of` means an archive, and not a member of a cluster.
@@ -55,11 +55,11 @@ pub struct Archive {
     root: Path,
     url: String,
     /// The archive's directory, if it is on this machine.
-    directory: Option<PathBuf>,
+    local_dir: Option<PathBuf>,
     /// Bytes of all downloads so far.
-    received: Arc<AtomicU64>,
+    received_bytes: Arc<AtomicU64>,
     deadline: Deadline,
-    /// Whether the store is that of a provider, with [`Retries::Brief`].
+    /// Whether the store is that of a provider, with [`RetryPolicy::Brief`].
     has_brief_retries: bool,
     pub(crate) recipients: Recipients,
     pub(crate) identities: Identities,
@@ -68,7 +68,7 @@ pub struct Archive {
 /// Lets an archive use another store, such as that of a simulation. It keeps its path and its keys.
 pub fn replace_store(archive: &mut Archive, store: Arc<dyn ObjectStore>) {
     archive.store = store;
-    archive.directory = None;
+    archive.local_dir = None;
     archive.has_brief_retries = false;
 }
 
@@ -91,20 +91,26 @@ impl Archive {
     /// # Errors
     /// [`ArchiveError::Url`].
     pub fn open(url: &str) -> Result<Archive, ArchiveError> {
-        let url = Url::parse(url.trim()).map_err(|_| not_a_url())?;
+        let url = Url::parse(url.trim()).map_err(|_| invalid_url_error())?;
         if !url.username().is_empty()
             || url.password().is_some()
             || url.query().or(url.fragment()).is_some()
         {
-            let why = "the URL cannot have a user, a password, ? or #: credentials and options come from variables, such as AWS_ACCESS_KEY_ID";
-            return Err(ArchiveError::Url(why.to_owned()));
+            let reason = "the URL cannot have a user, a password, ? or #: credentials and options come from variables, such as AWS_ACCESS_KEY_ID";
+            return Err(ArchiveError::Url(reason.to_owned()));
         }
+
         let root = Path::from_url_path(url.path())
             .map_err(|error| ArchiveError::Url(error.to_string()))?;
+        let is_local = url.scheme() == "file";
         Ok(Archive {
-            directory: url.to_file_path().ok().filter(|_| url.scheme() == "file"),
-            has_brief_retries: url.scheme() != "file",
-            ..Archive::in_store(store_of(&url, Retries::Brief)?, root, url.as_str())
+            local_dir: if is_local {
+                url.to_file_path().ok()
+            } else {
+                None
+            },
+            has_brief_retries: !is_local,
+            ..Archive::in_store(build_store(&url, RetryPolicy::Brief)?, root, url.as_str())
         })
     }
 
@@ -120,8 +126,8 @@ impl Archive {
             store,
             root,
             url: url.trim_end_matches('/').to_owned(),
-            directory: None,
-            received: Arc::default(),
+            local_dir: None,
+            received_bytes: Arc::default(),
             deadline: Deadline::default(),
             has_brief_retries: false,
             recipients: Recipients::default(),
@@ -131,7 +137,7 @@ impl Archive {
 
     /// The path of a `file://` URL.
     pub fn local_path(&self) -> Option<&std::path::Path> {
-        self.directory.as_deref()
+        self.local_dir.as_deref()
     }
 
     /// Encrypts what is uploaded from now on.
@@ -149,18 +155,19 @@ impl Archive {
     /// Returns a handle that retries each request for 90 s after throttling or a transient error.
     /// `warn` receives the cause.
     #[doc(hidden)]
-    pub fn retrying(&self, warn: fn(&str)) -> Result<Archive, ArchiveError> {
+    pub fn with_extended_retries(&self, warn: fn(&str)) -> Result<Archive, ArchiveError> {
         if !self.has_brief_retries {
             return Ok(self.clone());
         }
-        let url = Url::parse(&self.url).map_err(|_| not_a_url())?;
+
+        let url = Url::parse(&self.url).map_err(|_| invalid_url_error())?;
         let deadline = Deadline::default();
-        let retries = Retries::Extended {
+        let retries = RetryPolicy::Extended {
             warn,
             deadline: deadline.clone(),
         };
         Ok(Archive {
-            store: store_of(&url, retries)?,
+            store: build_store(&url, retries)?,
             deadline,
             has_brief_retries: false,
             ..self.clone()
@@ -169,8 +176,8 @@ impl Archive {
 
     /// Returns a handle with extended retries, so that one failed request does not restart a large
     /// transfer.
-    pub(crate) fn for_transfer(&self) -> Result<Archive, ArchiveError> {
-        self.retrying(|why| tracing::warn!("{why}"))
+    pub(crate) fn for_large_transfer(&self) -> Result<Archive, ArchiveError> {
+        self.with_extended_retries(|reason| tracing::warn!("{reason}"))
     }
 
     /// The path of a name below the URL. The empty name is the URL itself.
@@ -178,64 +185,66 @@ impl Archive {
         self.root.parts().chain(Path::from(name).parts()).collect()
     }
 
-    pub(crate) fn damaged(&self, name: &str, why: impl Into<String>) -> ArchiveError {
+    /// The error for an object that is missing, truncated or altered.
+    pub(crate) fn damage_error(&self, name: &str, reason: impl Into<String>) -> ArchiveError {
         ArchiveError::Damaged {
             object: format!("{}/{name}", self.url)
                 .trim_end_matches('/')
                 .to_owned(),
-            why: why.into(),
+            why: reason.into(),
         }
     }
 
     /// Bytes that it and its clones have downloaded.
     #[doc(hidden)]
     pub fn received_bytes(&self) -> u64 {
-        self.received.load(Ordering::Relaxed)
+        self.received_bytes.load(Ordering::Relaxed)
     }
 
     /// The contents of an object, if it exists.
     pub(crate) async fn get(&self, name: &str) -> Result<Option<Bytes>, ArchiveError> {
         match self
             .deadline
-            .unless_silent(self.store.get(&self.path(name)))
+            .await_response(self.store.get(&self.path(name)))
             .await?
         {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            found => self.receive(found?).await.map(Some),
+            response => self.read_body(response?).await.map(Some),
         }
     }
 
-    async fn receive(&self, found: GetResult) -> Result<Bytes, ArchiveError> {
-        let mut bytes = Vec::new();
+    async fn read_body(&self, response: GetResult) -> Result<Bytes, ArchiveError> {
         // `object_store` would read a file in very small pieces.
-        if self.directory.is_some() {
-            let whole = self.deadline.unless_silent(found.bytes()).await??;
-            self.received
-                .fetch_add(whole.len() as u64, Ordering::Relaxed);
-            return Ok(whole);
+        if self.local_dir.is_some() {
+            let contents = self.deadline.await_response(response.bytes()).await??;
+            self.received_bytes
+                .fetch_add(contents.len() as u64, Ordering::Relaxed);
+            return Ok(contents);
         }
-        let mut pieces = found.into_stream();
-        while let Some(piece) = self.deadline.unless_silent(pieces.try_next()).await?? {
-            self.received
-                .fetch_add(piece.len() as u64, Ordering::Relaxed);
-            bytes.extend_from_slice(&piece);
+
+        let mut bytes = Vec::new();
+        let mut chunks = response.into_stream();
+        while let Some(chunk) = self.deadline.await_response(chunks.try_next()).await?? {
+            self.received_bytes
+                .fetch_add(chunk.len() as u64, Ordering::Relaxed);
+            bytes.extend_from_slice(&chunk);
         }
         Ok(bytes.into())
     }
 
     /// Creates an object. Returns false if it exists.
-    pub(crate) async fn create(&self, name: &str, bytes: Bytes) -> Result<bool, ArchiveError> {
+    pub(crate) async fn create_if_absent(
+        &self,
+        name: &str,
+        bytes: Bytes,
+    ) -> Result<bool, ArchiveError> {
         let path = self.path(name);
         let size = bytes.len();
-        match self
-            .deadline
-            .after_sending(
-                size,
-                self.store
-                    .put_opts(&path, bytes.into(), PutMode::Create.into()),
-            )
-            .await?
-        {
+        let upload = self
+            .store
+            .put_opts(&path, bytes.into(), PutMode::Create.into());
+
+        match self.deadline.await_upload(size, upload).await? {
             Ok(_) => Ok(true),
             Err(
                 object_store::Error::AlreadyExists { .. }
@@ -244,15 +253,12 @@ impl Archive {
                 planted!("conflict-counts-as-stored" => return Ok(false));
                 // `object_store` returns the same error for S3's 409, which only means that the
                 // upload is to be repeated.
-                let conflict = || {
-                    ArchiveError::Store(format!(
+                match self.size_of(name).await? {
+                    Some(_) => Ok(false),
+                    None => Err(ArchiveError::Store(format!(
                         "the object store reports a conflict for {name}, but does not have it"
-                    ))
-                };
-                self.size_of(name)
-                    .await?
-                    .map(|_| false)
-                    .ok_or_else(conflict)
+                    ))),
+                }
             }
             Err(error) => Err(error.into()),
         }
@@ -260,7 +266,7 @@ impl Archive {
 
     pub(crate) async fn put(&self, name: &str, bytes: Bytes) -> Result<(), ArchiveError> {
         self.deadline
-            .after_sending(bytes.len(), self.store.put(&self.path(name), bytes.into()))
+            .await_upload(bytes.len(), self.store.put(&self.path(name), bytes.into()))
             .await??;
         Ok(())
     }
@@ -268,8 +274,8 @@ impl Archive {
     /// Deletes objects, in no particular order.
     pub(crate) async fn delete(&self, names: Vec<String>) -> Result<(), ArchiveError> {
         let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
-        let mut deleted = self.store.delete_stream(stream::iter(paths).boxed());
-        while let Some(result) = self.deadline.unless_silent(deleted.next()).await? {
+        let mut results = self.store.delete_stream(stream::iter(paths).boxed());
+        while let Some(result) = self.deadline.await_response(results.next()).await? {
             match result {
                 Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
                 Err(error) => return Err(error.into()),
@@ -278,41 +284,42 @@ impl Archive {
         Ok(())
     }
 
-    /// The objects in a folder that has no others in it, from a name on.
+    /// Lists the objects under a prefix whose names sort after `start_after`.
     pub(crate) async fn list(
         &self,
-        folder: &str,
-        after: &str,
+        prefix: &str,
+        start_after: &str,
     ) -> Result<Vec<ObjectMeta>, ArchiveError> {
-        let after = self.path(&format!("{folder}/{after}"));
-        let folder = self.path(folder);
-        let mut listed = self.store.list_with_offset(Some(&folder), &after);
+        let start_after = self.path(&format!("{prefix}/{start_after}"));
+        let prefix = self.path(prefix);
+        let mut listing = self.store.list_with_offset(Some(&prefix), &start_after);
+
         let mut objects = Vec::new();
-        while let Some(object) = self.deadline.unless_silent(listed.try_next()).await?? {
+        while let Some(object) = self.deadline.await_response(listing.try_next()).await?? {
             objects.push(object);
         }
         Ok(objects)
     }
 
-    /// The names of the folders directly below the URL.
-    pub(crate) async fn folders(&self) -> Result<Vec<String>, ArchiveError> {
-        let listed = self
+    /// The common prefixes directly below the URL.
+    pub(crate) async fn list_prefixes(&self) -> Result<Vec<String>, ArchiveError> {
+        let listing = self
             .deadline
-            .unless_silent(self.store.list_with_delimiter(Some(&self.root)))
+            .await_response(self.store.list_with_delimiter(Some(&self.root)))
             .await??;
-        let names = listed.common_prefixes.iter().filter_map(Path::filename);
+        let names = listing.common_prefixes.iter().filter_map(Path::filename);
         Ok(names.map(str::to_owned).collect())
     }
 
     /// The time by the store's clock, in milliseconds since 1970. It writes an empty object to
     /// learn that.
-    pub(crate) async fn store_time(&self, name: &str) -> Result<u64, ArchiveError> {
+    pub(crate) async fn fetch_store_time_ms(&self, name: &str) -> Result<u64, ArchiveError> {
         self.put(name, Bytes::new()).await?;
-        let written = self
+        let metadata = self
             .deadline
-            .unless_silent(self.store.head(&self.path(name)))
+            .await_response(self.store.head(&self.path(name)))
             .await??;
-        Ok(u64::try_from(written.last_modified.timestamp_millis()).unwrap_or(0))
+        Ok(u64::try_from(metadata.last_modified.timestamp_millis()).unwrap_or(0))
     }
 
     /// The size of an object, if it exists. The empty name is the URL itself.
@@ -324,9 +331,10 @@ impl Archive {
         if path.as_ref().is_empty() {
             return Ok(None);
         }
-        match self.deadline.unless_silent(self.store.head(&path)).await? {
+
+        match self.deadline.await_response(self.store.head(&path)).await? {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            found => Ok(Some(found?.size)),
+            response => Ok(Some(response?.size)),
         }
     }
 
@@ -339,30 +347,34 @@ impl Archive {
     pub async fn upload(
         &self,
         name: &str,
-        pieces: impl Stream<Item = Result<Bytes, ArchiveError>>,
+        chunks: impl Stream<Item = Result<Bytes, ArchiveError>>,
     ) -> Result<(u64, String), ArchiveError> {
-        self.for_transfer()?.put_parts(name, pieces).await
+        self.for_large_transfer()?
+            .upload_multipart(name, chunks)
+            .await
     }
 
     /// Like [`Archive::upload`], but with the retries that this archive has for all requests.
-    pub(crate) async fn put_parts(
+    pub(crate) async fn upload_multipart(
         &self,
         name: &str,
-        pieces: impl Stream<Item = Result<Bytes, ArchiveError>>,
+        chunks: impl Stream<Item = Result<Bytes, ArchiveError>>,
     ) -> Result<(u64, String), ArchiveError> {
         let mut upload = self
             .deadline
-            .unless_silent(self.store.put_multipart(&self.path(name)))
+            .await_response(self.store.put_multipart(&self.path(name)))
             .await??;
+
         let mut hasher = blake3::Hasher::new();
-        if let Err(error) = self.send_parts(&mut *upload, &mut hasher, pieces).await {
+        if let Err(error) = self.send_parts(&mut *upload, &mut hasher, chunks).await {
             // The store may be unreachable. Its lifecycle rules remove the parts then.
-            let _ = self.deadline.unless_silent(upload.abort()).await;
+            let _ = self.deadline.await_response(upload.abort()).await;
             return Err(error);
         }
+
         // The store may take minutes to join the parts.
         self.deadline
-            .after_sending(PART_BYTES, upload.complete())
+            .await_upload(PART_BYTES, upload.complete())
             .await??;
         Ok((hasher.count(), hasher.finalize().to_string()))
     }
@@ -371,39 +383,43 @@ impl Archive {
         &self,
         upload: &mut dyn MultipartUpload,
         hasher: &mut blake3::Hasher,
-        pieces: impl Stream<Item = Result<Bytes, ArchiveError>>,
+        chunks: impl Stream<Item = Result<Bytes, ArchiveError>>,
     ) -> Result<(), ArchiveError> {
+        // Becomes `None` when the input ends.
         let mut encryptor = Some(self.recipients.encryptor()?);
-        let mut pieces = std::pin::pin!(pieces);
-        let mut sending = stream::FuturesUnordered::new();
+        let mut chunks = std::pin::pin!(chunks);
+        let mut in_flight = stream::FuturesUnordered::new();
         let mut unsent = Vec::new();
-        while encryptor.is_some() || !unsent.is_empty() || !sending.is_empty() {
+
+        while encryptor.is_some() || !unsent.is_empty() || !in_flight.is_empty() {
             let has_part =
                 unsent.len() >= PART_BYTES || (encryptor.is_none() && !unsent.is_empty());
-            if has_part && sending.len() < PARTS {
+            if has_part && in_flight.len() < CONCURRENT_PARTS_MAX {
                 // Some stores insist that all parts but the last have one size.
                 let rest = unsent.split_off(unsent.len().min(PART_BYTES));
                 let part = std::mem::replace(&mut unsent, rest);
-                sending.push(
-                    self.deadline
-                        .after_sending(PARTS * part.len(), upload.put_part(PutPayload::from(part))),
-                );
+                in_flight.push(self.deadline.await_upload(
+                    CONCURRENT_PARTS_MAX * part.len(),
+                    upload.put_part(PutPayload::from(part)),
+                ));
                 continue;
             }
-            let piece = tokio::select! {
+
+            let chunk = tokio::select! {
                 biased;
-                Some(sent) = sending.next() => {
+                Some(sent) = in_flight.next() => {
                     sent??;
                     continue;
                 }
-                piece = pieces.next(), if !has_part && encryptor.is_some() => piece,
+                chunk = chunks.next(), if !has_part && encryptor.is_some() => chunk,
             };
-            let stored = match piece {
-                Some(piece) => encryptor.as_mut().expect("it was checked").push(piece?)?,
+
+            let encrypted = match chunk {
+                Some(chunk) => encryptor.as_mut().expect("it was checked").push(chunk?)?,
                 None => encryptor.take().expect("it was checked").finish()?,
             };
-            hasher.update(&stored);
-            unsent.extend_from_slice(&stored);
+            hasher.update(&encrypted);
+            unsent.extend_from_slice(&encrypted);
         }
         Ok(())
     }
@@ -420,38 +436,40 @@ impl Archive {
         mut out: &File,
         progress: &(dyn Fn(u64) + Sync),
     ) -> Result<String, ArchiveError> {
-        let mut done = 0;
-        let write = |part: &[u8]| {
-            done += part.len() as u64;
-            out.write_all(part).map(|()| progress(done))
-        };
-        self.read_parts(name, bytes, write).await
+        let mut written_bytes = 0;
+        self.read_parts(name, bytes, |part| {
+            written_bytes += part.len() as u64;
+            out.write_all(part)?;
+            progress(written_bytes);
+            Ok(())
+        })
+        .await
     }
 
-    /// Passes an object of a known size to `take`. Returns its hash.
+    /// Passes an object of a known size to `consume`. Returns its hash.
     pub(crate) async fn read_parts(
         &self,
         name: &str,
         bytes: u64,
-        mut take: impl FnMut(&[u8]) -> std::io::Result<()>,
+        mut consume: impl FnMut(&[u8]) -> std::io::Result<()>,
     ) -> Result<String, ArchiveError> {
         let path = &self.path(name);
         let mut hasher = blake3::Hasher::new();
-        let part = |start: u64| async move {
-            let options = GetOptions::new().with_range(Some(start..bytes.min(start + RANGE_BYTES)));
-            self.receive(
-                self.deadline
-                    .unless_silent(self.store.get_opts(path, options))
-                    .await??,
-            )
-            .await
-        };
-        let starts = stream::iter((0..bytes).step_by(RANGE_BYTES as usize));
-        let mut parts = starts.map(part).buffered(RANGES).boxed();
+        let mut parts = stream::iter((0..bytes).step_by(RANGE_BYTES as usize))
+            .map(|start: u64| async move {
+                let end = bytes.min(start + RANGE_BYTES);
+                let options = GetOptions::new().with_range(Some(start..end));
+                let request = self.store.get_opts(path, options);
+                let response = self.deadline.await_response(request).await??;
+                self.read_body(response).await
+            })
+            .buffered(CONCURRENT_RANGES_MAX)
+            .boxed();
+
         while let Some(part) = parts.try_next().await? {
-            crate::spool::blocking(|| {
+            crate::spool::run_blocking(|| {
                 hasher.update(&part);
-                take(&part)
+                consume(&part)
             })?;
         }
         Ok(hasher.finalize().to_string())
@@ -463,7 +481,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_url_is_refused_without_being_repeated() {
+    fn invalid_url_is_rejected_without_leaking_credentials() {
         for url in [
             "",
             "/var/archive",
@@ -476,10 +494,11 @@ mod tests {
         ] {
             let error = Archive::open(url).unwrap_err();
             assert!(
-                matches!(&error, ArchiveError::Url(why) if !why.contains("hunter2")),
+                matches!(&error, ArchiveError::Url(reason) if !reason.contains("hunter2")),
                 "{url}: {error}"
             );
         }
+
         assert_eq!(
             Archive::open(" file:///var/my archive/ ")
                 .unwrap()
@@ -487,6 +506,7 @@ mod tests {
                 .as_ref(),
             "var/my archive/0001"
         );
+
         assert!(is_url("s3://a") && !is_url("backup.db") && !is_url("./a://b"));
         assert!(is_url("s3:/a") && !is_url("s3:2379") && !is_url("daily:/a"));
     }

@@ -9,10 +9,10 @@ use std::{
     time::Duration,
 };
 
-use crate::{ArchiveError, error::SILENT};
+use crate::{ArchiveError, error::NO_RESPONSE};
 
 /// The store may take this long to answer, and to send the next bytes of an answer.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// `object_store` does not report upload progress. The kernel ends a connection whose bytes are not
 /// taken for 30 s (`TCP_USER_TIMEOUT`, which reqwest sets), so this rate only ends the wait for a
 /// store that has taken everything, and never answers.
@@ -31,37 +31,41 @@ impl Deadline {
         self.extensions.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Waits for an answer, or for its next part.
-    pub(crate) async fn unless_silent<T>(
+    /// Waits for a response, or for its next part.
+    pub(crate) async fn await_response<T>(
         &self,
-        answer: impl Future<Output = T>,
+        response: impl Future<Output = T>,
     ) -> Result<T, ArchiveError> {
-        self.after_sending(0, answer).await
+        self.await_upload(0, response).await
     }
 
-    /// Waits for the answer to an upload.
-    pub(crate) async fn after_sending<T>(
+    /// Waits for the response to an upload.
+    pub(crate) async fn await_upload<T>(
         &self,
         bytes: usize,
-        answer: impl Future<Output = T>,
+        response: impl Future<Output = T>,
     ) -> Result<T, ArchiveError> {
-        let allowed = SILENCE_MAX + Duration::from_secs(bytes as u64 / UPLOAD_BYTES_PER_S_MIN);
-        planted!("deadline-for-whole-upload" => let allowed = SILENCE_MAX);
+        let timeout = IDLE_TIMEOUT + Duration::from_secs(bytes as u64 / UPLOAD_BYTES_PER_S_MIN);
+        planted!("deadline-for-whole-upload" => let timeout = IDLE_TIMEOUT);
+
         tokio::select! {
             biased;
-            answer = answer => Ok(answer),
+            response = response => Ok(response),
             // Polled only if there is anything to wait for, so that a store in memory needs no
             // runtime.
-            () = self.expiry(allowed) => Err(ArchiveError::Store(format!("{SILENT} within {} s", allowed.as_secs()))),
+            () = self.wait_for_expiry(timeout) => {
+                let message = format!("{NO_RESPONSE} within {} s", timeout.as_secs());
+                Err(ArchiveError::Store(message))
+            }
         }
     }
 
     /// Resolves after a period without an extension.
-    async fn expiry(&self, period: Duration) {
+    async fn wait_for_expiry(&self, period: Duration) {
         loop {
-            let before = self.extensions.load(Ordering::Relaxed);
+            let extensions_before = self.extensions.load(Ordering::Relaxed);
             tokio::time::sleep(period).await;
-            if self.extensions.load(Ordering::Relaxed) == before {
+            if self.extensions.load(Ordering::Relaxed) == extensions_before {
                 return;
             }
         }

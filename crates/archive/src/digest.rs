@@ -10,7 +10,7 @@ use kv_core::{Record, Revision};
 pub struct Digest(HashMap<[u8; 16], u128>);
 
 impl Digest {
-    /// The digest after these records.
+    /// Builds the digest of the state that results from these records.
     ///
     /// # Errors
     /// Those of the records.
@@ -19,37 +19,39 @@ impl Digest {
     ) -> Result<Digest, E> {
         let mut digest = Digest::default();
         for record in records {
-            digest.add(&record?.1);
+            let (_, record) = record?;
+            digest.add(&record);
         }
         Ok(digest)
     }
 
     /// Adds the next record.
     pub fn add(&mut self, record: &Record) {
-        let short = |hash: blake3::Hash| {
+        let truncate_hash = |hash: blake3::Hash| {
             *hash
                 .as_bytes()
                 .first_chunk::<16>()
                 .expect("a hash has 32 bytes")
         };
-        let key = short(blake3::hash(record.key()));
+
+        let key_hash = truncate_hash(blake3::hash(record.key()));
         let Record::Put(kv) = record else {
-            self.0.remove(&key);
+            self.0.remove(&key_hash);
             return;
         };
+
         let mut hasher = blake3::Hasher::new();
         for number in [kv.create_revision, kv.mod_revision, kv.version, kv.lease] {
             hasher.update(&number.to_le_bytes());
         }
-        let hash = hasher.update(&key).update(&kv.value).finalize();
-        self.0.insert(key, u128::from_le_bytes(short(hash)));
+        let hash = hasher.update(&key_hash).update(&kv.value).finalize();
+        self.0
+            .insert(key_hash, u128::from_le_bytes(truncate_hash(hash)));
     }
 
     /// The number of keys, and the hash.
     pub fn finish(&self) -> (usize, u128) {
-        (
-            self.0.len(),
-            self.0.values().fold(0, |sum, hash| sum.wrapping_add(*hash)),
-        )
+        let sum = self.0.values().copied().fold(0, u128::wrapping_add);
+        (self.0.len(), sum)
     }
 }

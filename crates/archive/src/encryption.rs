@@ -15,9 +15,11 @@ use parking_lot::Mutex;
 
 use crate::ArchiveError;
 
+const IDENTITY_FILE_BYTES_MAX: usize = 1 << 20;
+
 /// Whether a file that begins with these bytes is encrypted.
-pub fn is_encrypted(head: &[u8]) -> bool {
-    head.starts_with(b"age-encryption.org/")
+pub fn is_encrypted(prefix: &[u8]) -> bool {
+    prefix.starts_with(b"age-encryption.org/")
 }
 
 /// Public keys. Without any, nothing is encrypted.
@@ -39,22 +41,7 @@ impl Recipients {
     ///
     /// # Errors
     /// [`ArchiveError::Key`], without the key: it may be the private one.
-    #[expect(deprecated, reason = "age-keygen makes such keys by default")]
     pub fn parse<'a>(keys: impl IntoIterator<Item = &'a str>) -> Result<Recipients, ArchiveError> {
-        let parse = |key: &str| -> Result<Arc<dyn age::Recipient + Send + Sync>, ArchiveError> {
-            let why = match (
-                key.parse::<age::x25519::Recipient>(),
-                key.parse::<age::pq::Recipient>(),
-            ) {
-                (Ok(recipient), _) => return Ok(Arc::new(recipient)),
-                (_, Ok(recipient)) => return Ok(Arc::new(recipient)),
-                _ if key.contains("SECRET") => {
-                    "this is a private key, which nodes must not have: `age-keygen -y FILE` prints the public one"
-                }
-                _ => "expected a age public key, which begins with age1",
-            };
-            Err(ArchiveError::Key(why.to_owned()))
-        };
         let keys: BTreeSet<&str> = keys
             .into_iter()
             .map(str::trim)
@@ -63,13 +50,19 @@ impl Recipients {
         if keys.is_empty() {
             return Ok(Recipients::default());
         }
+
         let recipients = Recipients {
             fingerprint: blake3::hash(keys.iter().copied().collect::<String>().as_bytes())
                 .to_string(),
-            keys: keys.into_iter().map(parse).collect::<Result<_, _>>()?,
+            keys: keys
+                .into_iter()
+                .map(parse_recipient)
+                .collect::<Result<_, _>>()?,
         };
+
         // Some kinds of keys cannot be mixed.
-        recipients.encryptor().map(|_| recipients)
+        recipients.encryptor()?;
+        Ok(recipients)
     }
 
     /// Whether there are none.
@@ -77,7 +70,7 @@ impl Recipients {
         self.keys.is_empty()
     }
 
-    /// Begins a file.
+    /// Creates an encryptor for one file.
     ///
     /// # Errors
     /// [`ArchiveError::Key`] if the keys cannot be used together.
@@ -85,34 +78,51 @@ impl Recipients {
         if self.is_empty() {
             return Ok(Encryptor(None));
         }
+
         let recipients = self
             .keys
             .iter()
             .map(|recipient| &**recipient as &dyn age::Recipient);
         let encryptor = age::Encryptor::with_recipients(recipients)
             .map_err(|error| ArchiveError::Key(error.to_string()))?;
-        let output = Output::default();
-        Ok(Encryptor(Some((
-            Box::new(encryptor.wrap_output(output.clone())?),
-            output,
-        ))))
+
+        let output = CiphertextBuffer::default();
+        let writer = Box::new(encryptor.wrap_output(output.clone())?);
+        Ok(Encryptor(Some((writer, output))))
     }
 }
 
+#[expect(deprecated, reason = "age-keygen makes such keys by default")]
+fn parse_recipient(key: &str) -> Result<Arc<dyn age::Recipient + Send + Sync>, ArchiveError> {
+    if let Ok(recipient) = key.parse::<age::x25519::Recipient>() {
+        return Ok(Arc::new(recipient));
+    }
+    if let Ok(recipient) = key.parse::<age::pq::Recipient>() {
+        return Ok(Arc::new(recipient));
+    }
+
+    let reason = if key.contains("SECRET") {
+        "this is a private key, which nodes must not have: `age-keygen -y FILE` prints the public one"
+    } else {
+        "expected a age public key, which begins with age1"
+    };
+    Err(ArchiveError::Key(reason.to_owned()))
+}
+
 /// Encrypts a file piece by piece, or passes it on as it is.
-pub struct Encryptor(Option<(Box<StreamWriter<Output>>, Output)>);
+pub struct Encryptor(Option<(Box<StreamWriter<CiphertextBuffer>>, CiphertextBuffer)>);
 
 /// The ciphertext that `age` has written so far.
 #[derive(Clone, Default)]
-struct Output(Arc<Mutex<Vec<u8>>>);
+struct CiphertextBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl Output {
+impl CiphertextBuffer {
     fn take(&self) -> Bytes {
         std::mem::take(&mut *self.0.lock()).into()
     }
 }
 
-impl Write for Output {
+impl Write for CiphertextBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().write(bytes)
     }
@@ -127,10 +137,10 @@ impl Encryptor {
     ///
     /// # Errors
     /// If the file is too long for age.
-    pub fn push(&mut self, piece: Bytes) -> io::Result<Bytes> {
+    pub fn push(&mut self, chunk: Bytes) -> io::Result<Bytes> {
         match &mut self.0 {
-            Some((writer, output)) => writer.write_all(&piece).map(|()| output.take()),
-            None => Ok(piece),
+            Some((writer, output)) => writer.write_all(&chunk).map(|()| output.take()),
+            None => Ok(chunk),
         }
     }
 
@@ -156,27 +166,30 @@ impl Identities {
     /// # Errors
     /// [`ArchiveError::Key`].
     pub fn load(path: &Path) -> Result<Identities, ArchiveError> {
-        let invalid =
-            |why: String| ArchiveError::Key(format!("the file with the private key: {why}"));
-        let bytes = kv_input::read(path, 1 << 20).map_err(|error| invalid(error.to_string()))?;
-        let text = kv_input::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
+        let key_file_error =
+            |reason: String| ArchiveError::Key(format!("the file with the private key: {reason}"));
+
+        let bytes = kv_input::read(path, IDENTITY_FILE_BYTES_MAX)
+            .map_err(|error| key_file_error(error.to_string()))?;
+        let text = kv_input::decode(&bytes).map_err(|error| key_file_error(error.to_string()))?;
         let text = text.lines().map(str::trim).collect::<Vec<_>>().join("\n");
         if text.lines().any(|line| line.starts_with("age1")) {
-            return Err(invalid("it contains a public key".to_owned()));
+            return Err(key_file_error("it contains a public key".to_owned()));
         }
+
         let file = IdentityFile::from_buffer(text.as_bytes())
-            .map_err(|error| invalid(error.to_string()))?;
-        match file
+            .map_err(|error| key_file_error(error.to_string()))?;
+        let identities = file
             .into_identities()
-            .map_err(|error| invalid(error.to_string()))?
-        {
-            none if none.is_empty() => Err(invalid("it contains no key".to_owned())),
-            identities => Ok(Identities(Arc::new(identities))),
+            .map_err(|error| key_file_error(error.to_string()))?;
+        if identities.is_empty() {
+            return Err(key_file_error("it contains no key".to_owned()));
         }
+        Ok(Identities(Arc::new(identities)))
     }
 
     /// Fails if there is no key at all.
-    pub(crate) fn check(&self) -> Result<(), ArchiveError> {
+    pub(crate) fn ensure_not_empty(&self) -> Result<(), ArchiveError> {
         if self.0.is_empty() {
             Err(ArchiveError::Key(
                 "the data are encrypted, and no private key was given".to_owned(),
@@ -191,19 +204,21 @@ impl Identities {
     /// # Errors
     /// [`ArchiveError::Key`] if none of the keys fits, [`ArchiveError::Io`] if the file is damaged.
     pub fn decrypt(&self, input: impl Read, mut out: impl Write) -> Result<(), ArchiveError> {
-        self.check()?;
+        self.ensure_not_empty()?;
+
         let identities = self
             .0
             .iter()
             .map(|identity| &**identity as &dyn age::Identity);
-        let plain = Decryptor::new_buffered(io::BufReader::new(input))
+        let plaintext = Decryptor::new_buffered(io::BufReader::new(input))
             .and_then(|decryptor| decryptor.decrypt(identities));
-        let mut plain = plain.map_err(|error| {
+        let mut plaintext = plaintext.map_err(|error| {
             ArchiveError::Key(format!(
                 "the given private key does not decrypt the data: {error}"
             ))
         })?;
-        io::copy(&mut plain, &mut out)?;
+
+        io::copy(&mut plaintext, &mut out)?;
         Ok(out.flush()?)
     }
 }

@@ -8,7 +8,7 @@ use kv_process::words::with_causes;
 
 // These phrases mark transient errors, because the released variant `Store` has only a text.
 const UNAVAILABLE: &str = "the object store is overloaded or unavailable";
-pub(crate) const SILENT: &str = "the object store has not answered";
+pub(crate) const NO_RESPONSE: &str = "the object store has not answered";
 pub(crate) const CONNECTION_LOST: &str = "the connection to the object store is lost";
 
 /// Why an archive cannot be written or read. No message contains a secret.
@@ -61,8 +61,12 @@ impl ArchiveError {
     /// later.
     #[doc(hidden)]
     pub fn is_transient(&self) -> bool {
-        let phrases = [UNAVAILABLE, SILENT, CONNECTION_LOST];
-        matches!(self, ArchiveError::Store(text) if phrases.iter().any(|phrase| text.contains(phrase)))
+        let ArchiveError::Store(text) = self else {
+            return false;
+        };
+        [UNAVAILABLE, NO_RESPONSE, CONNECTION_LOST]
+            .iter()
+            .any(|phrase| text.contains(phrase))
     }
 }
 
@@ -76,39 +80,44 @@ pub(crate) fn is_transient_status(status: StatusCode) -> bool {
 }
 
 /// The status in a message of `object_store`. The type that has it as a field is private.
-fn status_in(text: &str) -> Option<StatusCode> {
-    text.split_once("status code: ")?.1.get(..3)?.parse().ok()
+fn parse_status(text: &str) -> Option<StatusCode> {
+    let (_, rest) = text.split_once("status code: ")?;
+    rest.get(..3)?.parse().ok()
 }
 
 /// The text of the first element with this name in an error response.
 pub(crate) fn xml_element<'a>(response: &'a str, name: &str) -> Option<&'a str> {
-    Some(
-        response
-            .split_once(&format!("<{name}>"))?
-            .1
-            .split_once('<')?
-            .0,
-    )
+    let (_, after_tag) = response.split_once(&format!("<{name}>"))?;
+    let (text, _) = after_tag.split_once('<')?;
+    Some(text)
 }
 
 impl From<object_store::Error> for ArchiveError {
     fn from(error: object_store::Error) -> ArchiveError {
-        let own = error.to_string();
-        let all = with_causes(&error);
-        let answer = xml_element(&own, "Code")
-            .zip(xml_element(&own, "Message"))
+        let error_text = error.to_string();
+        let cause_chain = with_causes(&error);
+
+        let response = xml_element(&error_text, "Code")
+            .zip(xml_element(&error_text, "Message"))
             .map(|(code, message)| format!("{code}: {message}"));
-        if let Some(status) = status_in(&own).filter(|status| is_transient_status(*status)) {
-            let answer = answer.unwrap_or_else(|| status.to_string());
-            return ArchiveError::Store(format!("{UNAVAILABLE}: it answers {answer}"));
+        if let Some(status) = parse_status(&error_text)
+            && is_transient_status(status)
+        {
+            let response = response.unwrap_or_else(|| status.to_string());
+            return ArchiveError::Store(format!("{UNAVAILABLE}: it answers {response}"));
         }
-        if let Some(answer) = answer {
-            return ArchiveError::Store(format!("the object store answers {answer}"));
+        if let Some(response) = response {
+            return ArchiveError::Store(format!("the object store answers {response}"));
         }
+
         // `object_store` repeats its causes, except for the last one, such as a refused connection.
-        let last = all.rsplit(": ").next().filter(|last| !own.contains(last));
-        let text = last.map_or(own.clone(), |last| format!("{own}: {last}"));
-        if all.contains("UnknownIssuer") {
+        let text = match cause_chain.rsplit(": ").next() {
+            Some(root_cause) if !error_text.contains(root_cause) => {
+                format!("{error_text}: {root_cause}")
+            }
+            _ => error_text,
+        };
+        if cause_chain.contains("UnknownIssuer") {
             return ArchiveError::Store(format!(
                 "{text}; specify its CA in AWS_CA_BUNDLE or SSL_CERT_FILE"
             ));

@@ -10,10 +10,10 @@ use crate::error::xml_element;
 
 /// An HTTP client that corrects the status of such responses.
 #[derive(Debug)]
-pub(crate) struct StatusByCode(pub(crate) HttpClient);
+pub(crate) struct StatusCorrectingClient(pub(crate) HttpClient);
 
 #[async_trait::async_trait]
-impl HttpService for StatusByCode {
+impl HttpService for StatusCorrectingClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let response = self.0.execute(request).await?;
         if response.status() != StatusCode::BAD_REQUEST {

@@ -12,7 +12,7 @@ use kv_core::{
 use object_store::{memory::InMemory, path::Path};
 use quorate_fuzzing::{join, pieces};
 
-use crate::{Archive, ArchiveError, Header, Segment, log::name_of};
+use crate::{Archive, ArchiveError, Header, Segment, log::log_object_name};
 
 /// Reads the input as an object of the log, first unchanged, then with correct lengths and hashes,
 /// and then also compressed.
@@ -24,74 +24,85 @@ use crate::{Archive, ArchiveError, Header, Segment, log::name_of};
 /// before it.
 pub fn segment(input: &[u8]) {
     check_object(input.to_vec().into());
+
     let mut object = Vec::new();
     for pair in pieces(input).chunks_exact(2) {
-        check_object(seal(pair[0], pair[1]));
-        let sealed = seal(pair[0], &compress(pair[1]));
-        let taken = Segment::take(&mut sealed.clone()).ok();
-        let header = serde_json::from_slice::<Header>(pair[0]).ok();
+        let header_json = pair[0];
+        let payload = pair[1];
+        check_object(seal(header_json, payload));
+
+        let sealed = seal(header_json, &compress(payload));
+        let parsed = Segment::decode_next(&mut sealed.clone()).ok();
+        let header = serde_json::from_slice::<Header>(header_json).ok();
         assert_eq!(
-            taken.as_ref().map(|segment| &segment.header),
+            parsed.as_ref().map(|segment| &segment.header),
             header.as_ref()
         );
-        let changes = Changes::from_bytes(pair[1]);
-        if let Some(segment) = taken.filter(|segment| !segment.header.is_encrypted) {
-            assert_eq!(archive().unpack(&segment).ok(), changes);
+
+        let changes = Changes::from_bytes(payload);
+        if let Some(segment) = parsed
+            && !segment.header.is_encrypted
+        {
+            assert_eq!(in_memory_archive().unpack(&segment).ok(), changes);
         }
         changes.iter().for_each(check_changes);
         object.extend_from_slice(&sealed);
     }
+
     check_object(object.into());
 }
 
 /// One segment and two, as parts; one whose payload is compressed already; and a whole object.
 pub fn seeds() -> Vec<Vec<u8>> {
-    let first = parts(0, String::new());
-    let packed = compress(&first[1]);
-    let sealed = seal(&first[0], &packed);
-    let hash = Segment::take(&mut sealed.clone())
+    let first = sample_header_and_payload(0, String::new());
+    let compressed = compress(&first[1]);
+    let sealed = seal(&first[0], &compressed);
+    let hash = Segment::decode_next(&mut sealed.clone())
         .expect("a valid segment")
         .hash;
-    let second = parts(1, hash);
+    let second = sample_header_and_payload(1, hash);
+
     vec![
         join(&first),
         join(first.iter().chain(&second)),
-        join([&first[0], &packed]),
+        join([&first[0], &compressed]),
         [sealed, seal(&second[0], &compress(&second[1]))].concat(),
     ]
 }
 
 /// Returns the number of segments that a reader of the log gets.
 fn check_object(object: Bytes) -> usize {
-    let archive = archive();
+    let archive = in_memory_archive();
     let mut rest = object.clone();
     let mut segments = Vec::new();
-    let mut covered = Vec::new();
-    while let Ok(segment) = Segment::take(&mut rest) {
+    let mut consumed = Vec::new();
+    while let Ok(segment) = Segment::decode_next(&mut rest) {
         let (hashed, hash) = segment
             .bytes
             .split_at(segment.bytes.len() - blake3::OUT_LEN);
         assert_eq!(blake3::hash(hashed).as_bytes(), hash);
-        covered.extend_from_slice(&segment.bytes);
+        consumed.extend_from_slice(&segment.bytes);
         segments.push(segment);
     }
     assert_eq!(
-        [&covered[..], &rest].concat(),
+        [&consumed[..], &rest].concat(),
         object,
         "merging relies on these bytes"
     );
 
     // The name promises one more segment than there is, so the reader must end with an error.
-    at_once(archive.put(&name_of(1, 0, segments.len() as u64), object))
+    expect_ready(archive.put(&log_object_name(1, 0, segments.len() as u64), object))
         .expect("nothing fails in memory");
+
     let mut reader = archive.log(1, 0);
     let mut hashes = Vec::new();
     loop {
-        let segment = match at_once(reader.next()) {
+        let segment = match expect_ready(reader.next()) {
             Ok(Some(segment)) => segment,
             Err(ArchiveError::Damaged { .. }) => return hashes.len(),
             other => panic!("a missing segment is not reported: {other:?}"),
         };
+
         assert!(segments.iter().any(|stored| stored.bytes == segment.bytes));
         assert_eq!(segment.header.sequence, hashes.len() as u64);
         assert!(
@@ -110,6 +121,7 @@ fn check_changes(changes: &Changes) {
         Changes::from_bytes(&changes.to_bytes()).as_ref(),
         Some(changes)
     );
+
     let revision = changes
         .from
         .revision
@@ -125,13 +137,13 @@ fn check_changes(changes: &Changes) {
     );
 
     let unix_ms = changes.read_ms / 2;
-    let mut early = changes.clone();
-    early.end_at(i64::MAX, unix_ms);
+    let mut truncated = changes.clone();
+    truncated.end_at(i64::MAX, unix_ms);
     assert!(
-        early
+        truncated
             .records
             .iter()
-            .all(|(at, _)| at.main <= early.to.revision)
+            .all(|(record_revision, _)| record_revision.main <= truncated.to.revision)
     );
 
     if let Ok((copied, _)) = changes
@@ -142,11 +154,11 @@ fn check_changes(changes: &Changes) {
     }
 }
 
-fn archive() -> Archive {
+fn in_memory_archive() -> Archive {
     Archive::in_store(Arc::new(InMemory::new()), Path::default(), "memory")
 }
 
-fn at_once<T>(future: impl Future<Output = T>) -> T {
+fn expect_ready<T>(future: impl Future<Output = T>) -> T {
     future.now_or_never().expect("nothing waits in memory")
 }
 
@@ -165,8 +177,8 @@ fn seal(header: &[u8], payload: &[u8]) -> Bytes {
 }
 
 /// The header and the uncompressed payload of a segment.
-fn parts(sequence: u64, previous: String) -> [Vec<u8>; 2] {
-    let changes = changes(2 + 2 * sequence.cast_signed());
+fn sample_header_and_payload(sequence: u64, previous: String) -> [Vec<u8>; 2] {
+    let changes = sample_changes(2 + 2 * sequence.cast_signed());
     let header = Header {
         cluster_id: changes.cluster_id,
         sequence,
@@ -183,6 +195,7 @@ fn parts(sequence: u64, previous: String) -> [Vec<u8>; 2] {
         clock: Default::default(),
         log_end: None,
     };
+
     [
         serde_json::to_vec(&header).expect("only texts and numbers"),
         changes.to_bytes(),
@@ -190,7 +203,7 @@ fn parts(sequence: u64, previous: String) -> [Vec<u8>; 2] {
 }
 
 /// A put with a lease at this revision, and a deletion at the next.
-fn changes(main: i64) -> Changes {
+fn sample_changes(main: i64) -> Changes {
     let put = Record::Put(KeyValue {
         key: "key".into(),
         value: "value ".repeat(8).into(),
@@ -203,6 +216,7 @@ fn changes(main: i64) -> Changes {
         ttl_s: 60,
         expires_at_ms: 0,
     };
+
     let mut changes = Changes::default();
     changes.from.revision = main - 1;
     changes.to.revision = main + 1;
@@ -237,6 +251,7 @@ fn changes(main: i64) -> Changes {
 mod tests {
     use super::*;
 
+    /// Runs the fuzz target as a property test. `scripts/fuzz` selects it by this name.
     #[test]
     fn twin() {
         assert_eq!(check_object(seeds().pop().unwrap().into()), 2);
@@ -245,7 +260,7 @@ mod tests {
 
     #[test]
     fn the_lowest_revision_does_not_overflow() {
-        let mut changes = changes(2);
+        let mut changes = sample_changes(2);
         changes.records[0].0.main = i64::MIN;
         check_changes(&changes);
     }

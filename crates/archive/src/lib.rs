@@ -1,12 +1,13 @@
 //! Continuous backup to an object store: upload, merging, retention and restore.
 //!
 //! ```text
-//! URL/0001/                       a timeline: what one cluster has of one history. A restored or promoted one begins the next
+//! URL/0001/                           a timeline: one cluster's part of one history
 //!     log/000000000042-000000000042   segment 42: the changes of about a second
 //!     log/000000000000-000000000031   segments that were merged, one after the other
 //!     backup/REVISION-TIME.db         a full backup in etcd's format, or .db.age
-//!     backup/REVISION-TIME.info       its hash, and the segment after which it continues; written last
+//!     backup/REVISION-TIME.info       its hash, and the segment that it follows; written last
 //!     successor                       asks the cluster to stop accepting writes
+//! URL/0002/                           the next timeline, begun by a restored or promoted cluster
 //! ```
 //!
 //! **One history.** A segment is created only if its name is free, and contains the hash of the one
@@ -15,8 +16,8 @@
 //! are uploaded. Merging frees names again, but never that of the newest segment, so a late writer
 //! either meets that, or leaves an object that a merged one covers, and that readers ignore.
 //!
-//! **Histories stay apart.** Each segment names its [`internals::Writer`]. A cluster continues only
-//! its own timeline, and deletes only those of its own history.
+//! **Histories stay apart.** Each segment names its [`internals::WriterIdentity`]. A cluster
+//! continues only its own timeline, and deletes only those of its own history.
 //!
 //! **Verify before deleting.** A merged object is read back before its parts are deleted, and a
 //! full backup before those that it replaces.
@@ -30,11 +31,11 @@
 //! | `retry`, `error_codes` | which requests are retried, and for how long |
 //! | `segment`, `encryption` | the bytes of a segment; age |
 //! | `timeline` | which objects there are |
-//! | `choice`, `audit` | which timeline a restore takes; whether its newest point can be restored |
-//! | `practice` | whether a timeline may be that of a practice restore |
-//! | `ship`, `backup` | upload segments, and full backups |
-//! | `upkeep` | merging and retention |
-//! | `log`, `restore`, `reached` | read segments in order; the state at a point |
+//! | `timeline_selection`, `audit` | which timeline a restore takes; whether its newest point can be restored |
+//! | `practice_restore` | whether a timeline may be that of a practice restore |
+//! | `shipper`, `backup` | upload segments, and full backups |
+//! | `maintenance` | merging and retention |
+//! | `log`, `restore`, `restore_point` | read segments in order; the state at a point |
 //! | `parent` | tells a restored cluster which history it continues |
 //! | `digest` | a hash of the keys of a state |
 //! | `successor` | fencing through the archive |
@@ -45,7 +46,6 @@ mod planted;
 mod audit;
 mod backup;
 mod bucket;
-mod choice;
 mod deadline;
 mod digest;
 mod encryption;
@@ -55,19 +55,20 @@ mod error_codes;
 pub mod fuzz;
 mod head;
 mod log;
+mod maintenance;
 mod parent;
-mod practice;
+mod practice_restore;
 mod provider;
-mod reached;
 mod restore;
+mod restore_point;
 mod retry;
 mod segment;
-mod ship;
+mod shipper;
 mod spool;
 mod successor;
 mod timeline;
-mod times;
-mod upkeep;
+mod timeline_clock;
+mod timeline_selection;
 
 pub use backup::BackupInfo;
 pub use bucket::{Archive, is_archive_url, is_url};
@@ -76,10 +77,10 @@ pub use encryption::{Encryptor, Identities, Recipients, is_encrypted};
 pub use error::ArchiveError;
 pub use head::Head;
 pub use log::LogReader;
-pub use reached::Reached;
 pub use restore::{Point, Progress, Restored};
+pub use restore_point::Reached;
 pub use segment::{Header, Segment};
-pub use ship::{Cluster, Shipped, Shipper};
+pub use shipper::{Cluster, Shipped, Shipper};
 pub use spool::scratch_file;
 pub use successor::Successor;
 pub use timeline::{Span, Timeline};
@@ -87,13 +88,13 @@ pub use timeline::{Span, Timeline};
 /// For the other crates of Quorate. It changes without notice.
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::audit::{Audit, Auditor};
+    pub use crate::audit::{AuditResult, Auditor};
     pub use crate::bucket::replace_store;
-    pub use crate::choice::upcoming;
-    pub use crate::parent::Parent;
-    pub use crate::practice::{alternatives, superseded};
+    pub use crate::parent::ParentHistory;
+    pub use crate::practice_restore::{alternative_timelines, superseded_timelines};
     pub use crate::restore::timeline_for;
-    pub use crate::segment::Writer;
-    pub use crate::ship::NOT_ENCRYPTING;
+    pub use crate::segment::WriterIdentity;
+    pub use crate::shipper::MISSING_ENCRYPTION_KEY;
     pub use crate::successor::Fence;
+    pub use crate::timeline_selection::upcoming_timeline;
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::{Archive, ArchiveError, Segment};
 
 /// The error for an intact segment that breaks the hash chain.
-pub(crate) const UNLINKED: &str = "does not continue the segment before it";
+pub(crate) const BROKEN_CHAIN: &str = "does not continue the segment before it";
 
 /// Maximum number of segments per object. Bounds how far before a wanted segment a reader must
 /// start listing.
@@ -19,53 +19,66 @@ const LISTINGS_MAX: usize = 3;
 /// An object with consecutive segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogObject {
+    /// The number of its first segment.
     pub(crate) first: u64,
+    /// The number of its last segment.
     pub(crate) last: u64,
     pub(crate) bytes: u64,
 }
 
 impl LogObject {
     pub(crate) fn name(&self, timeline: u32) -> String {
-        name_of(timeline, self.first, self.last)
+        log_object_name(timeline, self.first, self.last)
     }
 }
 
-pub(crate) fn name_of(timeline: u32, first: u64, last: u64) -> String {
+pub(crate) fn log_object_name(timeline: u32, first: u64, last: u64) -> String {
     format!("{timeline:04}/log/{first:012}-{last:012}")
 }
 
 /// Splits objects into those that readers use, in order, and those whose segments another one has
 /// as well.
-pub(crate) fn cover(mut objects: Vec<LogObject>) -> (Vec<LogObject>, Vec<LogObject>) {
+pub(crate) fn split_redundant(mut objects: Vec<LogObject>) -> (Vec<LogObject>, Vec<LogObject>) {
     objects.sort_by_key(|object| (object.first, Reverse(object.last)));
-    let mut covered = None;
+    let mut last_covered = None;
     objects.into_iter().partition(|object| {
-        let is_new = covered < Some(object.last);
-        covered = covered.max(Some(object.last));
+        let is_new = last_covered < Some(object.last);
+        last_covered = last_covered.max(Some(object.last));
         is_new
     })
 }
 
-/// The first segments that these objects lack after a segment: the first and the last of them.
-pub(crate) fn hole_after(objects: &[LogObject], sequence: u64) -> Option<(u64, u64)> {
-    let mut next = sequence + 1;
-    objects.iter().find_map(|object| {
-        let hole = (object.first > next).then(|| (next, object.first - 1));
-        next = next.max(object.last + 1);
-        hole
-    })
+/// The objects that readers use, in order.
+pub(crate) fn without_redundant(objects: Vec<LogObject>) -> Vec<LogObject> {
+    let (used, _redundant) = split_redundant(objects);
+    used
+}
+
+/// The first inclusive range of segments after `sequence` that is missing between these objects.
+pub(crate) fn first_missing_range(objects: &[LogObject], sequence: u64) -> Option<(u64, u64)> {
+    let mut expected = sequence + 1;
+    for object in objects {
+        if object.first > expected {
+            return Some((expected, object.first - 1));
+        }
+        expected = expected.max(object.last + 1);
+    }
+    None
 }
 
 impl Archive {
     /// The objects that have a segment, or later ones. There may be earlier ones among them.
-    pub(crate) async fn log_objects(
+    pub(crate) async fn list_log_objects(
         &self,
         timeline: u32,
         sequence: u64,
     ) -> Result<Vec<LogObject>, ArchiveError> {
-        let after = format!("{:012}", sequence.saturating_sub(SEGMENTS_MAX));
-        let listed = self.list(&format!("{timeline:04}/log"), &after).await?;
-        let objects = listed.iter().filter_map(|meta| {
+        let start_after = format!("{:012}", sequence.saturating_sub(SEGMENTS_MAX));
+        let listing = self
+            .list(&format!("{timeline:04}/log"), &start_after)
+            .await?;
+
+        let objects = listing.iter().filter_map(|meta| {
             let (first, last) = meta.location.filename()?.split_once('-')?;
             let first = first.parse().ok()?;
             let last = last.parse().ok()?;
@@ -80,10 +93,10 @@ impl Archive {
         LogReader {
             archive: self.clone(),
             timeline,
-            next: sequence,
-            previous: None,
+            next_sequence: sequence,
+            previous_hash: None,
             objects: Vec::new(),
-            open: None,
+            current_object: None,
         }
     }
 
@@ -97,7 +110,8 @@ impl Archive {
         timeline: u32,
         revision: i64,
     ) -> Result<LogReader, ArchiveError> {
-        let (objects, _) = cover(self.log_objects(timeline, 0).await?);
+        let objects = without_redundant(self.list_log_objects(timeline, 0).await?);
+
         let mut low = 0;
         let mut high = objects.len();
         while high - low > 1 {
@@ -107,6 +121,7 @@ impl Archive {
                 _ => high = middle,
             }
         }
+
         Ok(self.log(timeline, objects.get(low).map_or(0, |object| object.first)))
     }
 }
@@ -116,12 +131,12 @@ impl Archive {
 pub struct LogReader {
     archive: Archive,
     timeline: u32,
-    next: u64,
+    next_sequence: u64,
     /// The hash of the last segment.
-    pub(crate) previous: Option<String>,
+    pub(crate) previous_hash: Option<String>,
     pub(crate) objects: Vec<LogObject>,
     /// The object that is being read, and what is left of it.
-    open: Option<(LogObject, Bytes)>,
+    current_object: Option<(LogObject, Bytes)>,
 }
 
 impl LogReader {
@@ -129,7 +144,7 @@ impl LogReader {
     pub fn has_more(&self) -> bool {
         self.objects
             .last()
-            .is_some_and(|last| last.last >= self.next)
+            .is_some_and(|object| object.last >= self.next_sequence)
     }
 
     /// The next segment; `None` if there is none yet.
@@ -138,64 +153,75 @@ impl LogReader {
     /// [`ArchiveError::Damaged`] with the object that is missing, truncated or altered;
     /// [`ArchiveError::Store`].
     pub async fn next(&mut self) -> Result<Option<Segment>, ArchiveError> {
-        if self
-            .open
+        let is_exhausted = self
+            .current_object
             .as_ref()
-            .is_none_or(|(object, _)| object.last < self.next)
-        {
-            self.open = self.fetch().await?;
+            .is_none_or(|(object, _)| object.last < self.next_sequence);
+        if is_exhausted {
+            self.current_object = self.fetch_next_object().await?;
         }
         self.next_in_object()
     }
 
     /// Continues reading from exactly this object, even if another one has the same segments.
-    pub(crate) async fn open(&mut self, object: LogObject) -> Result<(), ArchiveError> {
+    pub(crate) async fn open_object(&mut self, object: LogObject) -> Result<(), ArchiveError> {
         let name = object.name(self.timeline);
         let bytes = self.archive.get(&name).await?;
-        self.open = Some((
-            object,
-            bytes.ok_or_else(|| self.archive.damaged(&name, "is missing"))?,
-        ));
+        let bytes = bytes.ok_or_else(|| self.archive.damage_error(&name, "is missing"))?;
+        self.current_object = Some((object, bytes));
         Ok(())
     }
 
     /// The next segment of the object that is open.
     pub(crate) fn next_in_object(&mut self) -> Result<Option<Segment>, ArchiveError> {
-        let Some((object, mut rest)) = self
-            .open
-            .take()
-            .filter(|(object, _)| object.last >= self.next)
-        else {
+        let Some((object, mut rest)) = self.current_object.take() else {
             return Ok(None);
         };
-        let damaged = |why| self.archive.damaged(&object.name(self.timeline), why);
-        let mut segment = Segment::take(&mut rest).map_err(damaged)?;
-        while segment.header.sequence < self.next {
-            segment = Segment::take(&mut rest).map_err(damaged)?;
+        if object.last < self.next_sequence {
+            return Ok(None);
         }
+
+        let damage_error = |reason| {
+            self.archive
+                .damage_error(&object.name(self.timeline), reason)
+        };
+        let mut segment = Segment::decode_next(&mut rest).map_err(damage_error)?;
+        while segment.header.sequence < self.next_sequence {
+            segment = Segment::decode_next(&mut rest).map_err(damage_error)?;
+        }
+
         let is_linked = self
-            .previous
+            .previous_hash
             .as_ref()
             .is_none_or(|hash| *hash == segment.header.previous);
-        if segment.header.sequence != self.next || !is_linked {
-            return Err(damaged(UNLINKED));
+        if segment.header.sequence != self.next_sequence || !is_linked {
+            return Err(damage_error(BROKEN_CHAIN));
         }
-        self.next += 1;
-        self.previous = Some(segment.hash.clone());
-        self.open = Some((object, rest));
+
+        self.next_sequence += 1;
+        self.previous_hash = Some(segment.hash.clone());
+        self.current_object = Some((object, rest));
         Ok(Some(segment))
     }
 
-    async fn fetch(&mut self) -> Result<Option<(LogObject, Bytes)>, ArchiveError> {
-        let next = self.next;
+    /// Downloads the object with the next segment. The first attempt uses the cached listing.
+    async fn fetch_next_object(&mut self) -> Result<Option<(LogObject, Bytes)>, ArchiveError> {
+        let sequence = self.next_sequence;
         for attempt in 0..=LISTINGS_MAX {
             if attempt > 0 {
-                self.objects = cover(self.archive.log_objects(self.timeline, next).await?).0;
+                let listing = self
+                    .archive
+                    .list_log_objects(self.timeline, sequence)
+                    .await?;
+                self.objects = without_redundant(listing);
             }
-            let reaches = self.objects.partition_point(|object| object.last < next);
-            match self.objects.get(reaches) {
+
+            let index = self
+                .objects
+                .partition_point(|object| object.last < sequence);
+            match self.objects.get(index) {
                 None if attempt > 0 => return Ok(None),
-                Some(&object) if object.first <= next => {
+                Some(&object) if object.first <= sequence => {
                     if let Some(bytes) = self.archive.get(&object.name(self.timeline)).await? {
                         return Ok(Some((object, bytes)));
                     }
@@ -203,10 +229,12 @@ impl LogReader {
                 _ => {}
             }
         }
-        let later = self.objects.iter().find(|object| object.first > next);
-        let last = later.map_or(next, |later| later.first - 1);
-        Err(self
-            .archive
-            .damaged(&name_of(self.timeline, next, last), "is missing"))
+
+        let next_object = self.objects.iter().find(|object| object.first > sequence);
+        let last_missing = next_object.map_or(sequence, |next_object| next_object.first - 1);
+        Err(self.archive.damage_error(
+            &log_object_name(self.timeline, sequence, last_missing),
+            "is missing",
+        ))
     }
 }

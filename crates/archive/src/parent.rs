@@ -7,21 +7,21 @@ use kv_process::private;
 use serde::{Deserialize, Serialize};
 
 /// Release 0.1.2 expects any name with this beginning in a data directory.
-const FILE: &str = "identity.parent";
+const FILE_NAME: &str = "identity.parent";
 
 /// What a restored cluster continues.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Parent {
+pub struct ParentHistory {
     /// `None` if that is unknown, as for a backup file.
     pub lineage: Option<Lineage>,
     /// The revision that was restored.
     pub revision: i64,
 }
 
-impl Parent {
-    /// Where a data directory has it.
-    pub fn file(dir: &Path) -> std::path::PathBuf {
-        dir.join(FILE)
+impl ParentHistory {
+    /// The path of the file that stores this in a data directory.
+    pub fn file_path(dir: &Path) -> std::path::PathBuf {
+        dir.join(FILE_NAME)
     }
 
     /// Stores it durably.
@@ -29,18 +29,19 @@ impl Parent {
     /// # Errors
     /// If the file cannot be written.
     pub fn save(&self, dir: &Path) -> io::Result<()> {
-        private::replace(&Parent::file(dir), &serde_json::to_vec(self)?)
+        private::replace(&ParentHistory::file_path(dir), &serde_json::to_vec(self)?)
     }
 
     /// The parent of a restored data directory. It is unknown if the file cannot be read, which
     /// costs no data.
-    pub fn load(dir: &Path) -> Parent {
-        let read = fs::read(Parent::file(dir)).and_then(|json| Ok(serde_json::from_slice(&json)?));
-        read.unwrap_or_else(|error| {
+    pub fn load(dir: &Path) -> ParentHistory {
+        let result = fs::read(ParentHistory::file_path(dir))
+            .and_then(|json| Ok(serde_json::from_slice(&json)?));
+        result.unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(%error, "cannot read {FILE}, so it is unknown which lineage this cluster was restored from");
+                tracing::warn!(%error, "cannot read {FILE_NAME}, so it is unknown which lineage this cluster was restored from");
             }
-            Parent::default()
+            ParentHistory::default()
         })
     }
 }

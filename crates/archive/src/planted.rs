@@ -3,8 +3,8 @@
 /// Injects a bug if it is enabled, see `quorate_planted::when`. Without the feature `planted`, this
 /// does nothing.
 macro_rules! planted {
-    ($($mistake:tt)*) => {
+    ($($bug:tt)*) => {
         #[cfg(feature = "planted")]
-        quorate_planted::when!($($mistake)*);
+        quorate_planted::when!($($bug)*);
     };
 }

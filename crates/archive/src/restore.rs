@@ -1,19 +1,19 @@
 //! Point-in-time restore: reads a full backup, and replays the archived changes up to the target.
 
-mod interval;
+mod timeline_gap;
 
 use std::{fs::File, io::Write, path::Path};
 
 use kv_backup::etcd::{self, Database};
 use kv_core::{Authorship, Position, Record, Revision, SharedMetadata, internals::Lineage};
 
-use self::interval::Interval;
+use self::timeline_gap::TimelineGap;
 use crate::{
     Archive, ArchiveError, BackupInfo, Reached, Timeline,
-    log::{UNLINKED, name_of},
-    parent::Parent,
-    spool::{Spool, blocking},
-    times::Times,
+    log::{BROKEN_CHAIN, log_object_name},
+    parent::ParentHistory,
+    spool::{Spool, run_blocking},
+    timeline_clock::TimelineClock,
 };
 
 /// What to restore.
@@ -33,7 +33,7 @@ pub enum Point {
 
 impl Point {
     /// The last revision and the last time that belong to it.
-    fn bounds(self) -> (i64, u64) {
+    fn upper_bounds(self) -> (i64, u64) {
         match self {
             Point::Newest => (i64::MAX, u64::MAX),
             Point::Revision(revision) | Point::UpTo(revision) => (revision, u64::MAX),
@@ -41,9 +41,11 @@ impl Point {
         }
     }
 
-    fn follows(self, timeline: &Timeline, backup: &BackupInfo) -> bool {
-        let unix_ms = Times::of(timeline).settle((backup.position.revision, backup.unix_ms));
-        backup.position.revision <= self.bounds().0 && unix_ms <= self.bounds().1
+    fn is_at_or_after(self, timeline: &Timeline, backup: &BackupInfo) -> bool {
+        let unix_ms = TimelineClock::new(timeline)
+            .corrected_time_ms((backup.position.revision, backup.unix_ms));
+        let (revision_max, time_max_ms) = self.upper_bounds();
+        backup.position.revision <= revision_max && unix_ms <= time_max_ms
     }
 }
 
@@ -65,8 +67,8 @@ pub struct Restored {
     records: Spool<(Revision, Record)>,
     authors: Spool<Authorship>,
     metadata: SharedMetadata,
-    compacted: i64,
-    times: Times,
+    compacted_revision: i64,
+    clock: TimelineClock,
     lineage: Option<Lineage>,
 }
 
@@ -74,17 +76,17 @@ pub struct Restored {
 pub fn timeline_for(timelines: &[Timeline], point: Point) -> Option<&Timeline> {
     timelines
         .iter()
-        .rfind(|timeline| has_begun(timeline, point))
+        .rfind(|timeline| has_begun_by(timeline, point))
 }
 
-fn has_begun(timeline: &Timeline, point: Point) -> bool {
-    let is_unknown =
-        !timeline.problems.is_empty() && timeline.whole_from() == timeline.backups.len();
-    is_unknown
+fn has_begun_by(timeline: &Timeline, point: Point) -> bool {
+    let is_start_unknown = !timeline.problems.is_empty()
+        && timeline.first_intact_backup_index() == timeline.backups.len();
+    is_start_unknown
         || timeline
             .backups
             .iter()
-            .any(|backup| point.follows(timeline, backup))
+            .any(|backup| point.is_at_or_after(timeline, backup))
 }
 
 impl Archive {
@@ -101,32 +103,37 @@ impl Archive {
         dir: &Path,
         progress: Progress<'_>,
     ) -> Result<Restored, ArchiveError> {
-        let timeline = timeline_for(timelines, point).ok_or_else(|| self.too_early(timelines))?;
-        let mut others = timelines.iter().filter(|other| has_begun(other, point));
-        if let Some(rival) = others.find(|other| timeline.rivals.contains(&other.number)) {
-            let one = rival.number.min(timeline.number);
-            let other = rival.number.max(timeline.number);
+        let timeline =
+            timeline_for(timelines, point).ok_or_else(|| self.too_early_error(timelines))?;
+        let mut candidates = timelines.iter().filter(|other| has_begun_by(other, point));
+        if let Some(conflicting) =
+            candidates.find(|other| timeline.conflicts.contains(&other.number))
+        {
+            let lower = conflicting.number.min(timeline.number);
+            let higher = conflicting.number.max(timeline.number);
             return Err(ArchiveError::NoPoint(format!(
-                "timelines {one} and {other} belong to different lineages that both continued, such as production and a test \
+                "timelines {lower} and {higher} belong to different lineages that both continued, such as production and a test \
                  restore: choose one with --timeline"
             )));
         }
-        let restored = self.restore_in(timeline, point, dir, progress).await?;
-        let restored = restored.ok_or_else(|| self.too_early(timelines))?;
+
+        let restored = self
+            .restore_in_timeline(timeline, point, dir, progress)
+            .await?;
+        let restored = restored.ok_or_else(|| self.too_early_error(timelines))?;
+
         let Point::Time(unix_ms) = point else {
             return Ok(restored);
         };
-        match Interval::after(timeline, &restored, unix_ms, timelines) {
-            Some(interval) => Ok(interval
-                .restore(self, dir, progress)
-                .await?
-                .unwrap_or(restored)),
-            None => Ok(restored),
-        }
+        let Some(gap) = TimelineGap::detect(timeline, &restored, unix_ms, timelines) else {
+            return Ok(restored);
+        };
+        let from_next_timeline = gap.restore(self, dir, progress).await?;
+        Ok(from_next_timeline.unwrap_or(restored))
     }
 
-    /// From the latest full backup of a timeline that is intact. `None` if it has none that early.
-    async fn restore_in(
+    /// Restores from a timeline's latest intact full backup. `None` if it has none that early.
+    async fn restore_in_timeline(
         &self,
         timeline: &Timeline,
         point: Point,
@@ -138,23 +145,23 @@ impl Archive {
             .backups
             .iter()
             .rev()
-            .filter(|backup| point.follows(timeline, backup))
+            .filter(|backup| point.is_at_or_after(timeline, backup))
         {
             match self
                 .restore_from(timeline, backup, point, dir, progress)
                 .await
             {
                 Err(damage @ ArchiveError::Damaged { .. }) => skipped.push(damage),
-                restored => {
-                    return restored.map(|restored| {
-                        Some(Restored {
-                            skipped,
-                            ..restored
-                        })
-                    });
+                Err(error) => return Err(error),
+                Ok(restored) => {
+                    return Ok(Some(Restored {
+                        skipped,
+                        ..restored
+                    }));
                 }
             }
         }
+
         match skipped.first().or(timeline.problems.first()) {
             Some(damage) => Err(ArchiveError::NoPoint(format!(
                 "{damage}, and there is no earlier full backup: no point up to this one can be reached"
@@ -163,7 +170,7 @@ impl Archive {
         }
     }
 
-    fn too_early(&self, timelines: &[Timeline]) -> ArchiveError {
+    fn too_early_error(&self, timelines: &[Timeline]) -> ArchiveError {
         let backups = timelines.iter().flat_map(|timeline| &timeline.backups);
         ArchiveError::NoPoint(match backups.min_by_key(|backup| backup.unix_ms) {
             Some(first) => format!(
@@ -187,35 +194,43 @@ impl Archive {
         dir: &Path,
         progress: Progress<'_>,
     ) -> Result<Restored, ArchiveError> {
-        let downloaded = |bytes| progress("reading the full backup", bytes, backup.bytes);
-        let database = self.get_backup(backup, dir, &downloaded).await?;
-        let mut times = Times::of(timeline);
-        times.neighbours[0] = Some((backup.position.revision, backup.unix_ms));
+        let database = self
+            .get_backup(backup, dir, &|bytes| {
+                progress("reading the full backup", bytes, backup.bytes)
+            })
+            .await?;
+
+        let mut clock = TimelineClock::new(timeline);
+        clock.last_included = Some((backup.position.revision, backup.unix_ms));
         let mut restored = Restored {
-            times,
+            clock,
             lineage: timeline.lineage().cloned(),
             timeline: timeline.number,
             reached: backup.reached(),
             backup: backup.clone(),
             skipped: Vec::new(),
-            metadata: SharedMetadata::of(blocking(|| database.metadata())?),
-            compacted: database.compacted()?,
+            metadata: SharedMetadata::of(run_blocking(|| database.metadata())?),
+            compacted_revision: database.compacted()?,
             database,
             records: Spool::new(dir)?,
             authors: Spool::new(dir)?,
         };
-        let obstacle = match self.replay(timeline, &mut restored, point, progress).await {
+
+        let failure = match self.replay(timeline, &mut restored, point, progress).await {
             // The segments that this backup refers to were lost, and written again. An earlier
             // backup leads to them.
-            Err(ArchiveError::Damaged { why, .. })
-                if why == UNLINKED && restored.reached == backup.reached() =>
+            Err(ArchiveError::Damaged { why: reason, .. })
+                if reason == BROKEN_CHAIN && restored.reached == backup.reached() =>
             {
-                return Err(self.damaged(&backup.name, "follows a segment that is gone"));
+                return Err(self.damage_error(&backup.name, "follows a segment that is gone"));
             }
             Err(damage @ ArchiveError::Damaged { .. }) => Some(damage.to_string()),
-            gap => gap?.filter(|_| !matches!(point, Point::UpTo(_))),
+            Err(error) => return Err(error),
+            Ok(_) if matches!(point, Point::UpTo(_)) => None,
+            Ok(gap) => gap,
         };
-        let obstacle = match point {
+
+        let failure = match point {
             // Only changes of leases and users can be behind it.
             Point::Revision(revision) | Point::UpTo(revision)
                 if revision == restored.reached.revision =>
@@ -223,18 +238,21 @@ impl Archive {
                 None
             }
             Point::Revision(_) => {
-                obstacle.or(Some("the archive ends before that revision".to_owned()))
+                failure.or(Some("the archive ends before that revision".to_owned()))
             }
-            Point::Newest | Point::Time(_) | Point::UpTo(_) => obstacle,
+            Point::Newest | Point::Time(_) | Point::UpTo(_) => failure,
         };
-        if let Some(why) = obstacle {
+        if let Some(reason) = failure {
             return Err(ArchiveError::NoPoint(format!(
-                "{why}: the last point that can be reached is {}",
+                "{reason}: the last point that can be reached is {}",
                 restored.reached
             )));
         }
+
         if let Point::Time(unix_ms) = point {
-            restored.times.check(unix_ms, restored.reached.revision)?;
+            restored
+                .clock
+                .ensure_unambiguous(unix_ms, restored.reached.revision)?;
         }
         Ok(restored)
     }
@@ -255,33 +273,41 @@ impl Archive {
         } = restored.backup;
         let mut log = self.log_after(timeline.number, &restored.backup);
         log.objects.clone_from(&timeline.objects);
-        let later = timeline.objects.iter().filter(|object| object.last > after);
-        let mut bytes = 0;
-        let total = later.map(|object| object.bytes).sum();
+
+        let later_objects = timeline.objects.iter().filter(|object| object.last > after);
+        let mut done_bytes = 0;
+        let total_bytes = later_objects.map(|object| object.bytes).sum();
         // An archive that is being written has no end.
-        let end = timeline.objects.last().map_or(0, |object| object.last);
-        for sequence in after + 1..=end {
+        let last_sequence = timeline.objects.last().map_or(0, |object| object.last);
+
+        for sequence in after + 1..=last_sequence {
             // The segment was in the listing, so a missing one has been deleted since.
-            let missing = || self.damaged(&name_of(timeline.number, sequence, end), "is missing");
-            let segment = log.next().await?.ok_or_else(missing)?;
-            let next = segment.header.reached();
+            let Some(segment) = log.next().await? else {
+                let name = log_object_name(timeline.number, sequence, last_sequence);
+                return Err(self.damage_error(&name, "is missing"));
+            };
+
+            let segment_end = segment.header.restore_point();
+            let begins_span = segment.header.span != span;
+            span = segment.header.span;
             // A backup that was taken just after a gap bridges it.
-            if std::mem::replace(&mut span, segment.header.span) != span
-                && next.revision > restored.reached.revision
-            {
-                let is_needed = !(restored.backup.unix_ms..=restored.reached.unix_ms)
-                    .contains(&point.bounds().1);
-                return Ok(is_needed.then(|| {
-                    format!(
-                        "the changes before {next} were compacted before they could be uploaded"
-                    )
-                }));
+            if begins_span && segment_end.revision > restored.reached.revision {
+                let (_, target_ms) = point.upper_bounds();
+                if (restored.backup.unix_ms..=restored.reached.unix_ms).contains(&target_ms) {
+                    return Ok(None);
+                }
+                return Ok(Some(format!(
+                    "the changes before {segment_end} were compacted before they could be uploaded"
+                )));
             }
-            if blocking(|| restored.add(self, &segment, position, point))? {
+
+            let is_past_point =
+                run_blocking(|| restored.apply_segment(self, &segment, position, point))?;
+            if is_past_point {
                 break;
             }
-            bytes += segment.bytes.len() as u64;
-            progress("reading changes", bytes, total);
+            done_bytes += segment.bytes.len() as u64;
+            progress("reading changes", done_bytes, total_bytes);
         }
         Ok(None)
     }
@@ -290,45 +316,48 @@ impl Archive {
 impl Restored {
     /// Adds what a segment has between the backup and the point. Returns whether it goes beyond the
     /// point.
-    fn add(
+    fn apply_segment(
         &mut self,
         archive: &Archive,
         segment: &crate::Segment,
-        known: Position,
+        backup_position: Position,
         point: Point,
     ) -> Result<bool, ArchiveError> {
         let mut changes = archive.unpack(segment)?;
-        changes.skip_through(known);
-        let (revision, unix_ms) = point.bounds();
-        let is_beyond = self.times.end_at(&mut changes, revision, unix_ms);
-        self.metadata
-            .apply(&changes)
-            .map_err(|error| archive.damaged("", format!("has an invalid segment: {error}")))?;
+        changes.skip_through(backup_position);
+        let (revision, unix_ms) = point.upper_bounds();
+        let is_past_point = self.clock.truncate_changes(&mut changes, revision, unix_ms);
+
+        self.metadata.apply(&changes).map_err(|error| {
+            archive.damage_error("", format!("has an invalid segment: {error}"))
+        })?;
         self.records.extend(&changes.records)?;
         self.authors.extend(&changes.authors)?;
-        let last_ms = changes
+
+        let last_write_ms = changes
             .authors
             .last()
-            .map(|last| self.times.settle((last.revision, last.unix_ms)));
+            .map(|last| self.clock.corrected_time_ms((last.revision, last.unix_ms)));
         // A standby uploads a revision when it gets it, and the primary may have had later ones by
         // then.
-        let is_complete = !is_beyond && segment.header.source.is_none();
+        let is_complete = !is_past_point && segment.header.source.is_none();
         let complete_ms = is_complete.then(|| {
-            self.times
-                .settle((changes.to.revision, segment.header.unix_ms))
+            self.clock
+                .corrected_time_ms((changes.to.revision, segment.header.unix_ms))
                 .min(unix_ms)
         });
+
         self.reached = Reached {
             revision: self.reached.revision.max(changes.to.revision),
             unix_ms: self
                 .reached
                 .unix_ms
-                .max(complete_ms.or(last_ms).unwrap_or(0)),
+                .max(complete_ms.or(last_write_ms).unwrap_or(0)),
         };
-        if !is_beyond && changes.compacted <= self.reached.revision {
-            self.compacted = self.compacted.max(changes.compacted);
+        if !is_past_point && changes.compacted <= self.reached.revision {
+            self.compacted_revision = self.compacted_revision.max(changes.compacted);
         }
-        Ok(is_beyond)
+        Ok(is_past_point)
     }
 
     /// The records of the full backup, in order. Some may be compacted.
@@ -344,8 +373,8 @@ impl Restored {
 
     /// The history that a cluster continues if it is restored from this state.
     #[doc(hidden)]
-    pub fn parent(&self) -> Parent {
-        Parent {
+    pub fn parent(&self) -> ParentHistory {
+        ParentHistory {
             lineage: self.lineage.clone(),
             revision: self.reached.revision,
         }
@@ -358,17 +387,19 @@ impl Restored {
 
     /// The authors, in the groups that a backup has.
     fn authors(&self) -> impl Iterator<Item = Result<Vec<Authorship>, ArchiveError>> {
-        let earlier = self.database.authors().map(|group| Ok(group?));
-        let later = self.authors.items().map(|one| Ok(vec![one?]));
-        let mut all = earlier.chain(later).peekable();
+        let from_backup = self.database.authors().map(|group| Ok(group?));
+        let from_log = self.authors.items().map(|author| Ok(vec![author?]));
+        let mut groups = from_backup.chain(from_log).peekable();
+
+        // Join consecutive entries of the same group.
         std::iter::from_fn(move || {
-            let mut group: Vec<Authorship> = match all.next()? {
+            let mut group: Vec<Authorship> = match groups.next()? {
                 Ok(group) => group,
                 error => return Some(error),
             };
-            let number = group.first().map(Authorship::group);
-            while let Some(Ok(mut more)) = all.next_if(
-                |next| matches!(next, Ok(more) if more.first().map(Authorship::group) == number),
+            let group_id = group.first().map(Authorship::group);
+            while let Some(Ok(mut more)) = groups.next_if(
+                |next| matches!(next, Ok(more) if more.first().map(Authorship::group) == group_id),
             ) {
                 group.append(&mut more);
             }
@@ -388,23 +419,24 @@ impl Restored {
     /// Not generic, so that it is compiled here: the command line is optimized for size.
     fn write_to(&self, out: &mut dyn Write, progress: Progress<'_>) -> Result<(), ArchiveError> {
         let state = etcd::State {
-            compacted: self.compacted,
+            compacted: self.compacted_revision,
             applied: (self.backup.position.index, 0),
             metadata: self.metadata.entries(),
         };
-        let mut bytes = 0;
-        let mut written = Ok(());
+
+        let mut done_bytes = 0;
+        let mut write_result = Ok(());
         etcd::write_with_authors(
             &state,
             || self.records(),
             || self.authors(),
-            &mut |piece, left| {
-                bytes += piece.len() as u64;
-                progress("writing", bytes, bytes + left);
-                written = out.write_all(&piece);
-                written.is_ok()
+            &mut |chunk, remaining_bytes| {
+                done_bytes += chunk.len() as u64;
+                progress("writing", done_bytes, done_bytes + remaining_bytes);
+                write_result = out.write_all(&chunk);
+                write_result.is_ok()
             },
         )?;
-        Ok(written.and_then(|()| out.flush())?)
+        Ok(write_result.and_then(|()| out.flush())?)
     }
 }

@@ -1,8 +1,8 @@
 //! How long a request is retried after throttling or a transient error.
 //!
 //! The library retries with exponential backoff and jitter. It does that silently, and also if the
-//! endpoint does not exist. So an [`Observer`] between the library and its HTTP client reports the
-//! retries, and ends those that cannot help.
+//! endpoint does not exist. So a [`RetryObserver`] between the library and its HTTP client reports
+//! the retries, and ends those that cannot help.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -23,38 +23,39 @@ use parking_lot::Mutex;
 use crate::{
     deadline::Deadline,
     error::{CONNECTION_LOST, is_transient_status},
-    error_codes::StatusByCode,
+    error_codes::StatusCorrectingClient,
 };
 
 /// With the last pause, this is less than the 120 s after which a standby cancels a download that
 /// makes no progress.
-const RETRY_FOR: Duration = Duration::from_secs(90);
+const EXTENDED_RETRY_TIMEOUT: Duration = Duration::from_secs(90);
 /// An endpoint that has never answered is probably wrong, so it gets only so many retries.
-const UNREACHED_RETRIES: usize = 2;
+const UNREACHABLE_RETRIES_MAX: usize = 2;
 /// The least time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The retry policy of a store.
 #[derive(Debug, Clone)]
-pub(crate) enum Retries {
+pub(crate) enum RetryPolicy {
     /// For about half a second. It suits callers that try again themselves, and report the error
     /// meanwhile.
     Brief,
-    /// For [`RETRY_FOR`], with warnings. It suits work that would otherwise have to start over.
+    /// For [`EXTENDED_RETRY_TIMEOUT`], with warnings. It suits work that would otherwise have to
+    /// start over.
     Extended { warn: fn(&str), deadline: Deadline },
 }
 
-impl Retries {
+impl RetryPolicy {
     pub(crate) fn config(&self) -> RetryConfig {
         match self {
-            Retries::Brief => RetryConfig {
+            RetryPolicy::Brief => RetryConfig {
                 max_retries: 3,
                 retry_timeout: Duration::from_secs(30),
                 ..RetryConfig::default()
             },
-            Retries::Extended { .. } => RetryConfig {
+            RetryPolicy::Extended { .. } => RetryConfig {
                 max_retries: 100,
-                retry_timeout: RETRY_FOR,
+                retry_timeout: EXTENDED_RETRY_TIMEOUT,
                 backoff: BackoffConfig {
                     init_backoff: Duration::from_millis(200),
                     max_backoff: Duration::from_secs(15),
@@ -67,19 +68,20 @@ impl Retries {
     }
 }
 
-impl HttpConnector for Retries {
+impl HttpConnector for RetryPolicy {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client = ReqwestConnector::default().connect(options)?;
-        let client = HttpClient::new(StatusByCode(client));
-        let Retries::Extended { warn, deadline } = self.clone() else {
+        let client = HttpClient::new(StatusCorrectingClient(client));
+        let RetryPolicy::Extended { warn, deadline } = self.clone() else {
             return Ok(client);
         };
-        Ok(HttpClient::new(Observer {
+
+        Ok(HttpClient::new(RetryObserver {
             client,
             warn,
             deadline,
-            is_reached: AtomicBool::new(false),
-            unreached_attempts: AtomicUsize::new(0),
+            has_responded: AtomicBool::new(false),
+            unanswered_attempts: AtomicUsize::new(0),
             warned_at: Mutex::new(None),
         }))
     }
@@ -88,18 +90,18 @@ impl HttpConnector for Retries {
 /// Sees each attempt at one endpoint. A service that issues credentials gets an observer of its
 /// own.
 #[derive(Debug)]
-struct Observer {
+struct RetryObserver {
     client: HttpClient,
     warn: fn(&str),
     deadline: Deadline,
     /// Whether the endpoint has ever answered.
-    is_reached: AtomicBool,
-    unreached_attempts: AtomicUsize,
+    has_responded: AtomicBool,
+    unanswered_attempts: AtomicUsize,
     warned_at: Mutex<Option<Instant>>,
 }
 
 #[async_trait::async_trait]
-impl HttpService for Observer {
+impl HttpService for RetryObserver {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         match self.client.execute(request).await {
             Ok(response) => self.observe_response(response).await,
@@ -108,7 +110,7 @@ impl HttpService for Observer {
     }
 }
 
-impl Observer {
+impl RetryObserver {
     async fn observe_response(&self, response: HttpResponse) -> Result<HttpResponse, HttpError> {
         let status = response.status();
         // A proxy sends these if it cannot reach the endpoint.
@@ -116,10 +118,12 @@ impl Observer {
             status,
             StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT
         ) {
-            self.is_reached.store(true, Ordering::Relaxed);
+            self.has_responded.store(true, Ordering::Relaxed);
         }
+
         let is_permanent = if is_transient_status(status) {
-            !self.may_retry(&format!("the object store answers {status}"))
+            let may_retry = self.record_failure(&format!("the object store answers {status}"));
+            !may_retry
         } else {
             // The library would retry any 5xx.
             status.is_server_error()
@@ -127,12 +131,13 @@ impl Observer {
         if !is_permanent {
             return Ok(response);
         }
+
         let body = response.into_body().bytes().await.unwrap_or_default();
         let text = format!(
             "the server answers {status}: {}",
             String::from_utf8_lossy(&body)
         );
-        Err(permanent(text))
+        Err(permanent_error(text))
     }
 
     fn observe_error(&self, error: HttpError) -> HttpError {
@@ -140,30 +145,35 @@ impl Observer {
         if !matches!(error.kind(), Connect | Interrupted | Request | Timeout) {
             return error;
         }
+
         // The library adds this prefix again.
         let cause = with_causes(&error)
             .trim_start_matches("HTTP error: ")
             .to_owned();
-        let lost = format!("{CONNECTION_LOST}: {cause}");
-        if self.may_retry(&lost) {
-            HttpError::new(error.kind(), Described(lost))
+        let message = format!("{CONNECTION_LOST}: {cause}");
+
+        let may_retry = self.record_failure(&message);
+        if may_retry {
+            HttpError::new(error.kind(), ErrorMessage(message))
         } else {
-            permanent(cause)
+            permanent_error(cause)
         }
     }
 
-    /// Notes a failed attempt, and returns whether another one may help.
-    fn may_retry(&self, failure: &str) -> bool {
-        if !self.is_reached.load(Ordering::Relaxed) {
-            return self.unreached_attempts.fetch_add(1, Ordering::Relaxed) < UNREACHED_RETRIES;
+    /// Records a failed attempt, and returns whether another one may help.
+    fn record_failure(&self, failure: &str) -> bool {
+        if !self.has_responded.load(Ordering::Relaxed) {
+            return self.unanswered_attempts.fetch_add(1, Ordering::Relaxed)
+                < UNREACHABLE_RETRIES_MAX;
         }
+
         self.deadline.extend();
         let mut warned_at = self.warned_at.lock();
         if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             *warned_at = Some(Instant::now());
             (self.warn)(&format!(
                 "{failure}; retrying for up to {} s",
-                RETRY_FOR.as_secs()
+                EXTENDED_RETRY_TIMEOUT.as_secs()
             ));
         }
         true
@@ -172,9 +182,9 @@ impl Observer {
 
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Described(String);
+struct ErrorMessage(String);
 
 /// An error of a kind that the library does not retry.
-fn permanent(text: String) -> HttpError {
-    HttpError::new(HttpErrorKind::Unknown, Described(text))
+fn permanent_error(text: String) -> HttpError {
+    HttpError::new(HttpErrorKind::Unknown, ErrorMessage(text))
 }

@@ -1,7 +1,8 @@
 //! The encoding of a segment, the unit in which changes are archived.
 //!
 //! ```text
-//! "QAR1", length of the header u32 LE, length of the payload u64 LE, header as JSON, payload, BLAKE3 of all that
+//! segment = "QAR1", length of the header u32 LE, length of the payload u64 LE,
+//!           header as JSON, payload, BLAKE3 of all that
 //! payload = age(zstd(kv_core::Changes)), or without age
 //! ```
 //!
@@ -19,7 +20,7 @@ use crate::{Archive, ArchiveError};
 
 const MAGIC: &[u8; 4] = b"QAR1";
 const LENGTHS_BYTES: usize = 4 + 8;
-const LEVEL: i32 = 1;
+const ZSTD_LEVEL: i32 = 1;
 
 /// What can be known about a segment without a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,8 +48,9 @@ pub struct Header {
     pub is_encrypted: bool,
     /// Absent until all members run 0.1.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) writer: Option<Writer>,
-    /// The newest timeline that the cluster has seen while it was the primary, see `choice`.
+    pub(crate) writer: Option<WriterIdentity>,
+    /// The newest timeline that the cluster has seen while it was the primary, see
+    /// `timeline_selection`.
     #[serde(default)]
     pub(crate) newest_seen: u32,
     /// The backward clock steps among all timestamps of the timeline so far.
@@ -62,7 +64,7 @@ pub struct Header {
 
 /// Who writes a timeline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Writer {
+pub struct WriterIdentity {
     /// Random for each cluster. Indexes of the log mean nothing in another one, even if that has
     /// the same ID and history.
     pub incarnation: u64,
@@ -89,7 +91,7 @@ pub struct Segment {
     payload: Bytes,
 }
 
-/// Returns the bytes and their hash.
+/// Encodes a header and a payload, and appends their hash. Returns the bytes and the hash.
 pub(crate) fn seal(header: &impl Serialize, payload: &[u8]) -> (Bytes, String) {
     let header = serde_json::to_vec(header).expect("a header has only texts and numbers");
     let mut bytes = MAGIC.to_vec();
@@ -97,6 +99,7 @@ pub(crate) fn seal(header: &impl Serialize, payload: &[u8]) -> (Bytes, String) {
     bytes.put_u64_le(payload.len() as u64);
     bytes.extend_from_slice(&header);
     bytes.extend_from_slice(payload);
+
     let hash = blake3::hash(&bytes);
     bytes.extend_from_slice(hash.as_bytes());
     (bytes.into(), hash.to_string())
@@ -107,38 +110,43 @@ pub(crate) fn seal(header: &impl Serialize, payload: &[u8]) -> (Bytes, String) {
 pub(crate) fn unseal<H: DeserializeOwned>(
     object: &mut Bytes,
 ) -> Result<(H, Bytes, String), &'static str> {
-    let start = MAGIC.len() + LENGTHS_BYTES;
-    let mut lengths = object.get(MAGIC.len()..start).ok_or("is truncated")?;
+    let header_start = MAGIC.len() + LENGTHS_BYTES;
+    let mut lengths = object
+        .get(MAGIC.len()..header_start)
+        .ok_or("is truncated")?;
     if !object.starts_with(MAGIC) {
         return Err("is altered, or was written by a later release");
     }
-    let middle = start + lengths.get_u32_le() as usize;
-    let end = usize::try_from(lengths.get_u64_le())
+
+    let payload_start = header_start + lengths.get_u32_le() as usize;
+    let payload_end = usize::try_from(lengths.get_u64_le())
         .unwrap_or(usize::MAX)
-        .saturating_add(middle);
-    let stored = object
-        .get(end..end.saturating_add(blake3::OUT_LEN))
+        .saturating_add(payload_start);
+
+    let stored_hash = object
+        .get(payload_end..payload_end.saturating_add(blake3::OUT_LEN))
         .ok_or("is truncated")?;
-    let hash = blake3::hash(&object[..end]);
-    if hash.as_bytes() != stored {
+    let hash = blake3::hash(&object[..payload_end]);
+    if hash.as_bytes() != stored_hash {
         return Err("is altered: its hash does not match");
     }
-    let header = serde_json::from_slice(&object[start..middle])
+
+    let header = serde_json::from_slice(&object[header_start..payload_start])
         .map_err(|_| "has a header that this release cannot read")?;
-    let payload = object.slice(middle..end);
-    object.advance(end + blake3::OUT_LEN);
+    let payload = object.slice(payload_start..payload_end);
+    object.advance(payload_end + blake3::OUT_LEN);
     Ok((header, payload, hash.to_string()))
 }
 
 impl Segment {
     /// Takes the first segment off an object.
-    pub(crate) fn take(object: &mut Bytes) -> Result<Segment, &'static str> {
-        let whole = object.clone();
+    pub(crate) fn decode_next(object: &mut Bytes) -> Result<Segment, &'static str> {
+        let original = object.clone();
         let (header, payload, hash) = unseal(object)?;
         Ok(Segment {
             header,
             hash,
-            bytes: whole.slice(..whole.len() - object.len()),
+            bytes: original.slice(..original.len() - object.len()),
             payload,
         })
     }
@@ -146,10 +154,11 @@ impl Segment {
 
 impl Archive {
     /// The payload of a segment.
-    pub(crate) fn pack(&self, changes: &Changes) -> Result<Vec<u8>, ArchiveError> {
+    pub(crate) fn encode_payload(&self, changes: &Changes) -> Result<Vec<u8>, ArchiveError> {
         let mut encryptor = self.recipients.encryptor()?;
-        let first = encryptor.push(zstd::bulk::compress(&changes.to_bytes(), LEVEL)?.into())?;
-        Ok([first, encryptor.finish()?].concat())
+        let compressed = zstd::bulk::compress(&changes.to_bytes(), ZSTD_LEVEL)?;
+        let encrypted = encryptor.push(compressed.into())?;
+        Ok([encrypted, encryptor.finish()?].concat())
     }
 
     /// The changes in a segment.
@@ -158,18 +167,19 @@ impl Archive {
     /// [`ArchiveError::Key`] without the right key.
     pub fn unpack(&self, segment: &Segment) -> Result<Changes, ArchiveError> {
         let mut decrypted = Vec::new();
-        let packed = if segment.header.is_encrypted {
+        let compressed = if segment.header.is_encrypted {
             self.identities
-                .decrypt(&segment.payload[..], &mut decrypted)
-                .map(|()| &decrypted[..])?
+                .decrypt(&segment.payload[..], &mut decrypted)?;
+            &decrypted[..]
         } else {
             &segment.payload[..]
         };
-        let changes = zstd::stream::decode_all(packed)
+
+        let changes = zstd::stream::decode_all(compressed)
             .ok()
             .and_then(|bytes| Changes::from_bytes(&bytes));
         changes.ok_or_else(|| {
-            self.damaged(
+            self.damage_error(
                 "",
                 format!(
                     "has a segment that this release cannot read: {}",
@@ -188,14 +198,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_change_and_any_cut_is_noticed(header: String, payload: Vec<u8>, at: prop::sample::Index, bit in 0..8_u8) {
+        fn any_bit_flip_or_truncation_is_detected(
+            header: String, payload: Vec<u8>, offset: prop::sample::Index, bit in 0..8_u8
+        ) {
             let (sealed, hash) = seal(&header, &payload);
             prop_assert_eq!(unseal(&mut sealed.clone()), Ok((header, Bytes::from(payload), hash)));
-            let at = at.index(sealed.len());
+
+            let offset = offset.index(sealed.len());
             let mut altered = sealed.to_vec();
-            altered[at] ^= 1 << bit;
+            altered[offset] ^= 1 << bit;
             prop_assert!(unseal::<String>(&mut altered.into()).is_err());
-            prop_assert!(unseal::<String>(&mut sealed.slice(..at)).is_err());
+            prop_assert!(unseal::<String>(&mut sealed.slice(..offset)).is_err());
         }
     }
 }

@@ -19,12 +19,13 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 /// If it cannot be created.
 pub fn scratch_file(dir: &Path) -> io::Result<File> {
     let path = dir.join(format!("quorate-{:x}", rand::random::<u64>()));
-    let created = private::create_new(&path).and_then(|file| fs::remove_file(&path).map(|()| file));
-    created.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", dir.display())))
+    private::create_new(&path)
+        .and_then(|file| fs::remove_file(&path).map(|()| file))
+        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", dir.display())))
 }
 
 /// Runs work that keeps the thread busy, after another thread has taken over its other tasks.
-pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
+pub(crate) fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::CurrentThread => work(),
         _ => tokio::task::block_in_place(work),
@@ -36,7 +37,7 @@ pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
 pub(crate) struct Spool<T> {
     file: File,
     /// The length of each chunk in bytes.
-    chunks: Vec<usize>,
+    chunk_lengths: Vec<usize>,
     items: PhantomData<T>,
 }
 
@@ -44,7 +45,7 @@ impl<T: Serialize + DeserializeOwned> Spool<T> {
     pub(crate) fn new(dir: &Path) -> io::Result<Spool<T>> {
         Ok(Spool {
             file: scratch_file(dir)?,
-            chunks: Vec::new(),
+            chunk_lengths: Vec::new(),
             items: PhantomData,
         })
     }
@@ -56,7 +57,7 @@ impl<T: Serialize + DeserializeOwned> Spool<T> {
             .serialize_into(&mut bytes, items)
             .map_err(io::Error::other)?;
         self.file.write_all(&bytes)?;
-        self.chunks.push(bytes.len());
+        self.chunk_lengths.push(bytes.len());
         Ok(())
     }
 
@@ -65,30 +66,43 @@ impl<T: Serialize + DeserializeOwned> Spool<T> {
         reason = "the limit is the length of the chunk, which is kept in memory"
     )]
     pub(crate) fn items(&self) -> impl Iterator<Item = io::Result<T>> {
-        let mut reader = FromStart(&self.file, 0);
+        let mut reader = OffsetReader::new(&self.file);
         let mut bytes = Vec::new();
-        let mut read = move |length| -> io::Result<Vec<T>> {
+
+        self.chunk_lengths.iter().flat_map(move |&length| {
             bytes.resize(length, 0);
-            reader.read_exact(&mut bytes)?;
-            bincode::options()
-                .deserialize(&bytes)
-                .map_err(io::Error::other)
-        };
-        self.chunks.iter().flat_map(move |&length| {
-            let (items, error) =
-                read(length).map_or_else(|error| (Vec::new(), Some(error)), |items| (items, None));
+            let chunk: io::Result<Vec<T>> = reader.read_exact(&mut bytes).and_then(|()| {
+                bincode::options()
+                    .deserialize(&bytes)
+                    .map_err(io::Error::other)
+            });
+
+            // Yield either the items of the chunk, or its error.
+            let (items, error) = match chunk {
+                Ok(items) => (items, None),
+                Err(error) => (Vec::new(), Some(error)),
+            };
             items.into_iter().map(Ok).chain(error.map(Err))
         })
     }
 }
 
-/// Reads a file without moving its cursor.
-pub(crate) struct FromStart<'a>(pub(crate) &'a File, pub(crate) u64);
+/// Reads a file from its start, without moving its cursor.
+pub(crate) struct OffsetReader<'a> {
+    file: &'a File,
+    offset: u64,
+}
 
-impl Read for FromStart<'_> {
+impl<'a> OffsetReader<'a> {
+    pub(crate) fn new(file: &'a File) -> OffsetReader<'a> {
+        OffsetReader { file, offset: 0 }
+    }
+}
+
+impl Read for OffsetReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.0.read_at(buffer, self.1)?;
-        self.1 += read as u64;
-        Ok(read)
+        let read_bytes = self.file.read_at(buffer, self.offset)?;
+        self.offset += read_bytes as u64;
+        Ok(read_bytes)
     }
 }

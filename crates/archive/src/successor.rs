@@ -33,29 +33,30 @@ impl Successor {
         match self {
             Successor::Waiting { cluster_id, token } => {
                 let fence = Source::fenced(cluster_id, token);
-                let is_free = |own: Source| {
-                    own != fence
-                        && own.cluster_id == cluster_id
-                        && own.cutover == 0
-                        && !own.has_diverged()
-                };
-                source.is_none_or(is_free).then_some(fence)
+                let needs_fence = source.is_none_or(|current| {
+                    current != fence
+                        && current.cluster_id == cluster_id
+                        && current.cutover == 0
+                        && !current.has_diverged()
+                });
+                needs_fence.then_some(fence)
             }
             // A cluster that has been built again from its successor can have the same ID as
             // before.
             Successor::Forced {
                 cluster_id,
-                revision: since,
-            } => (source.is_none() && revision < since).then(|| Source::diverged(cluster_id)),
+                revision: takeover_revision,
+            } => (source.is_none() && revision < takeover_revision)
+                .then(|| Source::diverged(cluster_id)),
         }
     }
 }
 
-fn name_of(timeline: u32) -> String {
+fn successor_object_name(timeline: u32) -> String {
     format!("{timeline:04}/successor")
 }
 
-/// The object `successor`.
+/// The contents of a timeline's object `successor`, which asks its primary to stop writing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fence {
     /// Who takes over.
@@ -66,7 +67,7 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// The primary term is inside the variant, where 0.1.2 passes over it.
+    /// The primary term is inside the variant, where 0.1.2 ignores it.
     fn to_json(self) -> String {
         let mut json = serde_json::json!(self.successor);
         if let Some(fields) = json
@@ -81,10 +82,10 @@ impl Fence {
 
     fn from_json(bytes: &[u8]) -> Option<Fence> {
         let json: serde_json::Value = serde_json::from_slice(bytes).ok()?;
+        let variant_fields = json.as_object()?.values().next()?;
         Some(Fence {
             successor: Successor::deserialize(&json).ok()?,
-            primary_term: Option::deserialize(&json.as_object()?.values().next()?["tenure"])
-                .ok()?,
+            primary_term: Option::deserialize(&variant_fields["tenure"]).ok()?,
         })
     }
 }
@@ -95,23 +96,27 @@ impl Archive {
     /// # Errors
     /// [`ArchiveError::Store`]; [`ArchiveError::Damaged`] if its object cannot be read.
     pub async fn successor(&self, timeline: u32) -> Result<Option<Successor>, ArchiveError> {
-        Ok(self.fence(timeline).await?.map(|fence| fence.successor))
+        Ok(self
+            .read_fence(timeline)
+            .await?
+            .map(|fence| fence.successor))
     }
 
     /// Like [`Archive::successor`].
     #[doc(hidden)]
-    pub async fn fence(&self, timeline: u32) -> Result<Option<Fence>, ArchiveError> {
-        let name = name_of(timeline);
-        let unreadable = || {
-            self.damaged(
+    pub async fn read_fence(&self, timeline: u32) -> Result<Option<Fence>, ArchiveError> {
+        let name = successor_object_name(timeline);
+        let Some(json) = self.get(&name).await? else {
+            return Ok(None);
+        };
+
+        match Fence::from_json(&json) {
+            Some(fence) => Ok(Some(fence)),
+            None => Err(self.damage_error(
                 &name,
                 "cannot be read, so it is unknown whether another cluster has taken over",
-            )
-        };
-        let found = self.get(&name).await?;
-        found
-            .map(|json| Fence::from_json(&json).ok_or_else(unreadable))
-            .transpose()
+            )),
+        }
     }
 
     /// Names the successor of a timeline, or none.
@@ -123,22 +128,22 @@ impl Archive {
         timeline: u32,
         successor: Option<Successor>,
     ) -> Result<(), ArchiveError> {
-        self.set_fence(
-            timeline,
-            successor.map(|successor| Fence {
-                successor,
-                primary_term: None,
-            }),
-        )
-        .await
+        let fence = successor.map(|successor| Fence {
+            successor,
+            primary_term: None,
+        });
+        self.set_fence(timeline, fence).await
     }
 
     /// Like [`Archive::set_successor`].
     #[doc(hidden)]
     pub async fn set_fence(&self, timeline: u32, fence: Option<Fence>) -> Result<(), ArchiveError> {
         match fence {
-            Some(fence) => self.put(&name_of(timeline), fence.to_json().into()).await,
-            None => self.delete(vec![name_of(timeline)]).await,
+            Some(fence) => {
+                self.put(&successor_object_name(timeline), fence.to_json().into())
+                    .await
+            }
+            None => self.delete(vec![successor_object_name(timeline)]).await,
         }
     }
 }
@@ -153,14 +158,15 @@ mod tests {
             cluster_id: 7,
             token: 9,
         };
-        let earlier = br#"{"waiting":{"cluster_id":7,"token":9}}"#;
+        let legacy_json = br#"{"waiting":{"cluster_id":7,"token":9}}"#;
         assert_eq!(
-            Fence::from_json(earlier),
+            Fence::from_json(legacy_json),
             Some(Fence {
                 successor,
                 primary_term: None
             })
         );
+
         let fence = Fence {
             successor,
             primary_term: Some(PrimaryTerm {
@@ -170,6 +176,6 @@ mod tests {
         };
         assert_eq!(Fence::from_json(fence.to_json().as_bytes()), Some(fence));
         assert_eq!(serde_json::from_str(&fence.to_json()).ok(), Some(successor));
-        assert_eq!(Fence::from_json(&earlier[..20]), None);
+        assert_eq!(Fence::from_json(&legacy_json[..20]), None);
     }
 }

@@ -4,7 +4,7 @@ use kv_core::internals::Lineage;
 
 use crate::{
     Archive, ArchiveError, BackupInfo, Header, Reached, Segment, Successor,
-    log::{LogObject, cover, hole_after, name_of},
+    log::{LogObject, first_missing_range, log_object_name, without_redundant},
 };
 
 /// The history of one cluster.
@@ -23,8 +23,9 @@ pub struct Timeline {
     pub problems: Vec<ArchiveError>,
     /// The objects with its segments, in order.
     pub(crate) objects: Vec<LogObject>,
-    /// The timelines of other histories that were written at the same time, see `choice`.
-    pub(crate) rivals: Vec<u32>,
+    /// The timelines of other histories that were written at the same time, see
+    /// `timeline_selection`.
+    pub(crate) conflicts: Vec<u32>,
     /// Whether it would be the default for a restore if it had a full backup.
     pub(crate) is_upcoming: bool,
 }
@@ -43,13 +44,16 @@ pub struct Span {
 
 impl Span {
     /// From the first of these backups to the last one, or to a later point.
-    fn of(backups: &[BackupInfo], end: Option<Reached>) -> Option<Span> {
+    fn from_backups(backups: &[BackupInfo], end: Option<Reached>) -> Option<Span> {
         let newest = backups.last()?.reached();
-        let is_later =
-            |end: &Reached| (end.revision, end.unix_ms) > (newest.revision, newest.unix_ms);
+        let last = match end {
+            Some(end) if (end.revision, end.unix_ms) > (newest.revision, newest.unix_ms) => end,
+            _ => newest,
+        };
+
         Some(Span {
             first: backups[0].reached(),
-            last: end.filter(is_later).unwrap_or(newest),
+            last,
             backups: backups.len(),
         })
     }
@@ -58,17 +62,20 @@ impl Span {
 impl Timeline {
     /// The cluster that has written it.
     pub fn cluster_id(&self) -> Option<u64> {
-        let of_backup = self.backups.last().map(|backup| backup.cluster_id);
-        self.head.as_ref().map(|head| head.cluster_id).or(of_backup)
+        let from_backup = self.backups.last().map(|backup| backup.cluster_id);
+        self.head
+            .as_ref()
+            .map(|head| head.cluster_id)
+            .or(from_backup)
     }
 
     /// Bytes of all its objects.
     pub fn bytes(&self) -> u64 {
-        let of_backups = self.backups.iter().map(|backup| backup.bytes);
+        let backup_sizes = self.backups.iter().map(|backup| backup.bytes);
         self.objects
             .iter()
             .map(|object| object.bytes)
-            .chain(of_backups)
+            .chain(backup_sizes)
             .sum()
     }
 
@@ -83,47 +90,59 @@ impl Timeline {
 
     /// The competing timelines: only an operator can choose between them and this one.
     #[doc(hidden)]
-    pub fn rivals(&self) -> &[u32] {
-        &self.rivals
+    pub fn conflicts(&self) -> &[u32] {
+        &self.conflicts
     }
 
     /// The position of the first backup from which no object is known to be missing.
     #[doc(hidden)]
-    pub fn whole_from(&self) -> usize {
-        let is_cut_off =
-            |backup: &BackupInfo| !backup.is_present() || self.hole_after(backup.after).is_some();
+    pub fn first_intact_backup_index(&self) -> usize {
         self.backups
             .iter()
-            .rposition(is_cut_off)
-            .map_or(0, |at| at + 1)
+            .rposition(|backup| {
+                !backup.is_present() || self.missing_range_after(backup.after).is_some()
+            })
+            .map_or(0, |index| index + 1)
     }
 
     /// Whether all of its problems are objects that are missing before a later full backup.
     #[doc(hidden)]
-    pub fn is_healed(&self) -> bool {
-        let hole = self
+    pub fn is_repaired(&self) -> bool {
+        let missing_range = self
             .backups
             .first()
-            .and_then(|first| self.hole_after(first.after));
-        let missing = self
+            .and_then(|first| self.missing_range_after(first.after));
+        let mut missing_count = self
             .backups
             .iter()
             .filter(|backup| !backup.is_present())
-            .count()
-            + usize::from(hole.is_some());
-        self.whole_from() < self.backups.len() && missing == self.problems.len()
+            .count();
+        if missing_range.is_some() {
+            missing_count += 1;
+        }
+
+        self.first_intact_backup_index() < self.backups.len()
+            && missing_count == self.problems.len()
     }
 
     /// Whether its newest segments are known to be missing, because its last full backup names one
     /// that it no longer has.
     #[doc(hidden)]
-    pub fn has_lost_end(&self) -> bool {
-        let end = self.objects.last().map(|object| object.last);
-        end < self.backups.last().map(|backup| backup.after)
+    pub fn has_lost_newest_segments(&self) -> bool {
+        let last_sequence = self.objects.last().map(|object| object.last);
+        last_sequence < self.backups.last().map(|backup| backup.after)
     }
 
-    fn hole_after(&self, sequence: u64) -> Option<(u64, u64)> {
-        hole_after(&self.objects, sequence)
+    fn missing_range_after(&self, sequence: u64) -> Option<(u64, u64)> {
+        first_missing_range(&self.objects, sequence)
+    }
+
+    /// Whether no change is missing between two backups.
+    fn are_contiguous(&self, earlier: &BackupInfo, later: &BackupInfo) -> bool {
+        earlier.span == later.span
+            && self
+                .missing_range_after(earlier.after)
+                .is_none_or(|(first, _)| first > later.after)
     }
 }
 
@@ -131,24 +150,26 @@ impl Archive {
     /// The numbers of the timelines, in order.
     #[doc(hidden)]
     pub async fn timeline_numbers(&self) -> Result<Vec<u32>, ArchiveError> {
-        let folders = self.folders().await?;
-        let ours = folders.iter().filter(|name| name.len() == 4);
-        let mut numbers: Vec<u32> = ours.filter_map(|name| name.parse().ok()).collect();
+        let prefixes = self.list_prefixes().await?;
+        let timeline_names = prefixes.iter().filter(|name| name.len() == 4);
+        let mut numbers: Vec<u32> = timeline_names
+            .filter_map(|name| name.parse().ok())
+            .collect();
         numbers.sort_unstable();
         Ok(numbers)
     }
 
     /// The newest segment among these objects.
-    pub(crate) async fn newest(
+    pub(crate) async fn read_newest_segment(
         &self,
         timeline: u32,
         objects: &[LogObject],
     ) -> Result<Option<Segment>, ArchiveError> {
-        let Some(last) = objects.last() else {
+        let Some(last_object) = objects.last() else {
             return Ok(None);
         };
-        let mut log = self.log(timeline, last.last);
-        log.objects = vec![*last];
+        let mut log = self.log(timeline, last_object.last);
+        log.objects = vec![*last_object];
         log.next().await
     }
 
@@ -157,24 +178,32 @@ impl Archive {
     /// # Errors
     /// [`ArchiveError::Store`].
     pub async fn timeline(&self, number: u32) -> Result<Timeline, ArchiveError> {
-        let (backups, mut problems) = self.backups(number).await?;
-        let objects = cover(self.log_objects(number, 0).await?).0;
-        let head = match self.newest(number, &objects).await {
+        let (backups, mut problems) = self.list_backups(number).await?;
+        let objects = without_redundant(self.list_log_objects(number, 0).await?);
+
+        let head = match self.read_newest_segment(number, &objects).await {
             Err(damage @ ArchiveError::Damaged { .. }) => {
                 problems.push(damage);
                 None
             }
             newest => newest?.map(|segment| segment.header),
         };
+
         let replaced_by = match self.successor(number).await {
             Ok(Some(Successor::Forced { cluster_id, .. })) => Some(cluster_id),
             Err(damage @ ArchiveError::Damaged { .. }) => {
                 problems.push(damage);
                 None
             }
-            other => other.map(|_| None)?,
+            Ok(_) => None,
+            Err(error) => return Err(error),
         };
-        problems.extend(backups.iter().filter_map(|backup| self.absence_of(backup)));
+        problems.extend(
+            backups
+                .iter()
+                .filter_map(|backup| self.missing_backup_error(backup)),
+        );
+
         let mut timeline = Timeline {
             number,
             backups,
@@ -182,16 +211,20 @@ impl Archive {
             replaced_by,
             problems,
             objects,
-            rivals: Vec::new(),
+            conflicts: Vec::new(),
             is_upcoming: false,
         };
-        let hole = timeline
+
+        let missing_range = timeline
             .backups
             .first()
-            .and_then(|first| timeline.hole_after(first.after));
-        let missing =
-            hole.map(|(first, last)| self.damaged(&name_of(number, first, last), "is missing"));
-        timeline.problems.extend(missing);
+            .and_then(|first| timeline.missing_range_after(first.after));
+        if let Some((first, last)) = missing_range {
+            let name = log_object_name(number, first, last);
+            timeline
+                .problems
+                .push(self.damage_error(&name, "is missing"));
+        }
         Ok(timeline)
     }
 
@@ -201,45 +234,43 @@ impl Archive {
     /// # Errors
     /// [`ArchiveError::Store`], [`ArchiveError::Damaged`].
     pub async fn spans(&self, timeline: &Timeline) -> Result<Vec<Span>, ArchiveError> {
-        let mut spans = Vec::new();
-        let is_joined = |a: &BackupInfo, b: &BackupInfo| {
-            a.span == b.span
-                && timeline
-                    .hole_after(a.after)
-                    .is_none_or(|(first, _)| first > b.after)
-        };
         let present: Vec<BackupInfo> = timeline
             .backups
             .iter()
             .filter(|backup| backup.is_present())
             .cloned()
             .collect();
-        for backups in present.chunk_by(is_joined) {
+
+        let mut spans = Vec::new();
+        for backups in present.chunk_by(|a, b| timeline.are_contiguous(a, b)) {
             let newest = &backups[backups.len() - 1];
-            let end = timeline.objects.last().map_or(0, |object| object.last);
-            let end = timeline
-                .hole_after(newest.after)
-                .map_or(end, |(first, _)| first - 1);
-            let last = self.end_of_span(timeline, newest, end).await?;
+            let end = match timeline.missing_range_after(newest.after) {
+                Some((first_missing, _)) => first_missing - 1,
+                None => timeline.objects.last().map_or(0, |object| object.last),
+            };
+            let last = self.find_span_end(timeline, newest, end).await?;
+
             // A backup can be taken after a compaction has passed the archive, and before the
             // leader notices. No segment leads to it.
             let has_ended = timeline
                 .head
                 .as_ref()
                 .is_some_and(|head| head.span > newest.span);
-            let is_reached = |backup: &BackupInfo| {
+            let connected_count = backups.partition_point(|backup| {
                 !has_ended || last.is_none_or(|last| backup.position.revision <= last.revision)
-            };
-            let (reached, beyond) = backups.split_at(backups.partition_point(is_reached));
-            spans.extend(Span::of(reached, last));
-            spans.extend(beyond.chunks(1).filter_map(|alone| Span::of(alone, None)));
+            });
+            let (connected, isolated) = backups.split_at(connected_count);
+            spans.extend(Span::from_backups(connected, last));
+            for backup in isolated.chunks(1) {
+                spans.extend(Span::from_backups(backup, None));
+            }
         }
         Ok(spans)
     }
 
-    /// The end of the last segment up to `end` in the span of a backup. Each that does not names
-    /// where its own span begins.
-    async fn end_of_span(
+    /// Finds the end of the last segment up to `end` in the span of a backup. It searches
+    /// backwards, and skips later spans, because each segment records where its span begins.
+    async fn find_span_end(
         &self,
         timeline: &Timeline,
         backup: &BackupInfo,
@@ -248,18 +279,19 @@ impl Archive {
         while end >= backup.after {
             let mut log = self.log(timeline.number, end);
             log.objects.clone_from(&timeline.objects);
-            let later = match log.next().await {
+            let first_excluded = match log.next().await {
                 Ok(Some(Segment { header, .. })) if header.span == backup.span => {
-                    return Ok(Some(header.reached()));
+                    return Ok(Some(header.restore_point()));
                 }
                 Ok(Some(Segment { header, .. })) => header.span,
                 Ok(None) | Err(ArchiveError::Damaged { .. }) => end,
                 Err(error) => return Err(error),
             };
-            let Some(earlier) = later.checked_sub(1) else {
+
+            let Some(previous) = first_excluded.checked_sub(1) else {
                 break;
             };
-            end = earlier;
+            end = previous;
         }
         Ok(None)
     }

@@ -14,7 +14,7 @@ pub(crate) struct FileDigest<'a, F> {
     file: &'a F,
     hasher: Sha256,
     buffer: Vec<u8>,
-    at: u64,
+    offset: u64,
     end: u64,
 }
 
@@ -25,18 +25,18 @@ impl<'a, F: ReadAt> FileDigest<'a, F> {
             file,
             hasher,
             buffer: vec![0; READ_BYTES.min(end) as usize],
-            at: 0,
+            offset: 0,
             end,
         }
     }
 
     /// Hashes at least what is before `position`.
     pub(crate) fn advance_to(&mut self, position: u64) -> io::Result<()> {
-        while self.at < position.min(self.end) {
-            let part = &mut self.buffer[..READ_BYTES.min(self.end - self.at) as usize];
-            self.file.read_at(part, self.at)?;
-            self.hasher.update(&*part);
-            self.at += part.len() as u64;
+        while self.offset < position.min(self.end) {
+            let chunk = &mut self.buffer[..READ_BYTES.min(self.end - self.offset) as usize];
+            self.file.read_at(chunk, self.offset)?;
+            self.hasher.update(&*chunk);
+            self.offset += chunk.len() as u64;
         }
         Ok(())
     }

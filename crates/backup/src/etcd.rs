@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// etcd's buckets, in the order of their names.
-const BUCKETS: [&str; 10] = [
+const ETCD_BUCKETS: [&str; 10] = [
     "alarm",
     "auth",
     "authRoles",
@@ -42,7 +42,7 @@ const BUCKETS: [&str; 10] = [
 ];
 /// Our own bucket, for the authors of revisions. etcd keeps it without looking at it. Its name
 /// sorts after those of etcd.
-const AUTHORS: &str = "quorate_authors";
+const AUTHORS_BUCKET: &str = "quorate_authors";
 /// Later releases of etcd may have more buckets.
 const BUCKETS_MAX: usize = 64;
 /// The length of a backup is a multiple of this, plus the hash.
@@ -50,15 +50,15 @@ const BLOCK_BYTES: u64 = 512;
 /// Length of a revision: two numbers with a character in between.
 const REVISION_BYTES: usize = 17;
 /// Follows the revision of a deletion.
-const DELETED: u8 = b't';
+const TOMBSTONE_MARK: u8 = b't';
 /// Entries of the bucket `meta`.
-const APPLIED: &[u8] = b"consistent_index";
-const COMPACTED: &[u8] = b"finishedCompactRev";
-const SCHEDULED: &[u8] = b"scheduledCompactRev";
+const CONSISTENT_INDEX_KEY: &[u8] = b"consistent_index";
+const FINISHED_COMPACTION_KEY: &[u8] = b"finishedCompactRev";
+const SCHEDULED_COMPACTION_KEY: &[u8] = b"scheduledCompactRev";
 
 /// A lease, as etcd stores it.
 #[derive(Clone, Copy, PartialEq, Message)]
-struct Lease {
+struct StoredLease {
     #[prost(int64, tag = "1")]
     id: i64,
     #[prost(int64, tag = "2")]
@@ -131,7 +131,7 @@ pub struct Summary {
 }
 
 /// What the entries of all buckets add to a [`Summary`].
-struct Walked {
+struct ScanTotals {
     checksum: u32,
     entries: u64,
     /// The revision of the last record.
@@ -156,8 +156,9 @@ impl<F: ReadAt> Database<F> {
         if buckets.len() > BUCKETS_MAX {
             return Err(BackupError::Foreign);
         }
-        let is_etcds = |name: &str| buckets.iter().any(|bucket| bucket.key == name);
-        if !is_etcds("key") || !is_etcds("meta") {
+
+        let has_bucket = |name: &str| buckets.iter().any(|bucket| bucket.key == name);
+        if !has_bucket("key") || !has_bucket("meta") {
             return Err(BackupError::Foreign);
         }
         Ok(Database { reader, buckets })
@@ -166,6 +167,8 @@ impl<F: ReadAt> Database<F> {
     fn entries(&self, name: &str) -> impl Iterator<Item = Result<BucketEntry, BackupError>> {
         let bucket = self.buckets.iter().find(|bucket| bucket.key == name);
         let entries = bucket.map(|bucket| self.reader.entries(bucket)).transpose();
+
+        // Yield either the error, or the entries of the bucket if it exists.
         let (entries, error) = match entries {
             Ok(entries) => (entries, None),
             Err(error) => (None, Some(Err(error))),
@@ -181,18 +184,19 @@ impl<F: ReadAt> Database<F> {
         self.check_each(|_, _| {})
     }
 
-    /// Like [`Database::check`], and shows `see` the [`Database::records`] on the way. They can
+    /// Like [`Database::check`], and calls `visit` for the [`Database::records`]. They can
     /// only be trusted once the check has succeeded.
     ///
     /// # Errors
     /// [`BackupError`].
-    pub fn check_each(&self, see: impl FnMut(Revision, &Record)) -> Result<Summary, BackupError> {
+    pub fn check_each(&self, visit: impl FnMut(Revision, &Record)) -> Result<Summary, BackupError> {
         let file = self.reader.file();
         let length = file.length()?;
         let has_hash = has_hash(length);
         let end = length - if has_hash { HASH_BYTES as u64 } else { 0 };
         let mut digest = FileDigest::new(file, Sha256::new(), end);
-        let walked = self.walk(&mut digest, see);
+        let totals = self.scan_entries(&mut digest, visit);
+
         // A wrong hash explains any other damage, so it is reported first.
         let hash = Hash(digest.finish()?);
         if has_hash {
@@ -202,75 +206,82 @@ impl<F: ReadAt> Database<F> {
                 return Err(BackupError::Damaged("its hash does not match"));
             }
         }
-        let Walked {
+
+        let ScanTotals {
             checksum,
             entries,
             revision,
-        } = walked?;
+        } = totals?;
         let compacted = self.compacted()?;
         // What was written at the last revisions may have been compacted.
         let revision = revision.max(compacted);
-        let (auth_enabled, auth_revision) = self.auth()?;
+
+        let (auth_enabled, auth_revision) = self.auth_status()?;
         let metadata = self.leases_users_and_roles(auth_revision)?;
-        let not_for_etcd = metadata.into_iter().filter_map(|entry| match entry {
+        let incompatible_users = metadata.into_iter().filter_map(|entry| match entry {
             MetadataEntry::Auth(AuthMetadata::User { name, user }) => {
-                user.password.filter(|hash| !hash.is_bcrypt()).map(|_| name)
+                let is_incompatible = user.password.is_some_and(|hash| !hash.is_bcrypt());
+                is_incompatible.then_some(name)
             }
             _ => None,
         });
+
         Ok(Summary {
             hash,
             has_hash,
             checksum,
             revision,
             compacted,
-            applied: self.applied()?,
+            applied: self.applied_index()?,
             entries,
-            bytes: self.reader.bytes(),
+            bytes: self.reader.size_bytes(),
             auth_enabled,
-            not_for_etcd: not_for_etcd.collect(),
+            not_for_etcd: incompatible_users.collect(),
         })
     }
 
     /// Reads all entries. `digest` keeps in step: the pages of a node's backup are in this order,
     /// so a file that is larger than the page cache is still read from the disk only once.
-    fn walk(
+    fn scan_entries(
         &self,
         digest: &mut FileDigest<'_, F>,
-        mut see: impl FnMut(Revision, &Record),
-    ) -> Result<Walked, BackupError> {
-        let mut walked = Walked {
+        mut visit: impl FnMut(Revision, &Record),
+    ) -> Result<ScanTotals, BackupError> {
+        let mut totals = ScanTotals {
             checksum: 0,
             entries: 0,
             revision: 1,
         };
+
         for bucket in &self.buckets {
-            walked.checksum = crc32c::crc32c_append(walked.checksum, &bucket.key);
+            totals.checksum = crc32c::crc32c_append(totals.checksum, &bucket.key);
             let mut entries = self.reader.entries(bucket)?;
             while let Some(entry) = entries.next().transpose()? {
                 digest.advance_to(entries.visited_bytes())?;
-                walked.checksum = crc32c::crc32c_append(walked.checksum, &entry.key);
-                walked.checksum = crc32c::crc32c_append(walked.checksum, &entry.value);
-                walked.entries += 1;
+                totals.checksum = crc32c::crc32c_append(totals.checksum, &entry.key);
+                totals.checksum = crc32c::crc32c_append(totals.checksum, &entry.value);
+                totals.entries += 1;
+
                 if bucket.key == "key" {
-                    let (at, record) = parse(&entry)?;
-                    walked.revision = at.main;
+                    let (revision, record) = parse_record(&entry)?;
+                    totals.revision = revision.main;
                     if !record.key().is_empty() {
-                        see(at, &record);
+                        visit(revision, &record);
                     }
                 }
             }
         }
-        Ok(walked)
+        Ok(totals)
     }
 
-    fn applied(&self) -> Result<u64, BackupError> {
-        let entry = self
-            .entries("meta")
-            .find(|entry| !matches!(entry, Ok(entry) if entry.key != APPLIED));
-        Ok(entry
-            .transpose()?
-            .map_or(0, |mut entry| entry.value.try_get_u64().unwrap_or(0)))
+    fn applied_index(&self) -> Result<u64, BackupError> {
+        for entry in self.entries("meta") {
+            let mut entry = entry?;
+            if entry.key == CONSISTENT_INDEX_KEY {
+                return Ok(entry.value.try_get_u64().unwrap_or(0));
+            }
+        }
+        Ok(0)
     }
 
     /// The last compacted revision; -1 for none.
@@ -281,8 +292,9 @@ impl<F: ReadAt> Database<F> {
         let mut compacted = -1;
         for entry in self.entries("meta") {
             let entry = entry?;
-            if entry.key == COMPACTED || entry.key == SCHEDULED {
-                compacted = compacted.max(parse_revision(&entry.value)?.0.main);
+            if entry.key == FINISHED_COMPACTION_KEY || entry.key == SCHEDULED_COMPACTION_KEY {
+                let (revision, _) = parse_revision(&entry.value)?;
+                compacted = compacted.max(revision.main);
             }
         }
         Ok(compacted)
@@ -292,17 +304,16 @@ impl<F: ReadAt> Database<F> {
     /// key, which is left out.
     pub fn records(&self) -> impl Iterator<Item = Result<(Revision, Record), BackupError>> {
         self.entries("key")
-            .map(|entry| parse(&entry?))
+            .map(|entry| parse_record(&entry?))
             .filter(|record| !matches!(record, Ok((_, record)) if record.key().is_empty()))
     }
 
     /// The authors of revisions, in order and in groups, see [`Authorship::group`]. A database that
     /// etcd has written to since still has those of revisions that it has compacted.
     pub fn authors(&self) -> impl Iterator<Item = Result<Vec<Authorship>, BackupError>> {
-        let decode = |entry: BucketEntry| {
-            Authorship::decode(&entry.value).ok_or(BackupError::Damaged("invalid authors"))
-        };
-        self.entries(AUTHORS).map(move |entry| decode(entry?))
+        self.entries(AUTHORS_BUCKET).map(|entry| {
+            Authorship::decode(&entry?.value).ok_or(BackupError::Damaged("invalid authors"))
+        })
     }
 
     /// The IDs of the leases.
@@ -311,7 +322,7 @@ impl<F: ReadAt> Database<F> {
     /// [`BackupError`].
     pub fn lease_ids(&self) -> Result<BTreeSet<i64>, BackupError> {
         self.entries("lease")
-            .map(|entry| Ok(decode::<Lease>(&entry?.value)?.id))
+            .map(|entry| Ok(decode::<StoredLease>(&entry?.value)?.id))
             .collect()
     }
 
@@ -321,7 +332,7 @@ impl<F: ReadAt> Database<F> {
     /// # Errors
     /// [`BackupError`].
     pub fn metadata(&self) -> Result<Vec<MetadataEntry>, BackupError> {
-        let settings = self.settings()?;
+        let settings = self.auth_settings()?;
         let mut metadata = self.leases_users_and_roles(settings.revision)?;
         metadata.push(MetadataEntry::Auth(AuthMetadata::Settings(settings)));
         metadata.sort_by_key(MetadataEntry::key);
@@ -332,7 +343,7 @@ impl<F: ReadAt> Database<F> {
     fn leases_users_and_roles(&self, revision: u64) -> Result<Vec<MetadataEntry>, BackupError> {
         let mut metadata = Vec::new();
         for entry in self.entries("lease") {
-            let lease = decode::<Lease>(&entry?.value)?;
+            let lease = decode::<StoredLease>(&entry?.value)?;
             // The lease's TTL restarts when the cluster starts.
             let term = LeaseTerm {
                 ttl_s: lease.ttl_s,
@@ -340,18 +351,21 @@ impl<F: ReadAt> Database<F> {
             };
             metadata.push(MetadataEntry::Lease { id: lease.id, term });
         }
+
         for entry in self.entries("authUsers") {
             let user = decode::<StoredUser>(&entry?.value)?;
-            metadata.push(MetadataEntry::Auth(loaded_user(user, revision)?));
+            metadata.push(MetadataEntry::Auth(user_from_stored(user, revision)?));
         }
         for entry in self.entries("authRoles") {
-            metadata.push(MetadataEntry::Auth(loaded_role(decode(&entry?.value)?)?));
+            metadata.push(MetadataEntry::Auth(role_from_stored(decode(
+                &entry?.value,
+            )?)?));
         }
         Ok(metadata)
     }
 
     /// Whether authentication is enabled, and the revision of users and roles.
-    fn auth(&self) -> Result<(bool, u64), BackupError> {
+    fn auth_status(&self) -> Result<(bool, u64), BackupError> {
         let mut is_enabled = false;
         let mut revision = 1;
         for entry in self.entries("auth") {
@@ -365,16 +379,23 @@ impl<F: ReadAt> Database<F> {
         Ok((is_enabled, revision))
     }
 
-    fn settings(&self) -> Result<Settings, BackupError> {
-        let (is_enabled, revision) = self.auth()?;
+    fn auth_settings(&self) -> Result<Settings, BackupError> {
+        let (is_enabled, revision) = self.auth_status()?;
+
         // All members of the new cluster must choose the same secret. Only the whole file reveals
         // it: the hash of the backup is in logs. The cluster adds a random salt before it signs
         // tokens.
-        let hasher = Sha256::new_with_prefix("quorate tokens");
-        let secret = || FileDigest::new(self.reader.file(), hasher, self.reader.bytes()).finish();
+        let secret = if is_enabled {
+            let hasher = Sha256::new_with_prefix("quorate tokens");
+            let digest = FileDigest::new(self.reader.file(), hasher, self.reader.size_bytes());
+            Some(Secret(digest.finish()?))
+        } else {
+            None
+        };
+
         Ok(Settings {
             revision,
-            secret: is_enabled.then(secret).transpose()?.map(Secret),
+            secret,
             valid_from: revision,
         })
     }
@@ -384,16 +405,16 @@ fn decode<M: Message + Default>(bytes: &Bytes) -> Result<M, BackupError> {
     M::decode(bytes.clone()).map_err(|_| BackupError::Damaged("one of its values cannot be read"))
 }
 
-fn text(bytes: &Bytes) -> Result<String, BackupError> {
+fn decode_utf8(bytes: &Bytes) -> Result<String, BackupError> {
     String::from_utf8(bytes.to_vec())
         .map_err(|_| BackupError::Damaged("the name of a user or role is not text"))
 }
 
-fn loaded_user(user: StoredUser, revision: u64) -> Result<AuthMetadata, BackupError> {
+fn user_from_stored(user: StoredUser, revision: u64) -> Result<AuthMetadata, BackupError> {
     Ok(AuthMetadata::User {
-        name: text(&user.name)?,
+        name: decode_utf8(&user.name)?,
         user: User {
-            password: Some(text(&user.password)?)
+            password: Some(decode_utf8(&user.password)?)
                 .filter(|hash| !hash.is_empty())
                 .map(PasswordHash),
             no_password: user.options.is_some_and(|options| options.no_password),
@@ -403,8 +424,8 @@ fn loaded_user(user: StoredUser, revision: u64) -> Result<AuthMetadata, BackupEr
     })
 }
 
-fn loaded_role(role: StoredRole) -> Result<AuthMetadata, BackupError> {
-    let permission = |permission: authpb::Permission| Permission {
+fn permission_from_stored(permission: authpb::Permission) -> Permission {
+    Permission {
         kind: match permission.perm_type() {
             authpb::permission::Type::Read => PermissionKind::Read,
             authpb::permission::Type::Write => PermissionKind::Write,
@@ -414,9 +435,17 @@ fn loaded_role(role: StoredRole) -> Result<AuthMetadata, BackupError> {
             key: permission.key,
             range_end: permission.range_end,
         },
-    };
-    let mut permissions: Vec<Permission> = role.permissions.into_iter().map(permission).collect();
+    }
+}
+
+fn role_from_stored(role: StoredRole) -> Result<AuthMetadata, BackupError> {
+    let mut permissions: Vec<Permission> = role
+        .permissions
+        .into_iter()
+        .map(permission_from_stored)
+        .collect();
     permissions.sort_by(|a, b| a.range.cmp(&b.range));
+
     // etcd can store a range twice, and then allows what either entry allows.
     permissions.dedup_by(|repeated, first| {
         let is_same_range = repeated.range == first.range;
@@ -425,8 +454,9 @@ fn loaded_role(role: StoredRole) -> Result<AuthMetadata, BackupError> {
         }
         is_same_range
     });
+
     Ok(AuthMetadata::Role {
-        name: text(&role.name)?,
+        name: decode_utf8(&role.name)?,
         permissions,
     })
 }
@@ -437,28 +467,30 @@ fn parse_revision(bytes: &Bytes) -> Result<(Revision, Bytes), BackupError> {
     if rest.len() < REVISION_BYTES || rest[8] != b'_' {
         return Err(BackupError::Damaged("one of its revisions cannot be read"));
     }
+
     let main = rest.get_i64();
     rest.advance(1);
     let sub = rest.get_i64();
     Ok((Revision { main, sub }, rest))
 }
 
-fn parse(entry: &BucketEntry) -> Result<(Revision, Record), BackupError> {
-    let (at, mark) = parse_revision(&entry.key)?;
+fn parse_record(entry: &BucketEntry) -> Result<(Revision, Record), BackupError> {
+    let (revision, mark) = parse_revision(&entry.key)?;
     let kv = decode::<mvccpb::KeyValue>(&entry.value)?;
-    let record = if mark[..] == [DELETED] {
+
+    let record = if mark[..] == [TOMBSTONE_MARK] {
         Record::Delete { key: kv.key }
     } else {
         Record::Put(KeyValue {
             key: kv.key,
             value: kv.value,
             create_revision: kv.create_revision,
-            mod_revision: at.main,
+            mod_revision: revision.main,
             version: kv.version,
             lease: kv.lease,
         })
     };
-    Ok((at, record))
+    Ok((revision, record))
 }
 
 impl From<io::ErrorKind> for BackupError {
@@ -473,41 +505,41 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::{write::PIECE_BYTES, *};
+    use super::{write::CHUNK_BYTES, *};
 
     /// A history in which each write has its own revision.
-    fn records() -> impl Strategy<Value = Vec<(Revision, Record)>> {
+    fn arbitrary_records() -> impl Strategy<Value = Vec<(Revision, Record)>> {
         let write = (
             "[a-d]{1,3}",
             prop::collection::vec(any::<u8>(), 0..900),
             0..5_i64,
             any::<bool>(),
         );
+
         prop::collection::vec(write, 0..60).prop_map(|writes| {
-            let numbered = writes.into_iter().zip(2..);
-            let record =
-                |((key, value, sub, is_put), main): ((String, Vec<u8>, i64, bool), i64)| {
-                    let key = Bytes::from(key);
-                    let put = KeyValue {
-                        key: key.clone(),
-                        value: value.into(),
-                        create_revision: main,
-                        mod_revision: main,
-                        version: 1,
-                        lease: 0,
-                    };
-                    let record = if is_put {
-                        Record::Put(put)
-                    } else {
-                        Record::Delete { key }
-                    };
-                    (Revision { main, sub }, record)
+            let mut history = Vec::new();
+            for ((key, value, sub, is_put), main) in writes.into_iter().zip(2_i64..) {
+                let key = Bytes::from(key);
+                let put = KeyValue {
+                    key: key.clone(),
+                    value: value.into(),
+                    create_revision: main,
+                    mod_revision: main,
+                    version: 1,
+                    lease: 0,
                 };
-            numbered.map(record).collect()
+                let record = if is_put {
+                    Record::Put(put)
+                } else {
+                    Record::Delete { key }
+                };
+                history.push((Revision { main, sub }, record));
+            }
+            history
         })
     }
 
-    fn metadata() -> Vec<MetadataEntry> {
+    fn sample_metadata() -> Vec<MetadataEntry> {
         let lease = |id| MetadataEntry::Lease {
             id,
             term: LeaseTerm {
@@ -531,6 +563,7 @@ mod tests {
             secret: None,
             valid_from: 7,
         };
+
         let auth = [
             AuthMetadata::Settings(settings),
             AuthMetadata::User {
@@ -542,24 +575,29 @@ mod tests {
                 permissions: vec![Permission { kind, range }],
             },
         ];
+
         [lease(-5), lease(7)]
             .into_iter()
             .chain(auth.map(MetadataEntry::Auth))
             .collect()
     }
 
-    fn file(state: &State, records: &[(Revision, Record)]) -> Vec<u8> {
+    fn write_backup(state: &State, records: &[(Revision, Record)]) -> Vec<u8> {
         let mut file = Vec::new();
-        let mut last = None;
-        let records = || records.iter().cloned().map(Ok::<_, Infallible>);
-        write(state, records, &mut |piece, left| {
-            file.extend(piece);
-            last = Some((left, file.len()));
-            true
-        })
+        let mut last_chunk = None;
+        write(
+            state,
+            || records.iter().cloned().map(Ok::<_, Infallible>),
+            &mut |chunk, remaining_bytes| {
+                file.extend(chunk);
+                last_chunk = Some((remaining_bytes, file.len()));
+                true
+            },
+        )
         .unwrap();
+
         assert_eq!(
-            last,
+            last_chunk,
             Some((0, file.len())),
             "only the last piece says that nothing follows"
         );
@@ -568,64 +606,68 @@ mod tests {
 
     proptest! {
         #[test]
-        fn everything_comes_back(records in records(), compacted in -1..4_i64) {
-            let state = State { compacted, applied: (9, 2), metadata: metadata() };
-            let file = file(&state, &records);
+        fn records_and_metadata_round_trip(records in arbitrary_records(), compacted in -1..4_i64) {
+            let state = State { compacted, applied: (9, 2), metadata: sample_metadata() };
+            let file = write_backup(&state, &records);
+
             let database = Database::open(&file[..]).unwrap();
             let mut seen = Vec::new();
-            let summary = database.check_each(|at, record| seen.push((at, record.clone()))).unwrap();
+            let summary = database
+                .check_each(|revision, record| seen.push((revision, record.clone())))
+                .unwrap();
+
             prop_assert_eq!(&seen, &records);
             prop_assert_eq!(database.lease_ids().unwrap(), BTreeSet::from([-5, 7]));
-            let last = records.last().map_or(1, |(at, _)| at.main);
+            let last = records.last().map_or(1, |(revision, _)| revision.main);
             prop_assert_eq!(summary.revision, last.max(compacted));
             prop_assert_eq!(summary.compacted, if compacted > 0 { compacted } else { -1 });
             prop_assert_eq!(summary.bytes as usize + HASH_BYTES, file.len());
             prop_assert_eq!(summary.not_for_etcd, ["ann"]);
             prop_assert_eq!(database.records().collect::<Result<Vec<_>, _>>().unwrap(), records);
-            prop_assert_eq!(database.metadata().unwrap(), metadata());
+            prop_assert_eq!(database.metadata().unwrap(), sample_metadata());
         }
     }
 
     #[test]
     fn a_large_record_is_sent_in_pieces() {
-        let key = Bytes::from(vec![b'k'; 5 * PIECE_BYTES]);
-        let records = || {
-            [Ok::<_, Infallible>((
-                Revision { main: 2, sub: 0 },
-                Record::Delete { key: key.clone() },
-            ))]
-            .into_iter()
-        };
+        let key = Bytes::from(vec![b'k'; 5 * CHUNK_BYTES]);
+        let record = (Revision { main: 2, sub: 0 }, Record::Delete { key });
+
         let mut longest = 0;
-        write(&State::default(), records, &mut |piece, _| {
-            longest = longest.max(piece.len());
-            true
-        })
+        write(
+            &State::default(),
+            || std::iter::once(Ok::<_, Infallible>(record.clone())),
+            &mut |chunk, _| {
+                longest = longest.max(chunk.len());
+                true
+            },
+        )
         .unwrap();
-        assert!(longest < 2 * PIECE_BYTES, "{longest}");
+
+        assert!(longest < 2 * CHUNK_BYTES, "{longest}");
     }
 
     #[test]
-    fn a_range_that_is_stored_twice_keeps_both_rights() {
+    fn duplicate_permission_ranges_are_merged() {
         use authpb::permission::Type;
-        let stored = |(kind, end): (Type, &'static str)| authpb::Permission {
+        let stored = |kind: Type, end: &'static str| authpb::Permission {
             perm_type: kind.into(),
             key: "a".into(),
             range_end: end.into(),
         };
-        let permissions = [
-            (Type::Read, ""),
-            (Type::Read, "b"),
-            (Type::Write, "b"),
-            (Type::Read, ""),
-        ]
-        .map(stored)
-        .into();
-        let role = loaded_role(StoredRole {
+        let permissions = vec![
+            stored(Type::Read, ""),
+            stored(Type::Read, "b"),
+            stored(Type::Write, "b"),
+            stored(Type::Read, ""),
+        ];
+
+        let role = role_from_stored(StoredRole {
             name: "app".into(),
             permissions,
         })
         .unwrap();
+
         let AuthMetadata::Role { permissions, .. } = role else {
             panic!("{role:?}")
         };
@@ -638,14 +680,15 @@ mod tests {
 
     #[test]
     fn damage_is_detected() {
-        let mut file = file(&State::default(), &[]);
+        let mut file = write_backup(&State::default(), &[]);
         let end = file.len() - 1;
-        for at in [5000, end] {
-            file[at] ^= 1;
-            let found = Database::open(&file[..]).and_then(|database| database.check());
-            assert!(matches!(found, Err(BackupError::Damaged(_))), "{found:?}");
-            file[at] ^= 1;
+        for offset in [5000, end] {
+            file[offset] ^= 1;
+            let result = Database::open(&file[..]).and_then(|database| database.check());
+            assert!(matches!(result, Err(BackupError::Damaged(_))), "{result:?}");
+            file[offset] ^= 1;
         }
+
         assert!(matches!(
             Database::open(&b"SQLite format 3"[..]),
             Err(BackupError::Foreign)

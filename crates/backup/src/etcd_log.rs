@@ -2,8 +2,8 @@
 //! to 100 ms later than it acknowledges a write.
 //!
 //! ```text
-//! file   = { length u64 LE, record, padding to 8 bytes }*, zeros      the highest byte of the length is the padding
-//! record = type, checksum, data                                       a protobuf message, like the entry in its data
+//! file   = { length u64 LE, record, padding to 8 bytes }*, zeros
+//! record = type, checksum, data       a protobuf message, like the entry in its data
 //! ```
 
 use std::{fs, io, path::Path};
@@ -12,11 +12,13 @@ use bytes::Bytes;
 use prost::Message;
 
 /// The type of a record that contains an entry.
-const ENTRY: i64 = 2;
+const ENTRY_RECORD_TYPE: i64 = 2;
 const LENGTH_BYTES: usize = 8;
+/// Clears the highest byte of a length field, which describes the padding.
+const LENGTH_MASK: u64 = u64::MAX >> 8;
 
 #[derive(Clone, PartialEq, Message)]
-struct Record {
+struct WalRecord {
     #[prost(int64, tag = "1")]
     kind: i64,
     #[prost(bytes = "bytes", tag = "3")]
@@ -24,7 +26,7 @@ struct Record {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Entry {
+struct RaftEntry {
     /// 0 for a write; the others change the membership.
     #[prost(int32, tag = "1")]
     kind: i32,
@@ -44,10 +46,11 @@ pub fn last_index(dir: &Path) -> io::Result<u64> {
     let files = fs::read_dir(dir)?.map(|file| file.map(|file| file.path()));
     let mut files: Vec<_> = files.collect::<io::Result<_>>()?;
     files.retain(|file| file.extension().is_some_and(|extension| extension == "wal"));
+
     // File names begin with a sequence number. The last file may not contain a write yet.
     files.sort();
     for file in files.iter().rev() {
-        if let Some(index) = last_entry(fs::read(file)?.into()) {
+        if let Some(index) = last_write_index(fs::read(file)?.into()) {
             return Ok(index);
         }
     }
@@ -55,23 +58,24 @@ pub fn last_index(dir: &Path) -> io::Result<u64> {
 }
 
 /// Stops at the first incomplete record, which a crash can leave.
-fn last_entry(mut file: Bytes) -> Option<u64> {
+fn last_write_index(mut file: Bytes) -> Option<u64> {
     let mut last = None;
     while let Some(length) = file.first_chunk::<LENGTH_BYTES>() {
-        let length = (u64::from_le_bytes(*length) & (u64::MAX >> 8)) as usize;
+        let length = (u64::from_le_bytes(*length) & LENGTH_MASK) as usize;
         if length == 0 {
             break;
         }
         let end = LENGTH_BYTES + length;
-        let next = end.next_multiple_of(LENGTH_BYTES);
-        if next > file.len() {
+        let padded_end = end.next_multiple_of(LENGTH_BYTES);
+        if padded_end > file.len() {
             break;
         }
-        let Ok(record) = Record::decode(file.slice(LENGTH_BYTES..end)) else {
+
+        let Ok(record) = WalRecord::decode(file.slice(LENGTH_BYTES..end)) else {
             break;
         };
-        if record.kind == ENTRY
-            && let Ok(entry) = Entry::decode(record.data)
+        if record.kind == ENTRY_RECORD_TYPE
+            && let Ok(entry) = RaftEntry::decode(record.data)
         {
             last = if entry.kind == 0 && !entry.data.is_empty() {
                 Some(entry.index)
@@ -80,7 +84,8 @@ fn last_entry(mut file: Bytes) -> Option<u64> {
                 last.map(|last: u64| last.min(entry.index.saturating_sub(1)))
             };
         }
-        file = file.split_off(next);
+
+        file = file.split_off(padded_end);
     }
     last
 }

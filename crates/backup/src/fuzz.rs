@@ -4,7 +4,7 @@ use sha2::{Digest, Sha256};
 
 use crate::legacy::{BLOCK_BYTES, Decoder, Encoder, MAGIC, Manifest, check};
 use crate::{
-    error::{BackupError, HASH_BYTES},
+    error::{BackupError, HASH_BYTES, Hash},
     etcd::Database,
 };
 
@@ -14,11 +14,12 @@ use crate::{
 /// If the reader is inconsistent.
 pub fn file(input: &[u8]) {
     let _ = Database::open(input).and_then(|database| database.check());
-    let _ = read(input);
-    let sealed = seal(input);
-    let found = read(&sealed);
-    let is_ours = input.starts_with(MAGIC);
-    assert!(is_ours || matches!(found, Err(BackupError::Foreign | BackupError::Newer)));
+    let _ = check_legacy_decoder(input);
+
+    let sealed = with_valid_trailer(input);
+    let result = check_legacy_decoder(&sealed);
+    let has_magic = input.starts_with(MAGIC);
+    assert!(has_magic || matches!(result, Err(BackupError::Foreign | BackupError::Newer)));
 }
 
 /// Backups with no frames after the manifest, with a few, and with frames that fill whole blocks.
@@ -30,7 +31,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
         compacted: -1,
         keys: 2,
     };
-    let backup = |frames: &[usize]| {
+
+    let encode_backup = |frames: &[usize]| {
         let (mut encoder, mut file) = Encoder::new(&manifest);
         for bytes in frames {
             file.append(&mut encoder.frame(&vec![b'f'; *bytes]));
@@ -38,25 +40,39 @@ pub fn seeds() -> Vec<Vec<u8>> {
         file.append(&mut encoder.finish());
         file
     };
-    vec![backup(&[]), backup(&[1, 30, 200]), backup(&[600, 1])]
+    vec![
+        encode_backup(&[]),
+        encode_backup(&[1, 30, 200]),
+        encode_backup(&[600, 1]),
+    ]
 }
 
-fn read(input: &[u8]) -> Result<(), BackupError> {
+/// Decodes a backup frame by frame, and adds the lengths of the frames to `read_bytes`. Returns its
+/// manifest, its hash and its length.
+fn decode_frames(
+    input: &[u8],
+    read_bytes: &mut usize,
+) -> Result<(Manifest, Option<Hash>, u64), BackupError> {
+    let mut decoder = Decoder::new(input)?;
+    while let Some(frame) = decoder.next()? {
+        assert!(!frame.is_empty());
+        *read_bytes += frame.len();
+    }
+
+    assert!(
+        matches!(decoder.next(), Ok(None)),
+        "nothing follows the end"
+    );
+    Ok((decoder.manifest().clone(), decoder.hash(), decoder.bytes()))
+}
+
+/// Asserts that decoding frame by frame agrees with checking the whole backup.
+fn check_legacy_decoder(input: &[u8]) -> Result<(), BackupError> {
     let mut read_bytes = 0;
-    let frames = (|| {
-        let mut decoder = Decoder::new(input)?;
-        while let Some(frame) = decoder.next()? {
-            assert!(!frame.is_empty());
-            read_bytes += frame.len();
-        }
-        assert!(
-            matches!(decoder.next(), Ok(None)),
-            "nothing follows the end"
-        );
-        Ok((decoder.manifest().clone(), decoder.hash(), decoder.bytes()))
-    })();
+    let decoded = decode_frames(input, &mut read_bytes);
     assert!(read_bytes <= input.len());
-    match (frames, check(input)) {
+
+    match (decoded, check(input)) {
         (Ok((manifest, hash, bytes)), Ok(checked)) => {
             assert_eq!(
                 (manifest, hash, bytes),
@@ -69,23 +85,24 @@ fn read(input: &[u8]) -> Result<(), BackupError> {
             assert_eq!(BackupError::to_string(&error), checked.to_string());
             Err(error)
         }
-        (frames, checked) => panic!("{frames:?}, but {checked:?}"),
+        (decoded, checked) => panic!("{decoded:?}, but {checked:?}"),
     }
 }
 
 /// A backup of the complete frames in the input, with the matching padding and hash.
-fn seal(input: &[u8]) -> Vec<u8> {
+fn with_valid_trailer(input: &[u8]) -> Vec<u8> {
     let mut end = MAGIC.len().min(input.len());
     while let Some(length) = input[end..]
         .first_chunk()
         .map(|bytes| u32::from_le_bytes(*bytes))
     {
         let next = (end + 4).checked_add(length as usize);
-        match next.filter(|next| length > 0 && *next <= input.len()) {
-            Some(next) => end = next,
-            None => break,
+        match next {
+            Some(next) if length > 0 && next <= input.len() => end = next,
+            _ => break,
         }
     }
+
     let mut file = input[..end].to_vec();
     file.resize((end + 4).next_multiple_of(BLOCK_BYTES as usize), 0);
     let hash: [u8; HASH_BYTES] = Sha256::digest(&file).into();
@@ -95,6 +112,7 @@ fn seal(input: &[u8]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    /// Runs the fuzz target as a property test. `scripts/fuzz` selects it by this name.
     #[test]
     fn twin() {
         quorate_fuzzing::twin("backup", super::seeds(), super::file);

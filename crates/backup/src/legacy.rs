@@ -21,7 +21,7 @@ use crate::error::{BackupError, HASH_BYTES, Hash};
 
 pub(crate) const MAGIC: &[u8] = b"quorate backup 1\n";
 /// The beginning of [`MAGIC`], which is the same in all versions.
-pub(crate) const NAME: &[u8] = b"quorate backup ";
+pub(crate) const MAGIC_PREFIX: &[u8] = b"quorate backup ";
 pub(crate) const BLOCK_BYTES: u64 = 512;
 /// The maximum length of a frame, in bytes.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
@@ -55,10 +55,10 @@ impl Encoder {
             hasher: Sha256::new(),
             bytes: 0,
         };
-        let mut begin = encoder.take(MAGIC.to_vec());
+        let mut header = encoder.track_output(MAGIC.to_vec());
         let manifest = serde_json::to_vec(manifest).unwrap_or_default();
-        begin.append(&mut encoder.frame(&manifest));
-        (encoder, begin)
+        header.append(&mut encoder.frame(&manifest));
+        (encoder, header)
     }
 
     /// Returns the bytes of the next frame.
@@ -72,18 +72,19 @@ impl Encoder {
             frame.len()
         );
         let length = frame.len() as u32;
-        self.take([&length.to_le_bytes()[..], frame].concat())
+        self.track_output([&length.to_le_bytes()[..], frame].concat())
     }
 
     /// Returns the last bytes of the file.
     pub fn finish(mut self) -> Vec<u8> {
         let length = (self.bytes + 4).next_multiple_of(BLOCK_BYTES) - self.bytes;
-        let mut end = self.take(vec![0; length as usize]);
-        end.extend_from_slice(&self.hasher.finalize());
-        end
+        let mut trailer = self.track_output(vec![0; length as usize]);
+        trailer.extend_from_slice(&self.hasher.finalize());
+        trailer
     }
 
-    fn take(&mut self, bytes: Vec<u8>) -> Vec<u8> {
+    /// Adds bytes to the hash and the length of the file, and returns them.
+    fn track_output(&mut self, bytes: Vec<u8>) -> Vec<u8> {
         self.hasher.update(&bytes);
         self.bytes += bytes.len() as u64;
         bytes
@@ -114,18 +115,22 @@ impl<R: Read> Decoder<R> {
             manifest: Manifest::default(),
             hash: None,
         };
-        let magic = decoder.take(MAGIC.len()).map_err(|error| match error {
-            BackupError::Damaged(_) => BackupError::Foreign,
-            other => other,
-        })?;
+
+        let magic = decoder
+            .read_and_hash(MAGIC.len())
+            .map_err(|error| match error {
+                BackupError::Damaged(_) => BackupError::Foreign,
+                other => other,
+            })?;
         if magic != MAGIC {
-            let is_ours = magic.starts_with(NAME);
-            return Err(if is_ours {
+            let is_other_version = magic.starts_with(MAGIC_PREFIX);
+            return Err(if is_other_version {
                 BackupError::Newer
             } else {
                 BackupError::Foreign
             });
         }
+
         let manifest = decoder
             .next()?
             .ok_or(BackupError::Damaged("there is no manifest"))?;
@@ -162,47 +167,55 @@ impl<R: Read> Decoder<R> {
         if self.hash.is_some() {
             return Ok(None);
         }
-        let length = self.take(4)?;
+
+        let length = self.read_and_hash(4)?;
         let length = length
             .first_chunk()
             .map_or(0, |bytes| u32::from_le_bytes(*bytes)) as usize;
         match length {
             0 => {
-                self.finish()?;
+                self.verify_trailer()?;
                 Ok(None)
             }
-            1..=FRAME_BYTES_MAX => self.take(length).map(Some),
+            1..=FRAME_BYTES_MAX => self.read_and_hash(length).map(Some),
             _ => Err(BackupError::Damaged("a frame is too long")),
         }
     }
 
-    fn finish(&mut self) -> Result<(), BackupError> {
+    fn verify_trailer(&mut self) -> Result<(), BackupError> {
         let padding = self.bytes.next_multiple_of(BLOCK_BYTES) - self.bytes;
-        if self.take(padding as usize)?.iter().any(|byte| *byte != 0) {
+        if self
+            .read_and_hash(padding as usize)?
+            .iter()
+            .any(|byte| *byte != 0)
+        {
             return Err(BackupError::Damaged("its padding is not zero"));
         }
-        let computed: [u8; HASH_BYTES] = self.hasher.clone().finalize().into();
-        if self.take(HASH_BYTES)? != computed {
+
+        let actual_hash: [u8; HASH_BYTES] = self.hasher.clone().finalize().into();
+        if self.read_and_hash(HASH_BYTES)? != actual_hash {
             return Err(BackupError::Damaged("its hash does not match"));
         }
         if self.input.read(&mut [0])? != 0 {
             return Err(BackupError::Damaged("there is data after its end"));
         }
-        self.hash = Some(Hash(computed));
+
+        self.hash = Some(Hash(actual_hash));
         Ok(())
     }
 
-    fn take(&mut self, length: usize) -> Result<Vec<u8>, BackupError> {
+    fn read_and_hash(&mut self, length: usize) -> Result<Vec<u8>, BackupError> {
         let mut bytes = Vec::new();
         // Allocates only as much memory as there is data, even if the length is wrong.
-        let read = self
+        let read_bytes = self
             .input
             .by_ref()
             .take(length as u64)
             .read_to_end(&mut bytes)?;
-        if read < length {
+        if read_bytes < length {
             return Err(BackupError::Damaged("it is truncated"));
         }
+
         self.hasher.update(&bytes);
         self.bytes += length as u64;
         Ok(bytes)
@@ -257,37 +270,39 @@ mod tests {
         Ok(frames)
     }
 
-    fn frames() -> impl Strategy<Value = Vec<Vec<u8>>> {
+    fn arbitrary_frames() -> impl Strategy<Value = Vec<Vec<u8>>> {
         prop::collection::vec(prop::collection::vec(any::<u8>(), 1..700), 0..5)
     }
 
     proptest! {
         #[test]
-        fn can_be_read_and_looks_like_etcds(frames in frames()) {
+        fn backup_round_trips_and_ends_with_a_hash_like_etcd(frames in arbitrary_frames()) {
             let file = encode(&frames);
             prop_assert_eq!(file.len() % 512, 32);
             prop_assert_eq!(&decode(&file).unwrap(), &frames);
-            let (found, hash, bytes) = check(&file[..]).unwrap();
-            prop_assert_eq!((found, bytes), (manifest(), file.len() as u64));
-            let end: [u8; 32] = Sha256::digest(&file[..file.len() - 32]).into();
-            prop_assert_eq!(hash, Hash(end));
+
+            let (decoded, hash, bytes) = check(&file[..]).unwrap();
+            prop_assert_eq!((decoded, bytes), (manifest(), file.len() as u64));
+            let expected: [u8; 32] = Sha256::digest(&file[..file.len() - 32]).into();
+            prop_assert_eq!(hash, Hash(expected));
         }
 
         #[test]
         fn every_change_is_detected(
-            frames in frames(), at in any::<prop::sample::Index>(), bit in 0..8_u8,
+            frames in arbitrary_frames(), offset in any::<prop::sample::Index>(), bit in 0..8_u8,
         ) {
             let file = encode(&frames);
             let mut flipped = file.clone();
-            flipped[at.index(file.len())] ^= 1 << bit;
+            flipped[offset.index(file.len())] ^= 1 << bit;
+
             prop_assert!(decode(&flipped).is_err());
-            prop_assert!(decode(&file[..at.index(file.len())]).is_err());
+            prop_assert!(decode(&file[..offset.index(file.len())]).is_err());
             prop_assert!(decode(&[&file[..], &[0]].concat()).is_err());
         }
     }
 
     #[test]
-    fn other_files_are_recognized() {
+    fn foreign_and_newer_formats_are_rejected() {
         assert!(matches!(
             check(&b"SQLite format 3"[..]),
             Err(BackupError::Foreign)

@@ -12,26 +12,26 @@ mod digest;
 mod error;
 pub mod etcd;
 pub mod etcd_log;
-mod founder;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
+mod initial_member;
 pub mod legacy;
-mod succession;
+mod pending_restore;
+mod supersede;
 mod terms;
-mod unfinished;
 
 pub use bolt::ReadAt;
 pub use error::{BackupError, Hash};
-pub use founder::Founder;
-pub use unfinished::RESTORE_FILE;
+pub use initial_member::Founder;
+pub use pending_restore::RESTORE_FILE;
 
 /// For the other crates of Quorate. It changes without notice.
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::etcd::{origin::Origin, write::write_with_origin};
-    pub use crate::succession::supersedes;
-    pub use crate::terms::{LogEnd, Term, Terms};
-    pub use crate::unfinished::{BeginError, Unfinished};
+    pub use crate::etcd::{origin::BackupOrigin, write::write_with_origin};
+    pub use crate::pending_restore::{BeginRestoreError, PendingRestore};
+    pub use crate::supersede::supersedes;
+    pub use crate::terms::{LogEnd, LogTerms, Term};
 }
 
 use std::{
@@ -68,11 +68,12 @@ impl Backup {
     /// [`BackupError`].
     pub fn of_file(mut file: File) -> Result<Backup, BackupError> {
         file.rewind()?;
-        let mut begin = Vec::new();
+        let mut magic = Vec::new();
         (&mut file)
-            .take(legacy::NAME.len() as u64)
-            .read_to_end(&mut begin)?;
-        if begin == legacy::NAME {
+            .take(legacy::MAGIC_PREFIX.len() as u64)
+            .read_to_end(&mut magic)?;
+
+        if magic == legacy::MAGIC_PREFIX {
             file.rewind()?;
             let decoder = legacy::Decoder::new(BufReader::new(file))?;
             return Ok(Backup::Legacy(Box::new(decoder)));
@@ -112,10 +113,10 @@ impl Beginning {
 
     /// Recognizes a backup by its first [`Beginning::BYTES`]. `None` if it is none.
     pub fn of(bytes: &[u8]) -> Option<Beginning> {
-        if bytes.starts_with(legacy::NAME) {
+        if bytes.starts_with(legacy::MAGIC_PREFIX) {
             return Some(Beginning::Legacy);
         }
-        let bytes = bolt::announced_bytes(bytes).ok()?;
+        let bytes = bolt::declared_size_bytes(bytes).ok()?;
         Some(Beginning::Etcd { bytes })
     }
 }

@@ -27,16 +27,16 @@ pub struct LogEnd {
 
 /// The latest terms of a log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
+pub struct LogTerms {
     /// In ascending order, without a gap.
     pub terms: Vec<Term>,
     /// The index of the last entry.
     pub last_index: u64,
 }
 
-impl Terms {
+impl LogTerms {
     /// The part of the log up to an index; `None` if the term of that entry is unknown.
-    pub fn up_to(mut self, index: u64) -> Option<Terms> {
+    pub fn truncate_to(mut self, index: u64) -> Option<LogTerms> {
         self.terms.retain(|term| term.first_index <= index);
         let is_known = index <= self.last_index && !self.terms.is_empty();
         self.last_index = index;
@@ -52,25 +52,26 @@ impl Terms {
     }
 
     /// Whether this log contains the last entry of another one.
-    pub fn evidence_of(&self, end: LogEnd) -> Evidence {
+    pub fn check_contains(&self, end: LogEnd) -> Evidence {
         if end.index > self.last_index {
             return Evidence::Contradicts;
         }
-        let Some(own) = self
+
+        let Some(local_term) = self
             .terms
             .iter()
             .rfind(|term| term.first_index <= end.index)
         else {
             return Evidence::Inconclusive;
         };
-        if own.number != end.term.number {
+        if local_term.number != end.term.number {
             return Evidence::Contradicts;
         }
 
-        match own.id.zip(end.term.id) {
-            Some((own, theirs)) if own == theirs => Evidence::Confirms,
-            Some(_) => Evidence::Contradicts,
-            None => Evidence::Inconclusive,
+        match (local_term.id, end.term.id) {
+            (Some(local_id), Some(other_id)) if local_id == other_id => Evidence::Confirms,
+            (Some(_), Some(_)) => Evidence::Contradicts,
+            _ => Evidence::Inconclusive,
         }
     }
 }
@@ -80,33 +81,36 @@ mod tests {
     use super::*;
 
     /// Each term is its number, first index and ID.
-    fn log(terms: &[(u64, u64, Option<u64>)], last_index: u64) -> Terms {
+    fn log_terms(terms: &[(u64, u64, Option<u64>)], last_index: u64) -> LogTerms {
         let terms = terms.iter().map(|&(number, first_index, id)| Term {
             number,
             first_index,
             id,
         });
-        Terms {
+        LogTerms {
             terms: terms.collect(),
             last_index,
         }
     }
 
     #[test]
-    fn only_a_missing_or_different_entry_contradicts() {
+    fn log_end_is_contradicted_only_by_a_missing_or_different_entry() {
         let first = (1, 1, Some(11));
-        let whole = log(&[first, (2, 21, Some(22))], 30);
-        let end = whole.clone().up_to(20).unwrap().end().unwrap();
+        let full_log = log_terms(&[first, (2, 21, Some(22))], 30);
+        let end = full_log.clone().truncate_to(20).unwrap().end().unwrap();
 
         for (later, expected) in [
-            (whole, Evidence::Confirms),
-            (log(&[first], 19), Evidence::Contradicts),
-            (log(&[first, (2, 20, Some(22))], 30), Evidence::Contradicts),
-            (log(&[(1, 1, Some(12))], 30), Evidence::Contradicts),
-            (log(&[(1, 1, None)], 30), Evidence::Inconclusive),
-            (log(&[(70, 25, Some(77))], 30), Evidence::Inconclusive),
+            (full_log, Evidence::Confirms),
+            (log_terms(&[first], 19), Evidence::Contradicts),
+            (
+                log_terms(&[first, (2, 20, Some(22))], 30),
+                Evidence::Contradicts,
+            ),
+            (log_terms(&[(1, 1, Some(12))], 30), Evidence::Contradicts),
+            (log_terms(&[(1, 1, None)], 30), Evidence::Inconclusive),
+            (log_terms(&[(70, 25, Some(77))], 30), Evidence::Inconclusive),
         ] {
-            assert_eq!(later.evidence_of(end), expected, "{later:?}");
+            assert_eq!(later.check_contains(end), expected, "{later:?}");
         }
     }
 }

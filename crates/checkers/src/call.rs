@@ -6,15 +6,15 @@ use std::borrow::Cow;
 use crate::history::{KeyValue, Keys, Op, OpReply, Record, Reply, Request, Test};
 
 /// A KV operation.
-pub(crate) struct Call<'a> {
-    pub(crate) compares: Vec<(&'a str, Guard<'a>)>,
+pub(crate) struct KvCall<'a> {
+    pub(crate) compares: Vec<(&'a str, Condition<'a>)>,
     pub(crate) then: Vec<CallOp<'a>>,
     pub(crate) otherwise: Vec<CallOp<'a>>,
 }
 
 /// A condition of a transaction.
 #[derive(Clone, Copy)]
-pub(crate) enum Guard<'a> {
+pub(crate) enum Condition<'a> {
     Value(&'a str),
     Version(u64),
     CreateRevision(u64),
@@ -23,23 +23,23 @@ pub(crate) enum Guard<'a> {
 
 /// One operation of a transaction.
 pub(crate) enum CallOp<'a> {
-    Read(Span<'a>),
+    Read(KeySpan<'a>),
     Put {
         key: Cow<'a, str>,
         value: &'a str,
         lease: Option<i64>,
     },
-    Delete(Span<'a>),
+    Delete(KeySpan<'a>),
 }
 
 /// One key or a range of keys.
 #[derive(Clone, Copy)]
-pub(crate) enum Span<'a> {
+pub(crate) enum KeySpan<'a> {
     Key(&'a str),
     Prefix(&'a str),
 }
 
-/// The response to a [`Call`].
+/// The response to a [`KvCall`].
 pub(crate) struct CallResponse<'a> {
     pub(crate) succeeded: bool,
     pub(crate) results: Vec<OpResponse<'a>>,
@@ -54,37 +54,40 @@ pub(crate) enum OpResponse<'a> {
     Deleted(u64),
 }
 
-impl<'a> Call<'a> {
+impl<'a> KvCall<'a> {
     /// `None` if the request is not a KV operation.
-    pub(crate) fn of(request: &'a Request) -> Option<Call<'a>> {
-        let step = |act| Call {
+    pub(crate) fn from_request(request: &'a Request) -> Option<KvCall<'a>> {
+        let single_op = |op| KvCall {
             compares: Vec::new(),
-            then: vec![act],
+            then: vec![op],
             otherwise: Vec::new(),
         };
+
         Some(match request {
-            Request::Read { keys, .. } => step(CallOp::Read(keys.into())),
-            Request::SetRead { set, .. } => step(CallOp::Read(Span::Prefix(set))),
-            Request::Put { key, value, lease } => step(put(key, value, *lease)),
-            Request::SetAdd { set, element } => step(CallOp::Put {
+            Request::Read { keys, .. } => single_op(CallOp::Read(keys.into())),
+            Request::SetRead { set, .. } => single_op(CallOp::Read(KeySpan::Prefix(set))),
+            Request::Put { key, value, lease } => single_op(put_op(key, value, *lease)),
+            Request::SetAdd { set, element } => single_op(CallOp::Put {
                 key: Cow::Owned(format!("{set}{element}")),
                 value: element,
                 lease: None,
             }),
-            Request::Delete { keys } => step(CallOp::Delete(keys.into())),
+            Request::Delete { keys } => single_op(CallOp::Delete(keys.into())),
             Request::CompareAndSet {
                 key,
                 expected,
                 value,
-            } => Call {
+            } => KvCall {
                 compares: vec![(
                     key,
-                    expected.as_deref().map_or(Guard::Version(0), Guard::Value),
+                    expected
+                        .as_deref()
+                        .map_or(Condition::Version(0), Condition::Value),
                 )],
-                then: vec![put(key, value, None)],
+                then: vec![put_op(key, value, None)],
                 otherwise: Vec::new(),
             },
-            Request::Txn(txn) => Call {
+            Request::Txn(txn) => KvCall {
                 compares: txn
                     .compares
                     .iter()
@@ -102,28 +105,29 @@ impl<'a> Call<'a> {
         self.then
             .iter()
             .chain(&self.otherwise)
-            .any(|act| !matches!(act, CallOp::Read(_)))
+            .any(|op| !matches!(op, CallOp::Read(_)))
     }
 }
 
 impl<'a> CallResponse<'a> {
     /// The response to a KV operation; `None` if there was none, or if its type does not match the
     /// request.
-    pub(crate) fn of(record: &'a Record) -> Option<CallResponse<'a>> {
-        let one = |saw| CallResponse {
+    pub(crate) fn from_record(record: &'a Record) -> Option<CallResponse<'a>> {
+        let single_result = |result| CallResponse {
             succeeded: true,
-            results: vec![saw],
+            results: vec![result],
         };
+
         Some(match (&record.request, &record.answer()?.reply) {
-            (Request::Read { .. }, Reply::Read(kvs)) => one(OpResponse::Kvs(kvs)),
+            (Request::Read { .. }, Reply::Read(kvs)) => single_result(OpResponse::Kvs(kvs)),
             (Request::SetRead { .. }, Reply::SetRead(elements)) => {
-                one(OpResponse::Elements(elements))
+                single_result(OpResponse::Elements(elements))
             }
             (Request::Put { .. }, Reply::Put) | (Request::SetAdd { .. }, Reply::SetAdd) => {
-                one(OpResponse::Put)
+                single_result(OpResponse::Put)
             }
             (Request::Delete { .. }, Reply::Delete { deleted }) => {
-                one(OpResponse::Deleted(*deleted))
+                single_result(OpResponse::Deleted(*deleted))
             }
             (Request::CompareAndSet { .. }, Reply::CompareAndSet { succeeded }) => CallResponse {
                 succeeded: *succeeded,
@@ -142,8 +146,8 @@ impl<'a> CallResponse<'a> {
     }
 
     /// Whether the operation changed something, and so created the revision in the response.
-    pub(crate) fn wrote(&self) -> bool {
-        self.results.iter().any(|saw| match saw {
+    pub(crate) fn has_written(&self) -> bool {
+        self.results.iter().any(|result| match result {
             OpResponse::Put => true,
             OpResponse::Deleted(count) => *count > 0,
             OpResponse::Kvs(_) | OpResponse::Elements(_) => false,
@@ -151,7 +155,7 @@ impl<'a> CallResponse<'a> {
     }
 }
 
-fn put<'a>(key: &'a str, value: &'a str, lease: Option<i64>) -> CallOp<'a> {
+fn put_op<'a>(key: &'a str, value: &'a str, lease: Option<i64>) -> CallOp<'a> {
     CallOp::Put {
         key: Cow::Borrowed(key),
         value,
@@ -163,28 +167,28 @@ impl<'a> From<&'a Op> for CallOp<'a> {
     fn from(op: &'a Op) -> CallOp<'a> {
         match op {
             Op::Read(keys) => CallOp::Read(keys.into()),
-            Op::Put { key, value, lease } => put(key, value, *lease),
+            Op::Put { key, value, lease } => put_op(key, value, *lease),
             Op::Delete(keys) => CallOp::Delete(keys.into()),
         }
     }
 }
 
-impl<'a> From<&'a Keys> for Span<'a> {
-    fn from(keys: &'a Keys) -> Span<'a> {
+impl<'a> From<&'a Keys> for KeySpan<'a> {
+    fn from(keys: &'a Keys) -> KeySpan<'a> {
         match keys {
-            Keys::Key(key) => Span::Key(key),
-            Keys::Prefix(prefix) => Span::Prefix(prefix),
+            Keys::Key(key) => KeySpan::Key(key),
+            Keys::Prefix(prefix) => KeySpan::Prefix(prefix),
         }
     }
 }
 
-impl<'a> From<&'a Test> for Guard<'a> {
-    fn from(test: &'a Test) -> Guard<'a> {
+impl<'a> From<&'a Test> for Condition<'a> {
+    fn from(test: &'a Test) -> Condition<'a> {
         match test {
-            Test::Value(value) => Guard::Value(value),
-            Test::Version(version) => Guard::Version(*version),
-            Test::CreateRevision(revision) => Guard::CreateRevision(*revision),
-            Test::ModRevision(revision) => Guard::ModRevision(*revision),
+            Test::Value(value) => Condition::Value(value),
+            Test::Version(version) => Condition::Version(*version),
+            Test::CreateRevision(revision) => Condition::CreateRevision(*revision),
+            Test::ModRevision(revision) => Condition::ModRevision(*revision),
         }
     }
 }

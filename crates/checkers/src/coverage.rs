@@ -8,31 +8,35 @@ pub(crate) fn check(history: &[Record], settings: &Settings) -> Check {
         .iter()
         .filter(|record| record.answer().is_some())
         .count() as u64;
-    let few = (answered < settings.operations_min).then(|| {
-        format!(
+
+    let mut reasons = Vec::new();
+    if answered < settings.operations_min {
+        reasons.push(format!(
             "only {answered} operations were answered; a meaningful run needs at least {}",
             settings.operations_min
-        )
-    });
-    let idle = settings.faults.iter().filter_map(|fault| {
-        let during =
-            |record: &&Record| record.start_ns < fault.end_ns && record.end_ns > fault.start_ns;
-        history
+        ));
+    }
+    for fault in &settings.faults {
+        let has_operation = history
             .iter()
-            .find(during)
-            .is_none()
-            .then(|| format!("no operation ran during the fault \"{}\"", fault.what))
-    });
-    let why: Vec<String> = few.into_iter().chain(idle).collect();
+            .any(|record| record.start_ns < fault.end_ns && record.end_ns > fault.start_ns);
+        if !has_operation {
+            reasons.push(format!(
+                "no operation ran during the fault \"{}\"",
+                fault.what
+            ));
+        }
+    }
+
     Check {
         checker: "the run is not trivial".into(),
         checked: settings.faults.len() as u64,
         of: "faults".into(),
-        verdict: if why.is_empty() {
+        verdict: if reasons.is_empty() {
             Verdict::Ok
         } else {
             Verdict::Undecided {
-                why: why.join("\n"),
+                why: reasons.join("\n"),
             }
         },
     }
@@ -61,11 +65,11 @@ mod tests {
         }
     }
 
-    fn settings(operations_min: u64, fault: (u64, u64)) -> Settings {
+    fn settings(operations_min: u64, fault_ns: std::ops::Range<u64>) -> Settings {
         let fault = Fault {
             what: "n2 killed".into(),
-            start_ns: fault.0,
-            end_ns: fault.1,
+            start_ns: fault_ns.start_revision,
+            end_ns: fault_ns.end,
         };
         Settings {
             operations_min,
@@ -75,17 +79,16 @@ mod tests {
     }
 
     #[test]
-    fn a_run_with_operations_during_its_fault_shows_something() {
+    fn run_with_operations_during_its_fault_passes() {
         assert_eq!(
-            check(&[put(1, 5), put(6, 9)], &settings(2, (4, 5))).verdict,
+            check(&[put(1, 5), put(6, 9)], &settings(2, 4..5)).verdict,
             Verdict::Ok
         );
     }
 
     #[test]
-    fn a_short_run_and_one_that_is_idle_during_a_fault_show_nothing() {
-        let Verdict::Undecided { why } =
-            check(&[put(1, 5), put(6, 9)], &settings(3, (5, 6))).verdict
+    fn short_run_that_is_idle_during_a_fault_is_undecided() {
+        let Verdict::Undecided { why } = check(&[put(1, 5), put(6, 9)], &settings(3, 5..6)).verdict
         else {
             panic!("accepted");
         };

@@ -6,6 +6,7 @@ use crate::history::{Record, Reply};
 use crate::{Check, Verdict};
 
 pub(crate) fn check(history: &[Record]) -> Option<Check> {
+    // The responses and their hashes, by compacted revision and last revision.
     let mut by_revisions: BTreeMap<(u64, u64), Vec<(&Record, u64)>> = BTreeMap::new();
     let mut checked = 0;
     for record in history {
@@ -22,25 +23,29 @@ pub(crate) fn check(history: &[Record]) -> Option<Check> {
             checked += 1;
         }
     }
-    let differ = by_revisions.values().find_map(|hashes| {
+
+    let mismatch = by_revisions.values().find_map(|hashes| {
         let (first, hash) = hashes.first()?;
         let (other, _) = hashes.iter().find(|(_, other)| other != hash)?;
         Some(format!(
             "two different hashes of the same revisions:\n{first}\n{other}"
         ))
     });
-    let two_nodes = |hashes: &Vec<(&Record, u64)>| {
+    let has_compared_nodes = by_revisions.values().any(|hashes| {
+        let (first, _) = hashes[0];
         hashes
             .iter()
-            .any(|(record, _)| record.endpoint != hashes[0].0.endpoint)
-    };
-    let verdict = match differ {
+            .any(|(record, _)| record.endpoint != first.endpoint)
+    });
+
+    let verdict = match mismatch {
         Some(explanation) => Verdict::Violation { explanation },
-        None if by_revisions.values().any(two_nodes) => Verdict::Ok,
+        None if has_compared_nodes => Verdict::Ok,
         None => Verdict::Undecided {
             why: "no two nodes returned a hash of the same revisions".into(),
         },
     };
+
     (checked > 0).then(|| Check {
         checker: "nodes have the same data".into(),
         checked,

@@ -1,7 +1,7 @@
 //! For `quorate chaos`. Not a public API.
 
 pub use crate::outside_writes::OutsideWrites;
-pub use crate::own_writes::BALANCER;
+pub use crate::read_your_writes::BALANCER_ENDPOINT;
 use crate::{Record, Report, Settings};
 
 /// Like [`crate::check`], but attributes to other clients only the revisions that `outside` allows.

@@ -4,37 +4,50 @@
 use std::collections::BTreeMap;
 
 use crate::history::Record;
-use crate::lives::{Life, lives};
-use crate::revisions::{Known, Replayed};
+use crate::lease_lifetime::{LeaseLifetime, lease_lifetimes};
+use crate::revisions::{ReplayResult, RevisionTimes};
 use crate::{Check, Verdict};
 
 pub(crate) fn check(
     history: &[Record],
-    known: &Known,
-    replayed: Option<&Replayed<'_>>,
+    revision_times: &RevisionTimes,
+    replay: Option<&ReplayResult<'_>>,
 ) -> Option<Check> {
-    let mut lives = lives(history);
-    let granted = lives.values().filter(|life| life.was_granted()).count() as u64;
-    let verdict = |lives: &BTreeMap<i64, Life<'_>>| {
-        Verdict::worst(lives.iter().map(|(lease, life)| life.verdict(*lease)))
+    let mut lifetimes = lease_lifetimes(history);
+    let granted_count = lifetimes
+        .values()
+        .filter(|lifetime| lifetime.was_granted())
+        .count() as u64;
+    let worst_verdict = |lifetimes: &BTreeMap<i64, LeaseLifetime<'_>>| {
+        Verdict::worst(
+            lifetimes
+                .iter()
+                .map(|(lease, lifetime)| lifetime.verdict(*lease)),
+        )
     };
-    let mut verdicts = vec![verdict(&lives)];
-    if let Some(replayed) = replayed {
-        for &(lease, revision) in &replayed.lease_ends {
-            if let (Some(life), Some(at_ns)) = (lives.get_mut(&lease), known.since(revision)) {
-                life.ended(at_ns, || {
+    let mut verdicts = vec![worst_verdict(&lifetimes)];
+
+    // The replay also shows when leases ended, by the deletion of their keys.
+    if let Some(replay) = replay {
+        for &(lease, revision) in &replay.lease_ends {
+            if let (Some(lifetime), Some(at_ns)) = (
+                lifetimes.get_mut(&lease),
+                revision_times.first_known_ns(revision),
+            ) {
+                lifetime.record_end(at_ns, || {
                     format!("its keys were deleted at revision {revision}, which a client had seen by then")
                 });
             }
         }
-        verdicts.push(match verdict(&lives) {
-            Verdict::Violation { explanation } => replayed.wrong(explanation),
+        verdicts.push(match worst_verdict(&lifetimes) {
+            Verdict::Violation { explanation } => replay.violation_verdict(explanation),
             other => other,
         });
     }
-    (granted > 0).then(|| Check {
+
+    (granted_count > 0).then(|| Check {
         checker: "leases never end early".into(),
-        checked: granted,
+        checked: granted_count,
         of: "leases".into(),
         verdict: Verdict::worst(verdicts),
     })

@@ -10,25 +10,25 @@ mod hashes;
 pub mod history;
 #[doc(hidden)]
 pub mod internals;
+mod key_index;
+mod lease_lifetime;
 mod leases;
-mod lives;
 mod locks;
-mod names;
 mod outside_writes;
-mod own_writes;
+mod read_your_writes;
 mod registers;
 pub mod report;
 mod revisions;
 pub mod rewrites;
-mod session;
 mod sets;
 pub mod settings;
 mod watch;
+mod watch_session;
 pub mod wire;
 
-use names::Names;
+use key_index::KeyIndex;
 use outside_writes::OutsideWrites;
-use revisions::Known;
+use revisions::RevisionTimes;
 
 pub use history::{Answer, Outcome, Record, Reply, Request};
 pub use report::{Check, Report, Verdict};
@@ -40,37 +40,39 @@ pub fn check(history: &[Record], settings: &Settings) -> Report {
 }
 
 fn run_checkers(history: &[Record], settings: &Settings, outside: &OutsideWrites) -> Report {
-    let count = |wanted: fn(&Outcome) -> bool| {
+    let count_outcomes = |predicate: fn(&Outcome) -> bool| {
         history
             .iter()
-            .filter(|record| wanted(&record.outcome))
+            .filter(|record| predicate(&record.outcome))
             .count() as u64
     };
-    let names = Names::of(history);
-    let known = Known::of(history);
+
+    let key_index = KeyIndex::from_history(history);
+    let revision_times = RevisionTimes::from_history(history);
     let revisions = revisions::check(
         history,
-        &names,
-        &known,
+        &key_index,
+        &revision_times,
         settings.strangers.then_some(outside),
     );
-    let replayed = revisions.replayed.as_ref();
+    let replay = revisions.replay.as_ref();
 
     let mut checks = vec![coverage::check(history, settings)];
     checks.extend(registers::check(history));
     checks.extend(revisions.checks);
     checks.extend(sets::check(history));
-    checks.extend(watch::check(history, &names, replayed));
-    checks.extend(locks::check(history, &names, &known, replayed));
-    checks.extend(leases::check(history, &known, replayed));
+    checks.extend(watch::check(history, &key_index, replay));
+    checks.extend(locks::check(history, &key_index, &revision_times, replay));
+    checks.extend(leases::check(history, &revision_times, replay));
     checks.extend(hashes::check(history));
     if !settings.older_release {
-        checks.extend(own_writes::check(history));
+        checks.extend(read_your_writes::check(history));
     }
+
     Report {
         operations: history.len() as u64,
-        failed: count(|outcome| matches!(outcome, Outcome::Failed(_))),
-        unknown: count(|outcome| matches!(outcome, Outcome::Unknown(_))),
+        failed: count_outcomes(|outcome| matches!(outcome, Outcome::Failed(_))),
+        unknown: count_outcomes(|outcome| matches!(outcome, Outcome::Unknown(_))),
         checks,
     }
 }

@@ -3,18 +3,18 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::call::Span;
+use crate::call::KeySpan;
 use crate::history::{Keys, Outcome, Record, Reply, Request};
-use crate::lives::{Life, lives};
-use crate::names::Names;
-use crate::revisions::{Known, Replayed};
+use crate::key_index::KeyIndex;
+use crate::lease_lifetime::{LeaseLifetime, lease_lifetimes};
+use crate::revisions::{ReplayResult, RevisionTimes};
 use crate::{Check, Verdict};
 
 /// A period in which a client held a lock.
-struct Hold<'a> {
+struct LockHold<'a> {
     record: &'a Record,
     key: &'a str,
-    fencing: u64,
+    fencing_token: u64,
     /// The lock was certainly held from `from_ns` until `until_ns`.
     from_ns: u64,
     until_ns: u64,
@@ -22,20 +22,28 @@ struct Hold<'a> {
 
 pub(crate) fn check(
     history: &[Record],
-    names: &Names,
-    known: &Known,
-    replayed: Option<&Replayed<'_>>,
+    key_index: &KeyIndex,
+    revision_times: &RevisionTimes,
+    replay: Option<&ReplayResult<'_>>,
 ) -> Option<Check> {
-    let locks = holds(history);
+    let locks = collect_holds(history);
     let verdicts = locks.iter().flat_map(|(lock, holds)| {
-        let oldest = replayed.and_then(|replayed| {
-            let wrong = oldest(lock, holds, names, known, replayed)?;
-            Some(replayed.wrong(wrong))
-        });
-        let oldest = oldest.unwrap_or(Verdict::Ok);
-        [of(fencing(holds)), of(exclusive(holds)), oldest]
+        let queue_order = if let Some(replay) = replay
+            && let Some(explanation) =
+                find_queue_violation(lock, holds, key_index, revision_times, replay)
+        {
+            replay.violation_verdict(explanation)
+        } else {
+            Verdict::Ok
+        };
+        [
+            to_verdict(find_fencing_violation(holds)),
+            to_verdict(find_overlapping_holds(holds)),
+            queue_order,
+        ]
     });
     let verdict = Verdict::worst(verdicts);
+
     (!locks.is_empty()).then(|| Check {
         checker: "locks have one owner at a time, and fencing tokens increase".into(),
         checked: locks.values().map(|holds| holds.len() as u64).sum(),
@@ -44,39 +52,41 @@ pub(crate) fn check(
     })
 }
 
-fn of(wrong: Option<String>) -> Verdict {
-    wrong.map_or(Verdict::Ok, |explanation| Verdict::Violation {
+fn to_verdict(violation: Option<String>) -> Verdict {
+    violation.map_or(Verdict::Ok, |explanation| Verdict::Violation {
         explanation,
     })
 }
 
 /// The owners of each lock, in the order in which they received it.
-fn holds(history: &[Record]) -> BTreeMap<&str, Vec<Hold<'_>>> {
-    let lives = lives(history);
-    let released = releases(history);
-    let mut locks: BTreeMap<&str, Vec<Hold<'_>>> = BTreeMap::new();
+fn collect_holds(history: &[Record]) -> BTreeMap<&str, Vec<LockHold<'_>>> {
+    let lifetimes = lease_lifetimes(history);
+    let releases_by_key = collect_releases(history);
+
+    let mut locks: BTreeMap<&str, Vec<LockHold<'_>>> = BTreeMap::new();
     for record in history {
         if let Request::LockAcquire { name, lease } = &record.request
             && let Some(Reply::Lock { key, fencing }) = record.answer().map(|answer| &answer.reply)
         {
-            let given_back = released.get(key.as_str()).into_iter().flatten();
-            let given_back_ns = given_back
+            let key_releases = releases_by_key.get(key.as_str()).into_iter().flatten();
+            let released_ns = key_releases
                 .filter(|(_, end_ns)| *end_ns >= record.end_ns)
                 .map(|(start_ns, _)| record.end_ns.max(*start_ns))
                 .min();
-            locks.entry(name).or_default().push(Hold {
+            let lease_end_ns = lease
+                .and_then(|lease| lifetimes.get(&lease))
+                .map_or(0, LeaseLifetime::guaranteed_until_ns);
+
+            locks.entry(name).or_default().push(LockHold {
                 record,
                 key,
-                fencing: *fencing,
+                fencing_token: *fencing,
                 from_ns: record.end_ns,
-                until_ns: given_back_ns.unwrap_or(u64::MAX).min(
-                    lease
-                        .and_then(|lease| lives.get(&lease))
-                        .map_or(0, Life::certain_until_ns),
-                ),
+                until_ns: released_ns.unwrap_or(u64::MAX).min(lease_end_ns),
             });
         }
     }
+
     for holds in locks.values_mut() {
         holds.sort_unstable_by_key(|hold| hold.from_ns);
     }
@@ -86,7 +96,7 @@ fn holds(history: &[Record]) -> BTreeMap<&str, Vec<Hold<'_>>> {
 /// For each owner's key, the periods in which it could have been released. A release with an
 /// unknown outcome can take effect at any time, even after the same owner has acquired the lock
 /// again.
-fn releases(history: &[Record]) -> HashMap<&str, Vec<(u64, u64)>> {
+fn collect_releases(history: &[Record]) -> HashMap<&str, Vec<(u64, u64)>> {
     let mut releases: HashMap<&str, Vec<(u64, u64)>> = HashMap::new();
     for record in history {
         let key = match &record.request {
@@ -96,37 +106,40 @@ fn releases(history: &[Record]) -> HashMap<&str, Vec<(u64, u64)>> {
             } => key,
             _ => continue,
         };
-        match record.outcome {
-            Outcome::Ok(_) => releases
-                .entry(key)
-                .or_default()
-                .push((record.start_ns, record.end_ns)),
-            Outcome::Unknown(_) => releases
-                .entry(key)
-                .or_default()
-                .push((record.start_ns, u64::MAX)),
-            Outcome::Failed(_) => {}
-        }
+        let end_ns = match record.outcome {
+            Outcome::Ok(_) => record.end_ns,
+            Outcome::Unknown(_) => u64::MAX,
+            Outcome::Failed(_) => continue,
+        };
+
+        releases
+            .entry(key)
+            .or_default()
+            .push((record.start_ns, end_ns));
     }
     releases
 }
 
 /// An owner that started to wait after another one had acquired the lock must have the larger
 /// fencing token.
-fn fencing(holds: &[Hold<'_>]) -> Option<String> {
-    let mut by_start: Vec<&Hold<'_>> = holds.iter().collect();
+fn find_fencing_violation(holds: &[LockHold<'_>]) -> Option<String> {
+    let mut by_start: Vec<&LockHold<'_>> = holds.iter().collect();
     by_start.sort_unstable_by_key(|hold| hold.record.start_ns);
-    let mut heard = holds.iter().peekable();
-    let mut largest: Option<&Hold<'_>> = None;
+    let mut by_acquisition = holds.iter().peekable();
+
+    let mut largest: Option<&LockHold<'_>> = None;
     for hold in by_start {
-        while let Some(earlier) = heard.next_if(|earlier| earlier.from_ns < hold.record.start_ns) {
-            if largest.is_none_or(|largest| earlier.fencing > largest.fencing) {
+        while let Some(earlier) =
+            by_acquisition.next_if(|earlier| earlier.from_ns < hold.record.start_ns)
+        {
+            if largest.is_none_or(|largest| earlier.fencing_token > largest.fencing_token) {
                 largest = Some(earlier);
             }
         }
+
         if let Some(largest) = largest
-            && (hold.fencing < largest.fencing
-                || (hold.fencing == largest.fencing && hold.key != largest.key))
+            && (hold.fencing_token < largest.fencing_token
+                || (hold.fencing_token == largest.fencing_token && hold.key != largest.key))
         {
             return Some(format!(
                 "the fencing token of an owner is not larger than that of an earlier one:\n{}\n{}",
@@ -138,10 +151,10 @@ fn fencing(holds: &[Hold<'_>]) -> Option<String> {
 }
 
 /// No two owners hold the lock at the same time.
-fn exclusive(holds: &[Hold<'_>]) -> Option<String> {
-    let mut longest: Option<&Hold<'_>> = None;
+fn find_overlapping_holds(holds: &[LockHold<'_>]) -> Option<String> {
+    let mut last_to_end: Option<&LockHold<'_>> = None;
     for hold in holds.iter().filter(|hold| hold.from_ns < hold.until_ns) {
-        if let Some(other) = longest
+        if let Some(other) = last_to_end
             && other.until_ns > hold.from_ns
             && other.key != hold.key
         {
@@ -153,57 +166,61 @@ fn exclusive(holds: &[Hold<'_>]) -> Option<String> {
                 hold.record
             ));
         }
-        if longest.is_none_or(|longest| longest.until_ns < hold.until_ns) {
-            longest = Some(hold);
+
+        if last_to_end.is_none_or(|last_to_end| last_to_end.until_ns < hold.until_ns) {
+            last_to_end = Some(hold);
         }
     }
     None
 }
 
 /// When an owner acquired the lock, its key must have been the oldest one of that lock.
-fn oldest(
+fn find_queue_violation(
     lock: &str,
-    holds: &[Hold<'_>],
-    names: &Names,
-    known: &Known,
-    replayed: &Replayed<'_>,
+    holds: &[LockHold<'_>],
+    key_index: &KeyIndex,
+    revision_times: &RevisionTimes,
+    replay: &ReplayResult<'_>,
 ) -> Option<String> {
-    let owners = names.ids(Span::Prefix(&format!("{lock}/")));
+    let owner_keys = key_index.ids(KeySpan::Prefix(&format!("{lock}/")));
     // By creation revision: the key, and the revision that deleted it.
-    let mut lives: BTreeMap<u64, (u32, u64)> = BTreeMap::new();
-    for change in replayed
+    let mut lifetimes: BTreeMap<u64, (u32, u64)> = BTreeMap::new();
+    for change in replay
         .changes
         .iter()
-        .filter(|change| owners.contains(&change.key))
+        .filter(|change| owner_keys.contains(&change.key))
     {
         match (change.before, change.after) {
             (None, Some(after)) => {
-                lives.insert(after.created, (change.key, u64::MAX));
+                lifetimes.insert(after.create_revision, (change.key, u64::MAX));
             }
             (Some(before), None) => {
-                lives.insert(before.created, (change.key, change.revision));
+                lifetimes.insert(before.create_revision, (change.key, change.revision));
             }
             _ => {}
         }
     }
+
     holds.iter().find_map(|hold| {
-        let Some((_, removed)) = lives
-            .get(&hold.fencing)
-            .filter(|(key, _)| names.name(*key) == hold.key)
+        let Some((_, deleted_at)) = lifetimes
+            .get(&hold.fencing_token)
+            .filter(|(key, _)| key_index.key(*key) == hold.key)
         else {
             return Some(format!(
                 "no key was created at the revision of this fencing token:\n{}",
                 hold.record
             ));
         };
-        let heard = known.at_most(hold.record.end_ns);
-        let (_, (older, until)) = lives
-            .range(..hold.fencing)
-            .max_by_key(|(_, (_, until))| *until)?;
-        (*until > heard.min(removed - 1)).then(|| {
+
+        // The latest revision at which the lock can have been granted.
+        let granted_by = revision_times.upper_bound_at(hold.record.end_ns);
+        let (_, (older_key, older_deleted_at)) = lifetimes
+            .range(..hold.fencing_token)
+            .max_by_key(|(_, (_, older_deleted_at))| *older_deleted_at)?;
+        (*older_deleted_at > granted_by.min(deleted_at - 1)).then(|| {
             format!(
                 "the older key {} still existed when the lock was granted:\n{}",
-                names.name(*older),
+                key_index.key(*older_key),
                 hold.record
             )
         })

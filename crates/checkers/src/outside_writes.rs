@@ -47,13 +47,14 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_that_nobody_created_is_found_among_outside_writes() {
+    fn unexplained_revision_is_a_violation_despite_outside_writes() {
         let settings = Settings {
             operations_min: 0,
             strangers: true,
             ..Settings::default()
         };
-        for (through, revisions, passes) in [
+
+        for (through, revisions, should_pass) in [
             (5, vec![3, 4], true),
             (5, vec![3], false),
             (3, vec![3], true),
@@ -63,8 +64,9 @@ mod tests {
                 through,
                 revisions: revisions.into_iter().collect(),
             };
+
             let report = crate::internals::check(&[put(2), put(5)], &settings, &outside);
-            assert_eq!(report.passed(), passes, "{outside:?}: {report}");
+            assert_eq!(report.passed(), should_pass, "{outside:?}: {report}");
         }
     }
 }

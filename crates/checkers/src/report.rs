@@ -81,25 +81,30 @@ impl fmt::Display for Report {
             self.failed,
             self.unknown
         )?;
+
         for check in &self.checks {
-            let (word, detail) = match &check.verdict {
+            let (label, detail) = match &check.verdict {
                 Verdict::Ok => ("ok", None),
                 Verdict::Violation { explanation } => ("VIOLATION", Some(explanation)),
                 Verdict::Undecided { why } => ("UNDECIDED", Some(why)),
             };
             writeln!(
                 f,
-                "{word:9}  {}: {} {}",
+                "{label:9}  {}: {} {}",
                 check.checker, check.checked, check.of
             )?;
             for line in detail.into_iter().flat_map(|text| text.lines()) {
                 writeln!(f, "           {line}")?;
             }
         }
-        let is_violation = |check: &Check| matches!(check.verdict, Verdict::Violation { .. });
+
+        let has_violation = self
+            .checks
+            .iter()
+            .any(|check| matches!(check.verdict, Verdict::Violation { .. }));
         f.write_str(if self.passed() {
             "PASSED"
-        } else if self.checks.iter().any(is_violation) {
+        } else if has_violation {
             "FAILED"
         } else {
             "UNDECIDED"

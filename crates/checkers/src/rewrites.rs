@@ -23,7 +23,7 @@ pub enum Rewrite {
     Import(Contents, bool),
 }
 
-/// What the client of a request has learned.
+/// The outcome of a request, as its client saw it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Ending {
@@ -37,33 +37,34 @@ pub enum Ending {
     Unknown,
 }
 
-struct Model<'a> {
+/// The contents of the keys at every revision.
+struct HistoryModel<'a> {
     writes: &'a Writes,
     /// The contents after each of these revisions.
     contents: BTreeMap<u64, Contents>,
 }
 
-impl Model<'_> {
-    fn new(writes: &Writes) -> Model<'_> {
-        let mut now = Contents::new();
-        let mut contents = BTreeMap::from([(0, now.clone())]);
+impl HistoryModel<'_> {
+    fn new(writes: &Writes) -> HistoryModel<'_> {
+        let mut current = Contents::new();
+        let mut contents = BTreeMap::from([(0, current.clone())]);
         for (revision, writes) in writes {
-            writes
-                .iter()
-                .for_each(|(key, value)| set(&mut now, key, value.as_ref()));
-            contents.insert(*revision, now.clone());
+            for (key, value) in writes {
+                put_or_delete(&mut current, key, value.as_ref());
+            }
+            contents.insert(*revision, current.clone());
         }
-        Model { writes, contents }
+        HistoryModel { writes, contents }
     }
 
-    fn at(&self, revision: u64) -> &Contents {
-        let found = self.contents.range(..=revision).next_back();
-        found.expect("revision 0 is there").1
+    fn contents_at(&self, revision: u64) -> &Contents {
+        let entry = self.contents.range(..=revision).next_back();
+        entry.expect("revision 0 is there").1
     }
 
     /// What a request makes of the contents at a revision; `None` if it must be refused.
-    fn after(&self, rewrite: &Rewrite, revision: u64) -> Option<Contents> {
-        let mut contents = self.at(revision).clone();
+    fn expected_contents(&self, rewrite: &Rewrite, revision: u64) -> Option<Contents> {
+        let mut contents = self.contents_at(revision).clone();
         match rewrite {
             Rewrite::Undo(past, _) | Rewrite::Revert(past) if *past > revision => return None,
             Rewrite::Undo(undone, force) => {
@@ -71,43 +72,48 @@ impl Model<'_> {
                     if !force && contents.get(key) != value.as_ref() {
                         return None;
                     }
-                    set(&mut contents, key, self.at(undone - 1).get(key));
+                    put_or_delete(&mut contents, key, self.contents_at(undone - 1).get(key));
                 }
             }
-            Rewrite::Revert(to) => contents.clone_from(self.at(*to)),
+            Rewrite::Revert(to) => contents.clone_from(self.contents_at(*to)),
             Rewrite::Import(keys, true) => contents.clone_from(keys),
             Rewrite::Import(keys, false) => contents.extend(keys.clone()),
         }
         Some(contents)
     }
 
-    fn explains(&self, rewrite: &Rewrite, revision: u64) -> bool {
+    /// Whether a request would have made exactly the changes of a revision.
+    fn explains_revision(&self, rewrite: &Rewrite, revision: u64) -> bool {
         self.writes.contains_key(&revision)
-            && self.after(rewrite, revision - 1).as_ref() == Some(self.at(revision))
+            && self.expected_contents(rewrite, revision - 1).as_ref()
+                == Some(self.contents_at(revision))
     }
 
     /// Finds one of the `unknown` requests for a revision, if necessary by reassigning the requests
     /// of other revisions.
-    fn assign(
+    fn assign_request(
         &self,
         revision: u64,
         unknown: &mut [(&Rewrite, Option<u64>)],
         tried: &mut BTreeSet<usize>,
     ) -> bool {
-        (0..unknown.len()).any(|at| {
-            let (rewrite, holder) = unknown[at];
-            let is_free = self.explains(rewrite, revision)
-                && tried.insert(at)
-                && holder.is_none_or(|holder| self.assign(holder, unknown, tried));
-            if is_free {
-                unknown[at].1 = Some(revision);
+        for index in 0..unknown.len() {
+            let (rewrite, assigned_revision) = unknown[index];
+            let is_assignable = self.explains_revision(rewrite, revision)
+                && tried.insert(index)
+                && assigned_revision.is_none_or(|assigned_revision| {
+                    self.assign_request(assigned_revision, unknown, tried)
+                });
+            if is_assignable {
+                unknown[index].1 = Some(revision);
+                return true;
             }
-            is_free
-        })
+        }
+        false
     }
 }
 
-fn set(contents: &mut Contents, key: &str, value: Option<&String>) {
+fn put_or_delete(contents: &mut Contents, key: &str, value: Option<&String>) {
     match value {
         Some(value) => contents.insert(key.to_owned(), value.clone()),
         None => contents.remove(key),
@@ -120,16 +126,18 @@ fn set(contents: &mut Contents, key: &str, value: Option<&String>) {
 /// # Errors
 /// The first violation.
 pub fn check(requests: &[(Rewrite, Ending)], writes: &Writes) -> Result<(), String> {
-    let model = Model::new(writes);
+    let model = HistoryModel::new(writes);
     let mut unexplained: BTreeSet<u64> = writes.keys().copied().collect();
     let mut unknown = Vec::new();
-    for (rewrite, ending) in requests {
-        let is_right = match *ending {
+
+    for (rewrite, outcome) in requests {
+        let is_consistent = match *outcome {
             Ending::Wrote(revision) => {
-                model.explains(rewrite, revision) && unexplained.remove(&revision)
+                model.explains_revision(rewrite, revision) && unexplained.remove(&revision)
             }
             Ending::Needless(revision) => {
-                model.after(rewrite, revision).as_ref() == Some(model.at(revision))
+                model.expected_contents(rewrite, revision).as_ref()
+                    == Some(model.contents_at(revision))
             }
             Ending::Refused => true,
             Ending::Unknown => {
@@ -137,22 +145,23 @@ pub fn check(requests: &[(Rewrite, Ending)], writes: &Writes) -> Result<(), Stri
                 true
             }
         };
-        if !is_right && let Ending::Wrote(revision) | Ending::Needless(revision) = ending {
+        if !is_consistent && let Ending::Wrote(revision) | Ending::Needless(revision) = outcome {
             return Err(format!(
-                "{rewrite:?}: {ending:?}, but the keys are {:?} then",
-                model.at(*revision)
+                "{rewrite:?}: {outcome:?}, but the keys are {:?} then",
+                model.contents_at(*revision)
             ));
         }
     }
-    let stray = unexplained
-        .into_iter()
-        .find(|revision| !model.assign(*revision, &mut unknown, &mut BTreeSet::new()));
-    stray.map_or(Ok(()), |revision| {
-        Err(format!(
-            "no request explains revision {revision}: {:?}",
-            writes[&revision]
-        ))
-    })
+
+    for revision in unexplained {
+        if !model.assign_request(revision, &mut unknown, &mut BTreeSet::new()) {
+            return Err(format!(
+                "no request explains revision {revision}: {:?}",
+                writes[&revision]
+            ));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -160,39 +169,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_revision_needs_a_request_that_makes_it() {
+    fn each_revision_must_be_explained_by_exactly_one_request() {
         let import =
             |value: &str| Rewrite::Import([("a".to_owned(), value.to_owned())].into(), false);
         let values = [(2, Some("1")), (3, Some("2")), (5, None)];
         let writes: Writes = values
             .map(|(revision, value)| (revision, vec![("a".to_owned(), value.map(str::to_owned))]))
             .into();
-        let with = |last: &[(Rewrite, Ending)]| {
+        let passes_with = |last: &[(Rewrite, Ending)]| {
             let first = [
                 (import("1"), Ending::Wrote(2)),
                 (import("2"), Ending::Unknown),
             ];
             check(&[&first, last].concat(), &writes).is_ok()
         };
-        assert!(with(&[(Rewrite::Revert(1), Ending::Wrote(5))]));
-        assert!(with(&[
+
+        assert!(passes_with(&[(Rewrite::Revert(1), Ending::Wrote(5))]));
+        assert!(passes_with(&[
             (Rewrite::Undo(2, true), Ending::Unknown),
             (Rewrite::Revert(3), Ending::Needless(4))
         ]));
+
         assert!(
-            !with(&[(Rewrite::Undo(2, false), Ending::Wrote(5))]),
+            !passes_with(&[(Rewrite::Undo(2, false), Ending::Wrote(5))]),
             "it has changed since"
         );
         assert!(
-            !with(&[(Rewrite::Undo(3, false), Ending::Wrote(5))]),
+            !passes_with(&[(Rewrite::Undo(3, false), Ending::Wrote(5))]),
             "another value"
         );
-        assert!(!with(&[(Rewrite::Revert(1), Ending::Refused)]));
-        assert!(!with(&[
+        assert!(!passes_with(&[(Rewrite::Revert(1), Ending::Refused)]));
+        assert!(!passes_with(&[
             (Rewrite::Revert(1), Ending::Wrote(5)),
             (Rewrite::Revert(1), Ending::Wrote(5))
         ]));
-        assert!(!with(&[
+        assert!(!passes_with(&[
             (Rewrite::Revert(1), Ending::Wrote(5)),
             (Rewrite::Revert(2), Ending::Needless(4))
         ]));

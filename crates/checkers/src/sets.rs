@@ -1,14 +1,14 @@
 //! Checks sets that only grow: acknowledged elements are never lost, and every element was added by
 //! a client.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use crate::history::{Outcome, Record, Reply, Request};
 use crate::{Check, Verdict};
 
 /// All operations on one set.
 #[derive(Default)]
-struct Set<'a> {
+struct SetOperations<'a> {
     /// By element, the operations that may have added it.
     adds: HashMap<&'a str, &'a Record>,
     /// The acknowledged elements, in the order of their acknowledgements.
@@ -17,7 +17,7 @@ struct Set<'a> {
 }
 
 pub(crate) fn check(history: &[Record]) -> Option<Check> {
-    let mut sets: BTreeMap<&str, Set<'_>> = BTreeMap::new();
+    let mut sets: BTreeMap<&str, SetOperations<'_>> = BTreeMap::new();
     for record in history {
         match (&record.request, &record.outcome) {
             (Request::SetAdd { set, element }, Outcome::Ok(_) | Outcome::Unknown(_)) => {
@@ -35,6 +35,7 @@ pub(crate) fn check(history: &[Record]) -> Option<Check> {
             _ => {}
         }
     }
+
     let verdicts = sets.iter_mut().map(|(name, set)| set.check(name));
     let verdict = Verdict::worst(verdicts.collect::<Vec<_>>());
     (!sets.is_empty()).then(|| Check {
@@ -45,21 +46,23 @@ pub(crate) fn check(history: &[Record]) -> Option<Check> {
     })
 }
 
-impl Set<'_> {
+impl SetOperations<'_> {
     fn check(&mut self, name: &str) -> Verdict {
         self.acknowledged.sort_unstable();
-        let wrong = self
+        let violation = self
             .reads
             .iter()
-            .find_map(|(read, elements)| self.wrong(read, elements));
-        if let Some(explanation) = wrong {
+            .find_map(|(read, elements)| self.find_read_violation(read, elements));
+        if let Some(explanation) = violation {
             return Verdict::Violation { explanation };
         }
+
         let last_add_ns = self.acknowledged.last().map_or(0, |(end_ns, _)| *end_ns);
-        let read_after = |(read, _): &(&Record, _)| {
-            read.start_ns >= last_add_ns && !read.request.is_serializable()
-        };
-        if self.reads.iter().any(read_after) {
+        let has_final_read = self
+            .reads
+            .iter()
+            .any(|(read, _)| read.start_ns >= last_add_ns && !read.request.is_serializable());
+        if has_final_read {
             Verdict::Ok
         } else {
             Verdict::Undecided {
@@ -68,10 +71,10 @@ impl Set<'_> {
         }
     }
 
-    fn wrong(&self, read: &Record, elements: &[String]) -> Option<String> {
-        let mut there: HashMap<&str, ()> = HashMap::with_capacity(elements.len());
+    fn find_read_violation(&self, read: &Record, elements: &[String]) -> Option<String> {
+        let mut returned: HashSet<&str> = HashSet::with_capacity(elements.len());
         for element in elements {
-            if there.insert(element, ()).is_some() {
+            if !returned.insert(element) {
                 return Some(format!(
                     "a read returned the element {element} twice:\n{read}"
                 ));
@@ -90,20 +93,23 @@ impl Set<'_> {
                 Some(_) => {}
             }
         }
+
+        // Only a linearizable read must return everything that was acknowledged before it.
         if read.request.is_serializable() {
             return None;
         }
-        let before = self
+        let earlier_count = self
             .acknowledged
             .partition_point(|(end_ns, _)| *end_ns < read.start_ns);
-        let lost: Vec<&str> = self.acknowledged[..before]
+        let lost: Vec<&str> = self.acknowledged[..earlier_count]
             .iter()
             .map(|(_, element)| *element)
-            .filter(|element| !there.contains_key(element))
+            .filter(|element| !returned.contains(element))
             .collect();
-        let first = self.adds.get(lost.first()?)?;
+
+        let first_lost_add = self.adds.get(lost.first()?)?;
         Some(format!(
-            "{} acknowledged elements were lost, for example:\n{first}\n{read}",
+            "{} acknowledged elements were lost, for example:\n{first_lost_add}\n{read}",
             lost.len()
         ))
     }

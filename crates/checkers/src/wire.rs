@@ -47,13 +47,15 @@ pub fn delete(keys: &Keys) -> DeleteRangeRequest {
 /// A transaction that writes `value` if the key has the `expected` one, or is missing if none is
 /// expected.
 pub fn compare_and_set(key: &str, expected: Option<&str>, value: &str) -> TxnRequest {
-    let is = expected.map_or(Test::Version(0), |expected| {
-        Test::Value(expected.to_owned())
-    });
+    let condition = match expected {
+        Some(expected) => Test::Value(expected.to_owned()),
+        None => Test::Version(0),
+    };
+
     txn(&Txn {
         compares: vec![Compare {
             key: key.to_owned(),
-            is,
+            is: condition,
         }],
         then: vec![Op::Put {
             key: key.to_owned(),
@@ -67,13 +69,13 @@ pub fn compare_and_set(key: &str, expected: Option<&str>, value: &str) -> TxnReq
 /// A transaction.
 pub fn txn(txn: &Txn) -> TxnRequest {
     TxnRequest {
-        compare: txn.compares.iter().map(compare).collect(),
-        success: txn.then.iter().map(op).collect(),
-        failure: txn.otherwise.iter().map(op).collect(),
+        compare: txn.compares.iter().map(compare_to_wire).collect(),
+        success: txn.then.iter().map(op_to_wire).collect(),
+        failure: txn.otherwise.iter().map(op_to_wire).collect(),
     }
 }
 
-fn compare(compare: &Compare) -> WireCompare {
+fn compare_to_wire(compare: &Compare) -> WireCompare {
     let (target, union) = match &compare.is {
         Test::Value(value) => (
             CompareTarget::Value,
@@ -92,6 +94,7 @@ fn compare(compare: &Compare) -> WireCompare {
             TargetUnion::ModRevision(revision.cast_signed()),
         ),
     };
+
     WireCompare {
         result: CompareResult::Equal.into(),
         target: target.into(),
@@ -101,7 +104,7 @@ fn compare(compare: &Compare) -> WireCompare {
     }
 }
 
-fn op(op: &Op) -> RequestOp {
+fn op_to_wire(op: &Op) -> RequestOp {
     let request = match op {
         Op::Read(keys) => WireOp::RequestRange(range(keys, false, 0)),
         Op::Put { key, value, lease } => WireOp::RequestPut(put(key, value, *lease)),

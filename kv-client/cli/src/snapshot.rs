@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use kv_backup::{Backup, internals::Origin};
+use kv_backup::{Backup, internals::BackupOrigin};
 use kv_process::{errln, plain::Plain};
 
 use super::{archive::ReadFlags, commands::Outcome, exit::Failure, global::Global};
@@ -90,13 +90,13 @@ pub(super) async fn plain_file(file: &Path, read: &ReadFlags) -> Result<Option<F
         .map_err(Into::into)
         .and_then(Backup::of_file)
     {
-        warn_of(&Origin::of(&database).unwrap_or_default());
+        warn_of(&BackupOrigin::from_database(&database).unwrap_or_default());
     }
     Ok(Some(plain))
 }
 
 /// Tells the user if a backup is incomplete, or may be behind its cluster.
-fn warn_of(origin: &Origin) {
+fn warn_of(origin: &BackupOrigin) {
     if let Some(warning) = origin.warning() {
         errln!("warning: {}", Plain(warning));
     }

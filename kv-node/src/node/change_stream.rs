@@ -5,7 +5,7 @@ use std::{panic::AssertUnwindSafe, sync::atomic::AtomicBool, time::Duration};
 
 use futures::FutureExt;
 use kv_archive::{Archive, Recipients};
-use kv_backup::internals::Terms;
+use kv_backup::internals::LogTerms;
 use kv_client::Client;
 use kv_core::{
     Changes, Position, StandbyChange,
@@ -132,9 +132,9 @@ impl Node {
 
     /// The terms of the log up to the last applied entry, by which an archive or a standby detects
     /// a rollback.
-    pub(super) fn applied_terms(&self) -> Option<Terms> {
+    pub(super) fn applied_terms(&self) -> Option<LogTerms> {
         let applied = self.store().applied()?.index;
-        let mut log = terms_of(self.inner.peer_logs.history())?.up_to(applied)?;
+        let mut log = terms_of(self.inner.peer_logs.history())?.truncate_to(applied)?;
 
         // Release 0.1.4 could drop this many terms from the middle of the list, so the term before
         // them may seem longer than it was.

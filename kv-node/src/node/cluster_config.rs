@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_archive::internals::Parent;
+use kv_archive::internals::ParentHistory;
 use kv_core::{
     Caller, Command, Source, StandbyChange,
     internals::{Amendment, Epoch, Lineage, LogCommand, Role},
@@ -174,7 +174,7 @@ impl Node {
         let revision = self.store().revision();
         let founded = Lineage::new(self.lineage_id().unwrap_or_else(rand::random), revision);
         let history = match &self.inner.restored {
-            Some(Parent {
+            Some(ParentHistory {
                 lineage: Some(parent),
                 revision,
             }) => founded.forked_from(Some(parent), *revision, false),

@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use kv_archive::internals::Parent;
+use kv_archive::internals::ParentHistory;
 use kv_core::{Alarm, AlarmKind, Caller, Command, Outcome, Source};
 use kv_store::{Store, StoreFault, internals::Times};
 use kv_wal::Wal;
@@ -139,7 +139,7 @@ pub(crate) struct NodeInner {
     pub(crate) source: watch::Receiver<Option<Source>>,
     pub(crate) cluster_config: watch::Receiver<AppliedClusterConfig>,
     /// The backup or archive position from which the data directory was restored.
-    pub(crate) restored: Option<Parent>,
+    pub(crate) restored: Option<ParentHistory>,
     /// When this node was last known to lead, if it has an archive.
     pub(crate) led_at: Mutex<Option<Instant>>,
     /// Held while the times of new revisions are read.

@@ -3,23 +3,24 @@
 use kv_archive::{ArchiveError, Point, Shipped, Shipper};
 use kv_core::{Command, Put};
 
-use crate::{World, source::Source};
+use crate::{Fixture, source::SourceCluster};
 
-const SUCCESSOR_MS: u64 = 2_000_000;
-const OLD_END: i64 = 11;
+const SUCCESSOR_START_MS: u64 = 2_000_000;
+const OLD_END_REVISION: i64 = 11;
 
-impl World {
-    /// The first cluster has ended at [`OLD_END`], and another one has written revisions 2 to 4
-    /// before its first upload.
-    async fn with_successor() -> World {
-        let mut world = World::new(0);
-        world.settle().await;
-        world.put_keys(10);
-        world.settle().await;
-        world.source = Source::of_cluster(8, 1 << 20);
-        world.source.now_ms = SUCCESSOR_MS;
-        world.put_keys(3);
-        world
+impl Fixture {
+    /// The first cluster has ended at [`OLD_END_REVISION`], and another one has written revisions 2
+    /// to 4 before its first upload.
+    async fn with_successor() -> Fixture {
+        let mut fixture = Fixture::new(0);
+        fixture.complete_archive().await;
+        fixture.put_keys(10);
+        fixture.complete_archive().await;
+
+        fixture.source = SourceCluster::with_cluster_id(8, 1 << 20);
+        fixture.source.now_ms = SUCCESSOR_START_MS;
+        fixture.put_keys(3);
+        fixture
     }
 
     /// Writes `count` keys, one every 10 ms.
@@ -32,48 +33,71 @@ impl World {
         }
     }
 
-    pub(crate) async fn ship(&self) -> Shipper {
-        let mut leader = Shipper::new(self.archive.clone());
-        while leader.step(&self.source).await.unwrap() != Shipped::All {}
-        leader
+    pub(crate) async fn upload_all_changes(&self) -> Shipper {
+        let mut shipper = Shipper::new(self.archive.clone());
+        while shipper.step(&self.source).await.unwrap() != Shipped::All {}
+        shipper
     }
 
     /// Restores to a point in time, and returns the timeline and revision that were chosen.
-    async fn at(&self, unix_ms: u64) -> Result<(u32, i64), ArchiveError> {
+    async fn restore_to_time(&self, unix_ms: u64) -> Result<(u32, i64), ArchiveError> {
         let dir = tempfile::tempdir()?;
         let timelines = self.archive.timelines().await?;
-        let restoring =
+        let restore =
             self.archive
                 .restore(&timelines, Point::Time(unix_ms), dir.path(), &|_, _, _| {});
-        restoring
+        restore
             .await
             .map(|restored| (restored.timeline, restored.reached.revision))
     }
 }
 
 #[tokio::test]
-async fn the_end_of_a_timeline_counts_only_until_its_successor_writes() {
-    let world = World::with_successor().await;
-    world.settle().await;
-    assert_eq!(world.at(SUCCESSOR_MS).await.unwrap(), (1, OLD_END));
-    let refusal = world.at(SUCCESSOR_MS + 15).await.unwrap_err().to_string();
-    assert!(
-        refusal.contains("ends with revision 11") && refusal.contains("from revision 4 on"),
-        "{refusal}"
+async fn restore_between_timelines_is_rejected_once_the_successor_has_written() {
+    let fixture = Fixture::with_successor().await;
+    fixture.complete_archive().await;
+
+    assert_eq!(
+        fixture.restore_to_time(SUCCESSOR_START_MS).await.unwrap(),
+        (1, OLD_END_REVISION)
     );
-    assert_eq!(world.at(SUCCESSOR_MS + 30).await.unwrap(), (2, 4));
+    let error = fixture
+        .restore_to_time(SUCCESSOR_START_MS + 15)
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("ends with revision 11") && error.contains("from revision 4 on"),
+        "{error}"
+    );
+    assert_eq!(
+        fixture
+            .restore_to_time(SUCCESSOR_START_MS + 30)
+            .await
+            .unwrap(),
+        (2, 4)
+    );
 }
 
 #[tokio::test]
-async fn a_first_backup_with_the_time_of_a_fast_clock_hides_no_later_write() {
-    let mut world = World::with_successor().await;
-    let leader = world.ship().await;
-    let true_ms = world.source.now_ms;
-    world.source.now_ms += 3_600_000;
-    world.back_up(leader.head().unwrap()).await.unwrap();
-    world.source.now_ms = true_ms;
-    world.put_keys(3);
-    world.ship().await;
-    assert_eq!(world.at(SUCCESSOR_MS).await.unwrap(), (1, OLD_END));
-    assert_eq!(world.at(true_ms + 25).await.unwrap(), (2, 6));
+async fn first_backup_stamped_by_a_fast_clock_does_not_hide_later_writes() {
+    let mut fixture = Fixture::with_successor().await;
+    let shipper = fixture.upload_all_changes().await;
+
+    let correct_ms = fixture.source.now_ms;
+    fixture.source.now_ms += 3_600_000;
+    fixture.back_up(shipper.head().unwrap()).await.unwrap();
+    fixture.source.now_ms = correct_ms;
+
+    fixture.put_keys(3);
+    fixture.upload_all_changes().await;
+
+    assert_eq!(
+        fixture.restore_to_time(SUCCESSOR_START_MS).await.unwrap(),
+        (1, OLD_END_REVISION)
+    );
+    assert_eq!(
+        fixture.restore_to_time(correct_ms + 25).await.unwrap(),
+        (2, 6)
+    );
 }

@@ -12,65 +12,74 @@ use parking_lot::Mutex;
 use rand::{RngExt, rngs::StdRng};
 
 #[derive(Debug, Default)]
-pub(crate) struct Flaky {
+pub(crate) struct FlakyStore {
     objects: InMemory,
     /// Chooses the faults to inject. With `None`, every request succeeds.
-    pub(crate) chance: Mutex<Option<StdRng>>,
-    late: Mutex<Vec<(Path, PutPayload, PutOptions)>>,
+    pub(crate) fault_rng: Mutex<Option<StdRng>>,
+    delayed_uploads: Mutex<Vec<(Path, PutPayload, PutOptions)>>,
 }
 
-impl Flaky {
+impl FlakyStore {
     /// Executes an upload that its sender has given up, if there is one.
-    pub(crate) async fn deliver_late(&self, pick: usize) {
-        let upload = {
-            let mut late = self.late.lock();
-            pick.checked_rem(late.len()).map(|at| late.swap_remove(at))
-        };
-        if let Some((path, payload, options)) = upload {
+    pub(crate) async fn deliver_delayed_upload(&self, index: usize) {
+        if let Some((path, payload, options)) = self.take_delayed_upload(index) {
             let result = self.objects.put_opts(&path, payload, options).await;
             assert!(matches!(result, Ok(_) | Err(Error::AlreadyExists { .. })));
         }
     }
 
-    fn roll(&self) -> u32 {
-        self.chance
+    /// Removes the delayed upload at `index`, modulo their number.
+    fn take_delayed_upload(&self, index: usize) -> Option<(Path, PutPayload, PutOptions)> {
+        let mut uploads = self.delayed_uploads.lock();
+        let index = index.checked_rem(uploads.len())?;
+        Some(uploads.swap_remove(index))
+    }
+
+    /// Draws the number that selects a request's fault. Only the lowest numbers stand for faults.
+    fn draw_fault(&self) -> u32 {
+        self.fault_rng
             .lock()
             .as_mut()
             .map_or(u32::MAX, |rng| rng.random_range(0..24))
     }
 }
 
-fn timed_out<T>() -> Result<T> {
+fn timeout_error<T>() -> Result<T> {
     Err(Error::Generic {
         store: "flaky",
         source: "timed out".into(),
     })
 }
 
-impl fmt::Display for Flaky {
+impl fmt::Display for FlakyStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("flaky")
     }
 }
 
 #[async_trait::async_trait]
-impl ObjectStore for Flaky {
+impl ObjectStore for FlakyStore {
     async fn put_opts(
         &self,
         path: &Path,
         payload: PutPayload,
         options: PutOptions,
     ) -> Result<PutResult> {
-        match self.roll() {
-            0 => timed_out(),
+        match self.draw_fault() {
+            // The request is lost.
+            0 => timeout_error(),
+            // The response is lost.
             1 => self
                 .objects
                 .put_opts(path, payload, options)
                 .await
-                .and_then(|_| timed_out()),
+                .and_then(|_| timeout_error()),
+            // The request arrives after its sender has given up.
             2 => {
-                self.late.lock().push((path.clone(), payload, options));
-                timed_out()
+                self.delayed_uploads
+                    .lock()
+                    .push((path.clone(), payload, options));
+                timeout_error()
             }
             // The response is lost, and the library sends the request again.
             3 => {
@@ -88,15 +97,15 @@ impl ObjectStore for Flaky {
         path: &Path,
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        match self.roll() {
-            0 => timed_out(),
+        match self.draw_fault() {
+            0 => timeout_error(),
             _ => self.objects.put_multipart_opts(path, options).await,
         }
     }
 
     async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
-        match self.roll() {
-            0 if self.roll() < 4 => timed_out(),
+        match self.draw_fault() {
+            0 if self.draw_fault() < 4 => timeout_error(),
             _ => self.objects.get_opts(path, options).await,
         }
     }
@@ -105,8 +114,8 @@ impl ObjectStore for Flaky {
         &self,
         paths: BoxStream<'static, Result<Path>>,
     ) -> BoxStream<'static, Result<Path>> {
-        match self.roll() {
-            0 | 1 => Box::pin(futures::stream::iter([timed_out()])),
+        match self.draw_fault() {
+            0 | 1 => Box::pin(futures::stream::iter([timeout_error()])),
             _ => self.objects.delete_stream(paths),
         }
     }

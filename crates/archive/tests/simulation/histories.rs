@@ -4,206 +4,235 @@
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use kv_archive::{ArchiveError, Digest, Head, Point, Shipped, Shipper, internals::Writer};
+use kv_archive::{ArchiveError, Digest, Head, Point, Shipped, Shipper, internals::WriterIdentity};
 use kv_core::{Command, Compact, internals::Lineage};
 use object_store::{ObjectStore, ObjectStoreExt};
 
-use crate::{World, source::Source};
+use crate::{Fixture, source::SourceCluster};
 
-const HISTORY: u64 = 11;
-const FORK: u64 = 12;
+const LINEAGE_ID: u64 = 11;
+const FORK_LINEAGE_ID: u64 = 12;
 /// The revision of the disk images, and the last one of the cluster before they are put back.
-const IMAGE: i64 = 4;
-const LOST_END: i64 = 14;
+const IMAGE_REVISION: i64 = 4;
+const LOST_END_REVISION: i64 = 14;
 
-fn founder(incarnation: u64, id: u64, since: i64) -> Option<Writer> {
-    Some(Writer {
+fn bootstrap_identity(incarnation: u64, lineage_id: u64, since: i64) -> Option<WriterIdentity> {
+    Some(WriterIdentity {
         incarnation,
-        lineage: Lineage::new(id, since),
+        lineage: Lineage::new(lineage_id, since),
     })
 }
 
-impl World {
-    /// A cluster has got its configuration at [`IMAGE`], and has archived everything up to
-    /// [`LOST_END`].
-    async fn with_history() -> World {
-        let mut world = World::new(0);
-        world.put_keys(3);
-        world.source.writer = founder(1, HISTORY, IMAGE);
-        world.settle().await;
-        world.put_keys(10);
-        world.settle().await;
-        world
+impl Fixture {
+    /// A cluster has got its configuration at [`IMAGE_REVISION`], and has archived everything up to
+    /// [`LOST_END_REVISION`].
+    async fn with_history() -> Fixture {
+        let mut fixture = Fixture::new(0);
+        fixture.put_keys(3);
+        fixture.source.writer = bootstrap_identity(1, LINEAGE_ID, IMAGE_REVISION);
+        fixture.complete_archive().await;
+        fixture.put_keys(10);
+        fixture.complete_archive().await;
+        fixture
     }
 
     /// Replaces the cluster by its image. Later writes have other times and values than the lost
     /// ones.
-    fn roll_back(&mut self, cluster_id: u64, writer: Option<Writer>) {
-        self.source = Source::of_cluster(cluster_id, 1 << 20);
+    fn roll_back(&mut self, cluster_id: u64, writer: Option<WriterIdentity>) {
+        self.source = SourceCluster::with_cluster_id(cluster_id, 1 << 20);
         self.put_keys(3);
         self.source.now_ms += 1_000;
         self.source.writer = writer;
     }
 
     /// Archives enough that all earlier full backups can expire.
-    async fn outlive(&mut self) -> Head {
+    async fn advance_past_retention(&mut self) -> Head {
         self.put_keys(20);
-        let head = self.ship().await.head().unwrap().clone();
+        let head = self.upload_all_changes().await.head().unwrap().clone();
         self.back_up(&head).await.unwrap();
         self.source.now_ms += 60_000;
         head
     }
 
     async fn expire(&self, head: &Head) {
-        let expired = self
-            .archive
-            .expire(head, self.source.now_ms, Duration::from_secs(1));
-        expired.await.unwrap();
+        self.archive
+            .expire(head, self.source.now_ms, Duration::from_secs(1))
+            .await
+            .unwrap();
     }
 
-    async fn names(&self, folder: &str) -> Vec<object_store::path::Path> {
-        let listed = self.objects.list(Some(&format!("archive/{folder}").into()));
-        listed
+    async fn list_objects(&self, prefix: &str) -> Vec<object_store::path::Path> {
+        let listing = self.objects.list(Some(&format!("archive/{prefix}").into()));
+        listing
             .map_ok(|object| object.location)
             .try_collect()
             .await
             .unwrap()
     }
 
-    async fn delete(&self, folder: &str) {
-        for name in self.names(folder).await {
+    async fn delete_objects(&self, prefix: &str) {
+        for name in self.list_objects(prefix).await {
             self.objects.delete(&name).await.unwrap();
         }
     }
 }
 
 #[tokio::test]
-async fn a_history_that_is_founded_again_is_a_fork() {
+async fn history_bootstrapped_twice_is_treated_as_a_fork() {
     // The cluster ID, the incarnation, `since`, the writes before the first upload, and whether
     // those are compacted.
     for case @ (cluster_id, incarnation, since, writes, is_compacted) in [
-        (7, 2, IMAGE, 0, false),
-        (7, 2, IMAGE, 10, false),
-        (7, 2, IMAGE, 15, true),
-        (7, 2, IMAGE + 2, 2, false),
-        (7, 1, IMAGE + 15, 15, true),
-        (8, 2, IMAGE, 15, false),
+        (7, 2, IMAGE_REVISION, 0, false),
+        (7, 2, IMAGE_REVISION, 10, false),
+        (7, 2, IMAGE_REVISION, 15, true),
+        (7, 2, IMAGE_REVISION + 2, 2, false),
+        (7, 1, IMAGE_REVISION + 15, 15, true),
+        (8, 2, IMAGE_REVISION, 15, false),
     ] {
-        let mut world = World::with_history().await;
-        let lost = world.names("0001").await;
-        world.roll_back(cluster_id, founder(incarnation, HISTORY, since));
-        world.put_keys(writes);
-        let revision = world.source.store.revision();
+        let mut fixture = Fixture::with_history().await;
+        let old_objects = fixture.list_objects("0001").await;
+        fixture.roll_back(
+            cluster_id,
+            bootstrap_identity(incarnation, LINEAGE_ID, since),
+        );
+        fixture.put_keys(writes);
+        let revision = fixture.source.store.revision();
         if is_compacted {
-            world.source.apply(Command::Compact(Compact { revision }));
+            fixture.source.apply(Command::Compact(Compact { revision }));
         }
-        let shipped = Shipper::new(world.archive.clone())
-            .step(&world.source)
+
+        let shipped = Shipper::new(fixture.archive.clone())
+            .step(&fixture.source)
             .await;
         // A compaction erases the proof that they share more than the empty store.
-        let shared = if is_compacted { 1 } else { IMAGE };
-        assert_eq!(shipped.unwrap(), Shipped::RolledBack(shared), "{case:?}");
+        let shared_revision = if is_compacted { 1 } else { IMAGE_REVISION };
+        assert_eq!(
+            shipped.unwrap(),
+            Shipped::RolledBack(shared_revision),
+            "{case:?}"
+        );
 
         // Start a new lineage, as the leader does when it detects a rollback.
-        let history = &mut world.source.writer.as_mut().unwrap().lineage;
-        *history = Lineage::new(FORK, revision).forked_from(Some(history), shared, false);
-        world.settle().await;
+        let lineage = &mut fixture.source.writer.as_mut().unwrap().lineage;
+        *lineage = Lineage::new(FORK_LINEAGE_ID, revision).forked_from(
+            Some(lineage),
+            shared_revision,
+            false,
+        );
+        fixture.complete_archive().await;
+
         let dir = tempfile::tempdir().unwrap();
-        let timelines = world.archive.timelines().await.unwrap();
-        let restoring = world
+        let timelines = fixture.archive.timelines().await.unwrap();
+        let restore = fixture
             .archive
             .restore(&timelines, Point::Newest, dir.path(), &|_, _, _| {});
-        let restored = restoring.await.unwrap();
+        let restored = restore.await.unwrap();
         assert_eq!(restored.timeline, 2, "{case:?}");
-        let keys = Digest::of(restored.records()).unwrap().finish();
-        assert_eq!(keys, world.source.moments[&revision].keys, "{case:?}");
+        let digest = Digest::of(restored.records()).unwrap().finish();
+        assert_eq!(
+            digest, fixture.source.states[&revision].key_digest,
+            "{case:?}"
+        );
 
-        let head = world.outlive().await;
-        world.expire(&head).await;
-        assert_eq!(world.archive.timeline(2).await.unwrap().backups.len(), 1);
-        assert_eq!(world.names("0001").await, lost, "{case:?}");
+        let head = fixture.advance_past_retention().await;
+        fixture.expire(&head).await;
+        assert_eq!(fixture.archive.timeline(2).await.unwrap().backups.len(), 1);
+        assert_eq!(fixture.list_objects("0001").await, old_objects, "{case:?}");
     }
 }
 
 #[tokio::test]
-async fn a_promoted_standby_with_the_flags_of_the_founder_continues_its_history() {
-    let mut world = World::with_history().await;
-    assert_eq!(world.source.store.revision(), LOST_END);
-    let writer = world.source.writer.as_mut().unwrap();
+async fn promoted_standby_with_the_original_cluster_id_continues_the_history() {
+    let mut fixture = Fixture::with_history().await;
+    assert_eq!(fixture.source.store.revision(), LOST_END_REVISION);
+    let writer = fixture.source.writer.as_mut().unwrap();
     writer.incarnation = 2;
     writer.lineage.promotions = 2;
-    let shipped = Shipper::new(world.archive.clone())
-        .step(&world.source)
+
+    let shipped = Shipper::new(fixture.archive.clone())
+        .step(&fixture.source)
         .await;
     assert_eq!(shipped.unwrap(), Shipped::Some);
-    let head = world.outlive().await;
-    world.expire(&head).await;
+
+    let head = fixture.advance_past_retention().await;
+    fixture.expire(&head).await;
     assert_eq!(head.timeline, 2);
-    assert!(world.names("0001").await.is_empty());
+    assert!(fixture.list_objects("0001").await.is_empty());
 }
 
 #[tokio::test]
-async fn the_retention_spares_another_history_under_the_number_of_its_timeline() {
-    let mut world = World::with_history().await;
-    let stale = world.ship().await.head().unwrap().clone();
-    world.delete("0001").await;
-    world.roll_back(8, founder(2, FORK, IMAGE));
-    world.settle().await;
-    let own = world.outlive().await;
-    let all = world.names("0001").await;
-    world.expire(&stale).await;
-    assert_eq!(world.names("0001").await, all);
-    world.expire(&own).await;
-    assert_eq!(world.archive.timeline(1).await.unwrap().backups.len(), 1);
+async fn retention_keeps_another_history_that_reuses_the_timeline_number() {
+    let mut fixture = Fixture::with_history().await;
+    let stale_head = fixture.upload_all_changes().await.head().unwrap().clone();
+    fixture.delete_objects("0001").await;
+    fixture.roll_back(8, bootstrap_identity(2, FORK_LINEAGE_ID, IMAGE_REVISION));
+    fixture.complete_archive().await;
+    let current_head = fixture.advance_past_retention().await;
+    let objects_before = fixture.list_objects("0001").await;
+
+    fixture.expire(&stale_head).await;
+    assert_eq!(fixture.list_objects("0001").await, objects_before);
+
+    fixture.expire(&current_head).await;
+    assert_eq!(fixture.archive.timeline(1).await.unwrap().backups.len(), 1);
 }
 
 #[tokio::test]
-async fn segments_that_are_deleted_during_a_restore_fail_it() {
-    let world = World::with_history().await;
+async fn restore_fails_if_segments_are_deleted_meanwhile() {
+    let fixture = Fixture::with_history().await;
     let dir = tempfile::tempdir().unwrap();
-    let timelines = world.archive.timelines().await.unwrap();
-    assert!(!timelines[0].has_lost_end());
-    world.delete("0001/log").await;
-    let restoring = world
+    let timelines = fixture.archive.timelines().await.unwrap();
+    assert!(!timelines[0].has_lost_newest_segments());
+
+    fixture.delete_objects("0001/log").await;
+    let restore = fixture
         .archive
         .restore(&timelines, Point::Newest, dir.path(), &|_, _, _| {});
-    let reached = restoring.await.map(|restored| restored.reached);
+    let reached = restore.await.map(|restored| restored.reached);
+
     assert!(
-        matches!(&reached, Err(ArchiveError::NoPoint(why)) if why.contains("is missing")),
+        matches!(&reached, Err(ArchiveError::NoPoint(reason)) if reason.contains("is missing")),
         "{reached:?}"
     );
-    assert!(world.archive.timeline(1).await.unwrap().has_lost_end());
+    assert!(
+        fixture
+            .archive
+            .timeline(1)
+            .await
+            .unwrap()
+            .has_lost_newest_segments()
+    );
 }
 
 #[tokio::test]
-async fn older_disks_that_missed_a_promotion_spare_the_timeline_of_the_promoted_cluster() {
-    let mut world = World::with_history().await;
-    world.source.writer.as_mut().unwrap().lineage.promotions = 2;
-    world.settle().await;
-    let promoted = world.names("0001").await;
+async fn cluster_that_missed_a_promotion_does_not_expire_the_promoted_timeline() {
+    let mut fixture = Fixture::with_history().await;
+    fixture.source.writer.as_mut().unwrap().lineage.promotions = 2;
+    fixture.complete_archive().await;
+    let promoted_objects = fixture.list_objects("0001").await;
 
-    world.roll_back(8, founder(2, HISTORY, IMAGE));
-    world.source.writer.as_mut().unwrap().lineage.promotions = 1;
-    let head = world.outlive().await;
-    world.expire(&head).await;
+    fixture.roll_back(8, bootstrap_identity(2, LINEAGE_ID, IMAGE_REVISION));
+    fixture.source.writer.as_mut().unwrap().lineage.promotions = 1;
+    let head = fixture.advance_past_retention().await;
+    fixture.expire(&head).await;
 
     assert_eq!(head.timeline, 2);
-    assert_eq!(world.names("0001").await, promoted);
+    assert_eq!(fixture.list_objects("0001").await, promoted_objects);
 }
 
 #[tokio::test]
 async fn the_only_backups_are_kept_although_their_descriptions_are_lost() {
-    let mut world = World::with_history().await;
-    let head = world.ship().await.head().unwrap().clone();
-    for name in world.names("0001/backup").await {
+    let mut fixture = Fixture::with_history().await;
+    let head = fixture.upload_all_changes().await.head().unwrap().clone();
+    for name in fixture.list_objects("0001/backup").await {
         if name.extension() == Some("info") {
-            world.objects.delete(&name).await.unwrap();
+            fixture.objects.delete(&name).await.unwrap();
         }
     }
-    let backups = world.names("0001/backup").await;
+    let backups = fixture.list_objects("0001/backup").await;
 
-    world.source.now_ms = u64::MAX / 2;
-    world.expire(&head).await;
+    fixture.source.now_ms = u64::MAX / 2;
+    fixture.expire(&head).await;
 
-    assert_eq!(world.names("0001/backup").await, backups);
+    assert_eq!(fixture.list_objects("0001/backup").await, backups);
 }

@@ -19,30 +19,32 @@ use kv_core::{AuthMetadata, Command, Compact, MetadataEntry, SharedMetadata};
 use object_store::ObjectStoreExt;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use self::{flaky::Flaky, source::Source};
+use self::{flaky::FlakyStore, source::SourceCluster};
 
 /// Seeds that have found faults: a backup within a gap, one just after it, and one after a segment
 /// that readers ignore.
-const REGRESSIONS: [u64; 3] = [83, 203, 158];
+const REGRESSION_SEEDS: [u64; 3] = [83, 203, 158];
 const STEPS: usize = 700;
 /// About the last third of a run.
 const RETENTION: Duration = Duration::from_millis(1_000);
 
-struct World {
-    source: Source,
-    objects: Arc<Flaky>,
+/// A cluster, and its archive in an unreliable object store.
+struct Fixture {
+    source: SourceCluster,
+    objects: Arc<FlakyStore>,
     archive: Archive,
     leaders: [Shipper; 2],
     has_compactions: bool,
     has_retention: bool,
 }
 
-impl World {
-    fn new(seed: u64) -> World {
-        let objects = Arc::new(Flaky::default());
+impl Fixture {
+    /// The three lowest bits of the seed select small reads, compactions and retention.
+    fn new(seed: u64) -> Fixture {
+        let objects = Arc::new(FlakyStore::default());
         let archive = Archive::in_store(objects.clone(), "archive".into(), "simulated://archive");
-        World {
-            source: Source::new(if seed & 1 == 0 { 1 << 20 } else { 30 }),
+        Fixture {
+            source: SourceCluster::new(if seed & 1 == 0 { 1 << 20 } else { 30 }),
             leaders: [(); 2].map(|()| Shipper::new(archive.clone())),
             has_compactions: seed & 2 != 0,
             has_retention: seed & 4 != 0,
@@ -52,26 +54,33 @@ impl World {
     }
 
     async fn back_up(&self, head: &Head) -> Result<(), ArchiveError> {
-        let (position, pieces) = self.source.backup();
-        let pieces = futures::stream::iter(pieces.into_iter().map(Ok));
+        let (position, chunks) = self.source.backup();
+        let chunks = futures::stream::iter(chunks.into_iter().map(Ok));
         self.archive
-            .put_backup(head, (position, self.source.now_ms), pieces)
+            .put_backup(head, (position, self.source.now_ms), chunks)
             .await
             .map(drop)
     }
 
-    async fn step(&mut self, rng: &mut StdRng) -> Result<(), ArchiveError> {
-        let leader = usize::from(rng.random_range(0..8) == 0);
-        match (
-            rng.random_range(0..100),
-            self.leaders[leader].head().cloned(),
-        ) {
+    async fn run_random_step(&mut self, rng: &mut StdRng) -> Result<(), ArchiveError> {
+        // The second leader acts rarely.
+        let leader: usize = match rng.random_range(0..8) {
+            0 => 1,
+            _ => 0,
+        };
+        let action = rng.random_range(0..100);
+
+        match (action, self.leaders[leader].head().cloned()) {
             (0, _) => self.leaders[leader] = Shipper::new(self.archive.clone()),
             (1, _) if self.has_compactions => {
                 let revision = self.source.store.revision() - rng.random_range(0..3);
                 self.source.apply(Command::Compact(Compact { revision }));
             }
-            (2 | 3, _) => self.objects.deliver_late(rng.random_range(0..100)).await,
+            (2 | 3, _) => {
+                self.objects
+                    .deliver_delayed_upload(rng.random_range(0..100))
+                    .await
+            }
             (4 | 5, Some(head)) => self.back_up(&head).await?,
             (6..10, Some(head)) => self.archive.merge(head.timeline).await?,
             (10 | 11, Some(head)) if self.has_retention => {
@@ -79,34 +88,35 @@ impl World {
                     .expire(&head, self.source.now_ms, RETENTION)
                     .await?
             }
-            (..55, _) => self.source.write(rng),
+            (..55, _) => self.source.apply_random_write(rng),
             _ => drop(self.leaders[leader].step(&self.source).await?),
         }
         Ok(())
     }
 
     /// Stops injecting faults, and lets a new leader complete the archive.
-    async fn settle(&self) {
-        *self.objects.chance.lock() = None;
+    async fn complete_archive(&self) {
+        *self.objects.fault_rng.lock() = None;
         let mut leader = Shipper::new(self.archive.clone());
         while leader.step(&self.source).await.unwrap() != Shipped::All {}
+
         let head = leader.head().unwrap();
-        if self
+        let (_, is_backup_due) = self
             .archive
             .last_backup(head, 0, Duration::MAX)
             .await
-            .unwrap()
-            .1
-        {
+            .unwrap();
+        if is_backup_due {
             self.back_up(head).await.unwrap();
         }
     }
 
     /// What `archive verify --all` does: no gap is an error, and none is between two backups of a
     /// span.
-    async fn drill(&self, timeline: &Timeline) {
+    async fn verify_backup_chain(&self, timeline: &Timeline) {
         let dir = tempfile::tempdir().unwrap();
         let spans = self.archive.spans(timeline).await.unwrap();
+
         for pair in timeline.backups.windows(2) {
             let from = pair[0].position.revision;
             let to = pair[1].position.revision;
@@ -118,44 +128,48 @@ impl World {
                 &|_, _, _| {},
             );
             let restored = restored.await.unwrap();
+
             let reached = restored.reached.revision;
-            let is_joined = spans
+            let is_same_span = spans
                 .iter()
                 .any(|span| span.first.revision <= from && to <= span.last.revision);
             assert!(
-                reached == to || !is_joined,
+                reached == to || !is_same_span,
                 "{from} to {to} ends at {reached}: {spans:?}"
             );
             assert_eq!(
                 Digest::of(restored.records()).unwrap().finish(),
-                self.source.moments[&reached].keys
+                self.source.states[&reached].key_digest
             );
         }
     }
 
     /// Checks that every revision that the archive lists is restored exactly, and that the others
     /// are either restored exactly or refused.
-    async fn check(&self, timelines: &[Timeline]) {
+    async fn verify_all_revisions(&self, timelines: &[Timeline]) {
         let dir = tempfile::tempdir().unwrap();
         let spans = self.archive.spans(&timelines[0]).await.unwrap();
         let newest = self.source.store.revision();
         assert_eq!(spans.last().unwrap().last.revision, newest);
         assert!(self.has_compactions || spans.len() == 1, "{spans:?}");
-        let kept_from = if self.has_retention {
+
+        let retained_from_ms = if self.has_retention {
             self.source.now_ms - RETENTION.as_millis() as u64
         } else {
             0
         };
-        for (&revision, moment) in &self.source.moments {
+        for (&revision, expected) in &self.source.states {
             let is_listed = spans
                 .iter()
                 .any(|span| (span.first.revision..=span.last.revision).contains(&revision));
             assert!(
-                is_listed || self.has_compactions || moment.unix_ms < kept_from,
+                is_listed || self.has_compactions || expected.unix_ms < retained_from_ms,
                 "revision {revision} is not in {spans:?}"
             );
-            let point = if revision % 3 == 0 {
-                Point::Time(moment.unix_ms)
+
+            let restores_by_time = revision % 3 == 0;
+            let point = if restores_by_time {
+                Point::Time(expected.unix_ms)
             } else {
                 Point::Revision(revision)
             };
@@ -168,26 +182,28 @@ impl World {
                 // A span begins at the time of its backup, which is after that of its revision.
                 Err(ArchiveError::NoPoint(_))
                     if !is_listed
-                        || (revision % 3 == 0
+                        || (restores_by_time
                             && spans.iter().any(|span| span.first.revision == revision)) =>
                 {
                     continue;
                 }
                 Err(error) => panic!("{point:?}: {error}"),
             };
+
             assert_eq!(restored.reached.revision, revision, "{point:?}");
             assert_eq!(
                 Digest::of(restored.records()).unwrap().finish(),
-                moment.keys,
+                expected.key_digest,
                 "{point:?}"
             );
+
             // Changes of leases and roles just before a gap may be in it.
             let is_before_gap =
                 revision < newest && spans.iter().any(|span| span.last.revision == revision);
             if point == Point::Revision(revision) && !is_before_gap {
                 assert_eq!(
-                    essentials(restored.metadata()),
-                    essentials(&moment.metadata),
+                    comparable_metadata(restored.metadata()),
+                    comparable_metadata(&expected.metadata),
                     "{point:?}"
                 );
             }
@@ -195,9 +211,11 @@ impl World {
     }
 }
 
+/// The metadata that a backup preserves.
+///
 /// etcd's format has settings of authentication even if they were never changed, and no place for
 /// when tokens became valid.
-fn essentials(metadata: &SharedMetadata) -> Vec<MetadataEntry> {
+fn comparable_metadata(metadata: &SharedMetadata) -> Vec<MetadataEntry> {
     let mut entries = metadata.entries();
     entries.retain_mut(|entry| match entry {
         MetadataEntry::Auth(AuthMetadata::Settings(settings)) => {
@@ -211,87 +229,99 @@ fn essentials(metadata: &SharedMetadata) -> Vec<MetadataEntry> {
 
 async fn simulate(seed: u64) {
     println!("seed {seed}");
-    let mut world = World::new(seed);
+    let mut fixture = Fixture::new(seed);
     let mut rng = StdRng::seed_from_u64(seed);
-    world.settle().await;
-    *world.objects.chance.lock() = Some(StdRng::seed_from_u64(!seed));
+    fixture.complete_archive().await;
+
+    *fixture.objects.fault_rng.lock() = Some(StdRng::seed_from_u64(!seed));
     let mut failures = 0;
     for _ in 0..STEPS {
-        match world.step(&mut rng).await {
+        match fixture.run_random_step(&mut rng).await {
             Ok(()) => {}
             Err(ArchiveError::Store(_) | ArchiveError::Cluster(_)) => failures += 1,
             Err(error) => panic!("{error}"),
         }
     }
-    world.settle().await;
-    for pick in 0..STEPS {
-        world.objects.deliver_late(pick).await;
+
+    fixture.complete_archive().await;
+    for index in 0..STEPS {
+        fixture.objects.deliver_delayed_upload(index).await;
     }
-    let timelines = world.archive.timelines().await.unwrap();
+
+    let timelines = fixture.archive.timelines().await.unwrap();
     assert!(
         failures > 0 && timelines.len() == 1 && timelines[0].problems.is_empty(),
         "{timelines:?}"
     );
-    world.check(&timelines).await;
-    world.drill(&timelines[0]).await;
+    fixture.verify_all_revisions(&timelines).await;
+    fixture.verify_backup_chain(&timelines[0]).await;
 }
 
 #[tokio::test]
 async fn every_revision_is_restored_exactly_after_failed_repeated_and_late_uploads() {
     let seeds: u64 =
         std::env::var("QUORATE_ARCHIVE_SEEDS").map_or(16, |seeds| seeds.parse().unwrap());
-    for seed in REGRESSIONS.into_iter().chain(0..seeds) {
+    for seed in REGRESSION_SEEDS.into_iter().chain(0..seeds) {
         simulate(seed).await;
     }
 }
 
 #[tokio::test]
-async fn the_retention_trusts_neither_a_fast_clock_nor_an_unread_backup() {
+async fn retention_deletes_nothing_with_a_fast_clock_or_a_corrupt_backup() {
     const HOUR: Duration = Duration::from_secs(3600);
-    let mut world = World::new(0);
+    let mut fixture = Fixture::new(0);
     let mut rng = StdRng::seed_from_u64(0);
     let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
-    let mut leader = Shipper::new(world.archive.clone());
-    for age in [3 * HOUR, 2 * HOUR, Duration::ZERO] {
-        world.source.now_ms = now_ms - age.as_millis() as u64;
-        (0..10).for_each(|_| world.source.write(&mut rng));
-        while leader.step(&world.source).await.unwrap() != Shipped::All {}
-        world.back_up(leader.head().unwrap()).await.unwrap();
-    }
-    let head = leader.head().unwrap();
-    let backups = async || world.archive.timeline(1).await.unwrap().backups;
-    let all = backups().await;
+    let mut leader = Shipper::new(fixture.archive.clone());
 
-    let next_year = now_ms + 9000 * HOUR.as_millis() as u64;
-    world
+    for age in [3 * HOUR, 2 * HOUR, Duration::ZERO] {
+        fixture.source.now_ms = now_ms - age.as_millis() as u64;
+        for _ in 0..10 {
+            fixture.source.apply_random_write(&mut rng);
+        }
+        while leader.step(&fixture.source).await.unwrap() != Shipped::All {}
+        fixture.back_up(leader.head().unwrap()).await.unwrap();
+    }
+
+    let head = leader.head().unwrap();
+    let list_backups = async || fixture.archive.timeline(1).await.unwrap().backups;
+    let all_backups = list_backups().await;
+
+    let next_year_ms = now_ms + 9000 * HOUR.as_millis() as u64;
+    fixture
         .archive
-        .expire(head, next_year, 4 * HOUR)
+        .expire(head, next_year_ms, 4 * HOUR)
         .await
         .unwrap();
-    assert_eq!(backups().await, all);
+    assert_eq!(list_backups().await, all_backups);
 
-    let second = format!("archive/{}", all[1].name).into();
-    let intact = world
+    let second_path = format!("archive/{}", all_backups[1].name).into();
+    let intact_bytes = fixture
         .objects
-        .get(&second)
+        .get(&second_path)
         .await
         .unwrap()
         .bytes()
         .await
         .unwrap();
-    world
+    fixture
         .objects
-        .put(&second, vec![0; intact.len()].into())
+        .put(&second_path, vec![0; intact_bytes.len()].into())
         .await
         .unwrap();
-    let refused = world.archive.expire(head, now_ms, HOUR).await;
-    assert!(
-        matches!(refused, Err(ArchiveError::Damaged { .. })),
-        "{refused:?}"
-    );
-    assert_eq!(backups().await, all);
 
-    world.objects.put(&second, intact.into()).await.unwrap();
-    world.archive.expire(head, now_ms, HOUR).await.unwrap();
-    assert_eq!(backups().await, all[1..]);
+    let result = fixture.archive.expire(head, now_ms, HOUR).await;
+    assert!(
+        matches!(result, Err(ArchiveError::Damaged { .. })),
+        "{result:?}"
+    );
+    assert_eq!(list_backups().await, all_backups);
+
+    fixture
+        .objects
+        .put(&second_path, intact_bytes.into())
+        .await
+        .unwrap();
+    fixture.archive.expire(head, now_ms, HOUR).await.unwrap();
+    assert_eq!(list_backups().await, all_backups[1..]);
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_archive::{ArchiveError, Cluster, Digest, internals::Writer};
+use kv_archive::{ArchiveError, Cluster, Digest, internals::WriterIdentity};
 use kv_backup::etcd;
 use kv_core::{
     AuthCommand, Caller, Changes, Command, DeleteRange, LeaseGrant, LeaseRevoke, Position, Put,
@@ -12,54 +12,60 @@ use kv_core::{
 use kv_store::{HistoryError, Options, Store};
 use rand::{RngExt, rngs::StdRng};
 
+const FIRST_CLUSTER_ID: u64 = 7;
+
 /// The state just before the next revision.
-pub(crate) struct Moment {
+pub(crate) struct RevisionState {
     /// When its revision was written.
     pub(crate) unix_ms: u64,
-    pub(crate) keys: (usize, u128),
+    /// The number of keys, and their hash.
+    pub(crate) key_digest: (usize, u128),
     pub(crate) metadata: SharedMetadata,
 }
 
-pub(crate) struct Source {
+pub(crate) struct SourceCluster {
     pub(crate) store: Store,
     pub(crate) now_ms: u64,
-    pub(crate) moments: BTreeMap<i64, Moment>,
+    pub(crate) states: BTreeMap<i64, RevisionState>,
     /// The cluster's identity, if it has a cluster configuration.
-    pub(crate) writer: Option<Writer>,
+    pub(crate) writer: Option<WriterIdentity>,
     /// The size limit of one read, in bytes.
-    bytes_max: usize,
+    read_bytes_max: usize,
     cluster_id: u64,
 }
 
-impl Source {
-    pub(crate) fn new(bytes_max: usize) -> Source {
-        Source::of_cluster(7, bytes_max)
+impl SourceCluster {
+    pub(crate) fn new(bytes_max: usize) -> SourceCluster {
+        SourceCluster::with_cluster_id(FIRST_CLUSTER_ID, bytes_max)
     }
 
-    pub(crate) fn of_cluster(cluster_id: u64, bytes_max: usize) -> Source {
+    pub(crate) fn with_cluster_id(cluster_id: u64, read_bytes_max: usize) -> SourceCluster {
         let options = Options {
             cluster_id: Some(cluster_id),
             ..Options::default()
         };
-        let mut source = Source {
+        let mut source = SourceCluster {
             store: Store::in_memory(options).unwrap(),
             now_ms: 1_000_000,
-            moments: BTreeMap::new(),
+            states: BTreeMap::new(),
             writer: None,
-            bytes_max,
+            read_bytes_max,
             cluster_id,
         };
+
+        // This changes nothing, but records the state of the first revision.
         source.apply(Command::LeaseRevoke(LeaseRevoke { id: 1 }));
         source
     }
 
-    pub(crate) fn write(&mut self, rng: &mut StdRng) {
-        let key = |rng: &mut StdRng| Bytes::from(format!("key{}", rng.random_range(0..10)));
+    pub(crate) fn apply_random_write(&mut self, rng: &mut StdRng) {
+        let random_key = |rng: &mut StdRng| Bytes::from(format!("key{}", rng.random_range(0..10)));
         let id = rng.random_range(1..4);
+
         self.apply(match rng.random_range(0..12) {
             0 => Command::DeleteRange(DeleteRange {
-                key: key(rng),
-                range_end: key(rng),
+                key: random_key(rng),
+                range_end: random_key(rng),
                 prev_kv: false,
             }),
             1 | 2 => Command::LeaseGrant(LeaseGrant {
@@ -75,7 +81,7 @@ impl Source {
                 name: format!("role{id}"),
             }),
             kind => Command::Put(Put {
-                key: key(rng),
+                key: random_key(rng),
                 value: self.now_ms.to_string().into(),
                 lease: if kind == 6 { id } else { 0 },
                 ..Put::default()
@@ -90,21 +96,26 @@ impl Source {
         self.store
             .apply(&[(index, Some(command))], Bytes::new())
             .unwrap();
-        let all = Range {
+
+        let all_keys = Range {
             key: "\0".into(),
             range_end: "\0".into(),
             ..Range::default()
         };
         let mut digest = Digest::default();
-        for kv in self.store.range(&all).unwrap().result.kvs {
+        for kv in self.store.range(&all_keys).unwrap().result.kvs {
             digest.add(&Record::Put(kv));
         }
-        let moment = self.moments.entry(self.store.revision()).or_insert(Moment {
-            unix_ms: self.now_ms,
-            keys: digest.finish(),
-            metadata: SharedMetadata::default(),
-        });
-        moment.metadata = self
+
+        let recorded = self
+            .states
+            .entry(self.store.revision())
+            .or_insert(RevisionState {
+                unix_ms: self.now_ms,
+                key_digest: digest.finish(),
+                metadata: SharedMetadata::default(),
+            });
+        recorded.metadata = self
             .store
             .with_state(|state| SharedMetadata::of(state.metadata()));
     }
@@ -112,34 +123,40 @@ impl Source {
     pub(crate) fn backup(&self) -> (Position, Vec<Bytes>) {
         let view = self.store.snapshot().unwrap();
         let header = view.header();
-        let mut pieces = Vec::new();
+        let mut chunks = Vec::new();
         let state = etcd::State {
             compacted: header.compacted,
             applied: (header.index, 1),
             metadata: view.metadata().to_vec(),
         };
-        let mut collect = |piece, _| {
-            pieces.push(Bytes::from(piece));
-            true
-        };
-        etcd::write_with_authors(&state, || view.records(), || view.authors(), &mut collect)
-            .unwrap();
+
+        etcd::write_with_authors(
+            &state,
+            || view.records(),
+            || view.authors(),
+            &mut |chunk, _| {
+                chunks.push(Bytes::from(chunk));
+                true
+            },
+        )
+        .unwrap();
+
         let revision = header.revision;
         let index = header.index;
-        (Position { revision, index }, pieces)
+        (Position { revision, index }, chunks)
     }
 }
 
-impl Cluster for Source {
+impl Cluster for SourceCluster {
     fn id(&self) -> u64 {
         self.cluster_id
     }
 
     fn is_descendant(&self) -> bool {
-        self.cluster_id != 7
+        self.cluster_id != FIRST_CLUSTER_ID
     }
 
-    fn writer(&self) -> Option<Writer> {
+    fn writer(&self) -> Option<WriterIdentity> {
         self.writer.clone()
     }
 
@@ -148,7 +165,7 @@ impl Cluster for Source {
     }
 
     async fn changes(&self, from: Position) -> Result<Option<Changes>, ArchiveError> {
-        let mut changes = match self.store.changes(from, self.bytes_max) {
+        let mut changes = match self.store.changes(from, self.read_bytes_max) {
             Err(HistoryError::Compacted(_)) => return Ok(None),
             changes => changes.unwrap(),
         };

@@ -10,40 +10,54 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The entries of a bucket.
 pub(crate) type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 
-type Checked<T> = Result<T, String>;
+type CheckResult<T> = Result<T, String>;
 
 /// The freelist of a database that does not store one: all unused pages are free.
 const NO_FREELIST: usize = usize::MAX;
 
+const PAGE_HEADER_BYTES: usize = 16;
+const ELEMENT_BYTES: usize = 16;
+
+// The kinds of pages.
+const BRANCH: usize = 1;
+const LEAF: usize = 2;
+const META: usize = 4;
+const FREELIST: usize = 0x10;
+
+const FNV_OFFSET_BASIS: u64 = 14_695_981_039_346_656_037;
+const FNV_PRIME: u64 = 1_099_511_628_211;
+
 macro_rules! require {
-    ($holds:expr, $($finding:tt)+) => {
-        let holds: bool = $holds;
-        if !holds {
-            return Err(format!($($finding)+));
+    ($condition:expr, $($message:tt)+) => {
+        let is_met: bool = $condition;
+        if !is_met {
+            return Err(format!($($message)+));
         }
     };
 }
 
 /// The contents of a database whose buckets are not nested, or the first invariant that it breaks.
-pub(crate) fn check(file: &[u8]) -> Checked<BTreeMap<String, Pairs>> {
-    let meta = Meta::current(file)?;
+pub(crate) fn check(file: &[u8]) -> CheckResult<BTreeMap<String, Pairs>> {
+    let meta = MetaPage::current(file)?;
     require!(
         meta.pages * meta.page_bytes <= file.len(),
         "the file is too short"
     );
-    let mut pages = Pages {
+
+    let mut walker = PageWalker {
         file,
         page_bytes: meta.page_bytes,
-        count: meta.pages,
+        page_count: meta.pages,
         used: [0, 1].into(),
     };
     if meta.freelist != NO_FREELIST {
-        pages.freelist(meta.freelist)?;
+        walker.visit_freelist(meta.freelist)?;
     }
+
     let mut buckets = BTreeMap::new();
-    for bucket in pages.tree(meta.root, true)?.entries {
+    for bucket in walker.visit_tree(meta.root, true)?.entries {
         require!(bucket.is_bucket, "the root contains a value");
-        let entries = pages.bucket(bucket.value)?;
+        let entries = walker.visit_bucket(bucket.value)?;
         require!(
             entries.iter().all(|entry| !entry.is_bucket),
             "a nested bucket"
@@ -56,22 +70,28 @@ pub(crate) fn check(file: &[u8]) -> Checked<BTreeMap<String, Pairs>> {
             pairs.collect(),
         );
     }
-    let is_complete = meta.freelist == NO_FREELIST || pages.used.len() == meta.pages;
+
+    let is_complete = meta.freelist == NO_FREELIST || walker.used.len() == meta.pages;
     require!(is_complete, "a page is neither used nor free");
     Ok(buckets)
 }
 
-fn part(bytes: &[u8], at: usize, length: usize) -> Checked<&[u8]> {
-    let found = bytes.get(at..).and_then(|rest| rest.get(..length));
-    found.ok_or_else(|| "something reaches beyond its page".to_owned())
+fn read_bytes(bytes: &[u8], offset: usize, length: usize) -> CheckResult<&[u8]> {
+    let slice = bytes.get(offset..).and_then(|rest| rest.get(..length));
+    slice.ok_or_else(|| "something reaches beyond its page".to_owned())
 }
 
-fn number(bytes: &[u8], at: usize, length: usize) -> Checked<usize> {
-    let digits = part(bytes, at, length)?.iter().rev();
+/// Reads a little-endian number of `length` bytes.
+fn read_le(bytes: &[u8], offset: usize, length: usize) -> CheckResult<usize> {
+    let digits = read_bytes(bytes, offset, length)?.iter().rev();
     Ok(digits.fold(0, |number, digit| number << 8 | usize::from(*digit)))
 }
 
-struct Meta {
+fn page_kind(page: &[u8]) -> CheckResult<usize> {
+    read_le(page, 8, 2)
+}
+
+struct MetaPage {
     page_bytes: usize,
     root: usize,
     freelist: usize,
@@ -79,115 +99,132 @@ struct Meta {
     transaction: usize,
 }
 
-impl Meta {
+impl MetaPage {
     /// The later of the two. Both must be valid, because the next transaction overwrites one of
     /// them.
-    fn current(file: &[u8]) -> Checked<Meta> {
-        let first = Meta::parse(file, 0)?;
-        let second = Meta::parse(part(file, first.page_bytes, first.page_bytes)?, 1)?;
+    fn current(file: &[u8]) -> CheckResult<MetaPage> {
+        let first = MetaPage::parse(file, 0)?;
+        let second = MetaPage::parse(read_bytes(file, first.page_bytes, first.page_bytes)?, 1)?;
         require!(first.page_bytes == second.page_bytes, "two sizes of pages");
         Ok(std::cmp::max_by_key(second, first, |meta| meta.transaction))
     }
 
-    fn parse(page: &[u8], id: usize) -> Checked<Meta> {
+    fn parse(page: &[u8], id: usize) -> CheckResult<MetaPage> {
         require!(
-            number(page, 0, 8)? == id && number(page, 8, 2)? == 4,
+            read_le(page, 0, 8)? == id && page_kind(page)? == META,
             "page {id} is no meta page"
         );
-        let is_known = number(page, 16, 4)? == 0xED0C_DAED && number(page, 20, 4)? == 2;
-        require!(is_known, "page {id} has another magic or version");
-        let mut checksum = 14_695_981_039_346_656_037_u64;
-        for byte in part(page, 16, 56)? {
-            checksum = (checksum ^ u64::from(*byte)).wrapping_mul(1_099_511_628_211);
+        let is_supported = read_le(page, 16, 4)? == 0xED0C_DAED && read_le(page, 20, 4)? == 2;
+        require!(is_supported, "page {id} has another magic or version");
+
+        let mut checksum = FNV_OFFSET_BASIS;
+        for byte in read_bytes(page, 16, 56)? {
+            checksum = (checksum ^ u64::from(*byte)).wrapping_mul(FNV_PRIME);
         }
         require!(
-            part(page, 72, 8)? == checksum.to_le_bytes(),
+            read_bytes(page, 72, 8)? == checksum.to_le_bytes(),
             "page {id} has a wrong checksum"
         );
-        Ok(Meta {
-            page_bytes: number(page, 24, 4)?,
-            root: number(page, 32, 8)?,
-            freelist: number(page, 48, 8)?,
-            pages: number(page, 56, 8)?,
-            transaction: number(page, 64, 8)?,
+
+        Ok(MetaPage {
+            page_bytes: read_le(page, 24, 4)?,
+            root: read_le(page, 32, 8)?,
+            freelist: read_le(page, 48, 8)?,
+            pages: read_le(page, 56, 8)?,
+            transaction: read_le(page, 64, 8)?,
         })
     }
 }
 
-struct Pages<'a> {
+struct PageWalker<'a> {
     file: &'a [u8],
     page_bytes: usize,
-    count: usize,
+    page_count: usize,
     /// The pages that were found in a tree, or to be free.
     used: BTreeSet<usize>,
 }
 
 /// What is below a page.
-struct Tree<'a> {
+struct Subtree<'a> {
     entries: Vec<Element<'a>>,
     depth: usize,
 }
 
-impl<'a> Pages<'a> {
+impl<'a> PageWalker<'a> {
     /// bbolt panics if it frees a page twice.
-    fn claim(&mut self, id: usize) -> Checked<()> {
-        require!(id < self.count, "page {id} is beyond the last one");
+    fn mark_used(&mut self, id: usize) -> CheckResult<()> {
+        require!(id < self.page_count, "page {id} is beyond the last one");
         require!(self.used.insert(id), "page {id} has two uses");
         Ok(())
     }
 
     /// A page with its overflow.
-    fn page(&mut self, id: usize) -> Checked<&'a [u8]> {
-        self.claim(id)?;
-        let at = id * self.page_bytes;
+    fn visit_page(&mut self, id: usize) -> CheckResult<&'a [u8]> {
+        self.mark_used(id)?;
+        let offset = id * self.page_bytes;
         require!(
-            number(self.file, at, 8)? == id,
+            read_le(self.file, offset, 8)? == id,
             "page {id} has another number"
         );
-        let overflow = number(self.file, at + 12, 4)?;
-        (1..=overflow).try_for_each(|more| self.claim(id + more))?;
-        part(self.file, at, (1 + overflow) * self.page_bytes)
+
+        let overflow = read_le(self.file, offset + 12, 4)?;
+        for overflow_id in id + 1..=id + overflow {
+            self.mark_used(overflow_id)?;
+        }
+        read_bytes(self.file, offset, (1 + overflow) * self.page_bytes)
     }
 
-    fn freelist(&mut self, id: usize) -> Checked<()> {
-        let page = self.page(id)?;
-        require!(number(page, 8, 2)? == 0x10, "page {id} is no freelist");
-        let (count, first) = match number(page, 10, 2)? {
-            0xFFFF => (number(page, 16, 8)?, 24),
-            count => (count, 16),
+    fn visit_freelist(&mut self, id: usize) -> CheckResult<()> {
+        let page = self.visit_page(id)?;
+        require!(page_kind(page)? == FREELIST, "page {id} is no freelist");
+
+        // A count that does not fit into the header is stored before the page IDs.
+        let (count, ids_offset) = match read_le(page, 10, 2)? {
+            0xFFFF => (read_le(page, PAGE_HEADER_BYTES, 8)?, PAGE_HEADER_BYTES + 8),
+            count => (count, PAGE_HEADER_BYTES),
         };
-        (0..count).try_for_each(|at| self.claim(number(page, first + 8 * at, 8)?))
+        for index in 0..count {
+            self.mark_used(read_le(page, ids_offset + 8 * index, 8)?)?;
+        }
+        Ok(())
     }
 
-    fn bucket(&mut self, value: &'a [u8]) -> Checked<Vec<Element<'a>>> {
+    fn visit_bucket(&mut self, value: &'a [u8]) -> CheckResult<Vec<Element<'a>>> {
         require!(value.len() >= 16, "a bucket without a header");
-        match number(value, 0, 8)? {
+        match read_le(value, 0, 8)? {
             0 => {
-                let (is_leaf, entries) = elements(&value[16..])?;
+                let (is_leaf, entries) = parse_elements(&value[16..])?;
                 require!(is_leaf, "an inline bucket is a branch");
                 Ok(entries)
             }
-            root => Ok(self.tree(root, true)?.entries),
+            root => Ok(self.visit_tree(root, true)?.entries),
         }
     }
 
-    fn tree(&mut self, id: usize, is_root: bool) -> Checked<Tree<'a>> {
-        let (is_leaf, own) =
-            elements(self.page(id)?).map_err(|finding| format!("page {id}: {finding}"))?;
+    fn visit_tree(&mut self, id: usize, is_root: bool) -> CheckResult<Subtree<'a>> {
+        let (is_leaf, page_elements) =
+            parse_elements(self.visit_page(id)?).map_err(|error| format!("page {id}: {error}"))?;
         if is_leaf {
             // A page finds itself in its branch by its first key.
-            require!(is_root || !own.is_empty(), "page {id} is an empty leaf");
-            return Ok(Tree {
-                entries: own,
+            require!(
+                is_root || !page_elements.is_empty(),
+                "page {id} is an empty leaf"
+            );
+            return Ok(Subtree {
+                entries: page_elements,
                 depth: 0,
             });
         }
+
         // A page that becomes small is merged with a sibling.
-        require!(own.len() >= 2, "branch {id} has fewer than two children");
+        require!(
+            page_elements.len() >= 2,
+            "branch {id} has fewer than two children"
+        );
         let mut entries = Vec::new();
         let mut depths = BTreeSet::new();
-        for element in own {
-            let child = self.tree(element.child, false)?;
+        for element in page_elements {
+            let child = self.visit_tree(element.child, false)?;
             // With a smaller key, lookups would work, but a rewritten child would be added to its
             // branch a second time.
             let is_first = child.entries[0].key == element.key;
@@ -198,6 +235,7 @@ impl<'a> Pages<'a> {
             depths.insert(child.depth);
             entries.extend(child.entries);
         }
+
         require!(
             is_ascending(&entries),
             "the children of branch {id} are out of order"
@@ -207,8 +245,9 @@ impl<'a> Pages<'a> {
             depths.len() == 1,
             "the children of branch {id} differ in depth"
         );
+
         let depth = depths.first().map_or(0, |depth| depth + 1);
-        Ok(Tree { entries, depth })
+        Ok(Subtree { entries, depth })
     }
 }
 
@@ -225,35 +264,42 @@ fn is_ascending(elements: &[Element<'_>]) -> bool {
 }
 
 /// Whether a page is a leaf, and its elements.
-fn elements(page: &[u8]) -> Checked<(bool, Vec<Element<'_>>)> {
-    let kind = number(page, 8, 2)?;
-    let count = number(page, 10, 2)?;
-    require!(kind == 1 || kind == 2, "neither a leaf nor a branch");
+fn parse_elements(page: &[u8]) -> CheckResult<(bool, Vec<Element<'_>>)> {
+    let kind = page_kind(page)?;
+    let count = read_le(page, 10, 2)?;
+    require!(
+        kind == BRANCH || kind == LEAF,
+        "neither a leaf nor a branch"
+    );
     require!(count < 0xFFFF, "too many elements");
-    let is_leaf = kind == 2;
+    let is_leaf = kind == LEAF;
+
     let mut elements = Vec::new();
-    let mut taken = 16 + 16 * count;
-    for at in (16..taken).step_by(16) {
-        let field = |index: usize| number(page, at + 4 * index, 4);
+    let mut data_end = PAGE_HEADER_BYTES + ELEMENT_BYTES * count;
+    for offset in (PAGE_HEADER_BYTES..data_end).step_by(ELEMENT_BYTES) {
+        let field = |index: usize| read_le(page, offset + 4 * index, 4);
         let (flags, position, key_bytes, value_bytes, child) = if is_leaf {
             (field(0)?, field(1)?, field(2)?, field(3)?, 0)
         } else {
-            (0, field(0)?, field(1)?, 0, number(page, at + 8, 8)?)
+            (0, field(0)?, field(1)?, 0, read_le(page, offset + 8, 8)?)
         };
+
         require!(flags <= 1, "unknown flags");
         require!(
             (1..=32_768).contains(&key_bytes),
             "a key of {key_bytes} bytes"
         );
-        require!(at + position >= taken, "elements overlap");
-        taken = at + position + key_bytes + value_bytes;
+        require!(offset + position >= data_end, "elements overlap");
+
+        data_end = offset + position + key_bytes + value_bytes;
         elements.push(Element {
-            key: part(page, at + position, key_bytes)?,
-            value: part(page, at + position + key_bytes, value_bytes)?,
+            key: read_bytes(page, offset + position, key_bytes)?,
+            value: read_bytes(page, offset + position + key_bytes, value_bytes)?,
             is_bucket: flags == 1,
             child,
         });
     }
+
     require!(is_ascending(&elements), "keys are out of order");
     Ok((is_leaf, elements))
 }

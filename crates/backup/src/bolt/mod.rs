@@ -2,14 +2,16 @@
 //! tree of entries.
 //!
 //! ```text
-//! file   = meta page, meta page, then free pages, leaves and branches     all numbers are little-endian
-//! page   = id u64, kind u16, count u16, overflow u32 (pages that it is longer than one), elements, their data
-//! meta   = magic u32, version u32, page size u32, flags u32, root bucket, freelist u64, pages u64, transaction u64,
-//!          FNV-1a of all this u64
-//! leaf   element = flags u32 (1: the value is a bucket), position u32, key length u32, value length u32
-//! branch element = position u32, key length u32, page u64                 positions count from the element
+//! file   = meta page, meta page, then free pages, leaves and branches
+//! page   = id u64, kind u16, count u16, overflow u32 (additional pages), elements, their data
+//! meta   = magic u32, version u32, page size u32, flags u32, root bucket, freelist u64,
+//!          pages u64, transaction u64, FNV-1a of all this u64
+//! leaf   element = flags u32 (1: a bucket), position u32, key length u32, value length u32
+//! branch element = position u32, key length u32, page u64
 //! bucket = root page u64, sequence u64; if the root is 0, the only page follows
 //! ```
+//!
+//! All numbers are little-endian, and positions count from their element.
 //!
 //! The meta page with the later transaction counts. [`Reader`] trusts nothing in the file: damage
 //! results in an error.
@@ -22,29 +24,30 @@ mod tests;
 mod write;
 
 pub use read::ReadAt;
-pub(crate) use read::{BucketEntry, Reader, announced_bytes};
-pub(crate) use write::{Layout, Outline};
+pub(crate) use read::{BucketEntry, Reader, declared_size_bytes};
+pub(crate) use write::{BucketOutline, FileLayout};
 
 const MAGIC: u32 = 0xed0c_daed;
 const VERSION: u32 = 2;
-/// Length of the head of a page.
-const HEAD_BYTES: usize = 16;
+/// Length of the header of a page.
+const PAGE_HEADER_BYTES: usize = 16;
 /// Length of an element of a leaf or branch.
 const ELEMENT_BYTES: usize = 16;
 /// Length of a meta page's contents before the checksum.
 const META_BYTES: usize = 56;
 /// Length of a bucket's root and sequence.
-const BUCKET_BYTES: usize = 16;
+const BUCKET_HEADER_BYTES: usize = 16;
 /// The flag of a leaf element whose value is a bucket.
-const IS_BUCKET: u32 = 1;
+const BUCKET_FLAG: u32 = 1;
 
+// The kinds of pages.
 const BRANCH: u16 = 0x01;
 const LEAF: u16 = 0x02;
 const META: u16 = 0x04;
 const FREELIST: u16 = 0x10;
 
 /// The 64-bit FNV-1a hash.
-fn fnv(bytes: &[u8]) -> u64 {
+fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
     })

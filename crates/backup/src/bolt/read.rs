@@ -5,16 +5,16 @@ use std::{fs::File, io, os::unix::fs::FileExt};
 use bytes::{Buf, Bytes};
 
 use super::{
-    BRANCH, BUCKET_BYTES, ELEMENT_BYTES, HEAD_BYTES, IS_BUCKET, LEAF, MAGIC, META, META_BYTES,
-    VERSION, fnv,
+    BRANCH, BUCKET_FLAG, BUCKET_HEADER_BYTES, ELEMENT_BYTES, LEAF, MAGIC, META, META_BYTES,
+    PAGE_HEADER_BYTES, VERSION, fnv1a,
 };
 use crate::error::BackupError;
 
 /// The page sizes of the machines that etcd runs on.
 const PAGE_SIZES: [u64; 5] = [4096, 8192, 16_384, 32_768, 65_536];
 
-const fn damaged(what: &'static str) -> BackupError {
-    BackupError::Damaged(what)
+const fn damage_error(reason: &'static str) -> BackupError {
+    BackupError::Damaged(reason)
 }
 
 /// A file, or bytes in memory.
@@ -28,7 +28,7 @@ pub trait ReadAt {
     ///
     /// # Errors
     /// If there is less.
-    fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<()>;
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 }
 
 impl ReadAt for File {
@@ -36,8 +36,8 @@ impl ReadAt for File {
         Ok(self.metadata()?.len())
     }
 
-    fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<()> {
-        self.read_exact_at(buffer, at)
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read_exact_at(buffer, offset)
     }
 }
 
@@ -46,10 +46,12 @@ impl ReadAt for &[u8] {
         Ok(self.len() as u64)
     }
 
-    fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<()> {
-        let from = usize::try_from(at).ok().and_then(|at| self.get(at..));
-        let found = from.and_then(|from| from.get(..buffer.len()));
-        buffer.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        let tail = usize::try_from(offset)
+            .ok()
+            .and_then(|offset| self.get(offset..));
+        let bytes = tail.and_then(|tail| tail.get(..buffer.len()));
+        buffer.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 }
@@ -59,7 +61,7 @@ impl ReadAt for &[u8] {
 pub(crate) struct Reader<F> {
     file: F,
     page_bytes: u64,
-    pages: u64,
+    page_count: u64,
     root: u64,
 }
 
@@ -72,58 +74,62 @@ pub(crate) struct BucketEntry {
 }
 
 /// The contents of a valid meta page.
-struct Meta {
+struct MetaPage {
     page_bytes: u64,
     root: u64,
-    pages: u64,
+    page_count: u64,
     transaction: u64,
 }
 
-impl Meta {
+impl MetaPage {
     /// The later one of the valid meta pages.
-    fn find(file: &impl ReadAt) -> Result<Meta, BackupError> {
-        let mut page = [0; HEAD_BYTES + META_BYTES + 8];
+    fn find_latest(file: &impl ReadAt) -> Result<MetaPage, BackupError> {
+        let mut page = [0; PAGE_HEADER_BYTES + META_BYTES + 8];
         let mut metas = Vec::new();
         // The second page is at an unknown place if the first one is damaged.
-        for at in std::iter::once(0).chain(PAGE_SIZES) {
-            if file.read_at(&mut page, at).is_ok()
-                && let Some(meta) = Meta::parse(&page)
+        for offset in std::iter::once(0).chain(PAGE_SIZES) {
+            if file.read_at(&mut page, offset).is_ok()
+                && let Some(meta) = MetaPage::parse(&page)
                 && PAGE_SIZES.contains(&meta.page_bytes)
-                && (at == 0 || at == meta.page_bytes)
+                && (offset == 0 || offset == meta.page_bytes)
             {
                 metas.push(meta);
             }
         }
+
         let meta = metas.into_iter().max_by_key(|meta| meta.transaction);
         meta.ok_or(BackupError::Foreign)
     }
 
-    fn parse(page: &[u8]) -> Option<Meta> {
-        let (mut head, mut meta) = page.split_at_checked(HEAD_BYTES)?;
-        head.advance(8);
-        let checked = meta.get(..META_BYTES)?;
+    fn parse(page: &[u8]) -> Option<MetaPage> {
+        let (mut header, mut meta) = page.split_at_checked(PAGE_HEADER_BYTES)?;
+        // Skip the page ID.
+        header.advance(8);
+        let hashed = meta.get(..META_BYTES)?;
         let hash = meta.get(META_BYTES..META_BYTES + 8)?;
-        let is_valid = head.get_u16_le() & META != 0
+        let is_valid = header.get_u16_le() & META != 0
             && meta.get_u32_le() == MAGIC
             && meta.get_u32_le() == VERSION
-            && hash == fnv(checked).to_le_bytes();
+            && hash == fnv1a(hashed).to_le_bytes();
+
         let page_bytes = u64::from(meta.get_u32_le());
+        // Skip the flags.
         meta.advance(4);
         let root = meta.get_u64_le();
         // The sequence of the root, and the list of free pages.
         meta.advance(16);
-        is_valid.then(|| Meta {
+        is_valid.then(|| MetaPage {
             page_bytes,
             root,
-            pages: meta.get_u64_le(),
+            page_count: meta.get_u64_le(),
             transaction: meta.get_u64_le(),
         })
     }
 }
 
 /// The length of the pages in use, according to the beginning of a database.
-pub(crate) fn announced_bytes(beginning: &[u8]) -> Result<u64, BackupError> {
-    Meta::find(&beginning).map(|meta| meta.pages.saturating_mul(meta.page_bytes))
+pub(crate) fn declared_size_bytes(prefix: &[u8]) -> Result<u64, BackupError> {
+    MetaPage::find_latest(&prefix).map(|meta| meta.page_count.saturating_mul(meta.page_bytes))
 }
 
 impl<F: ReadAt> Reader<F> {
@@ -132,21 +138,22 @@ impl<F: ReadAt> Reader<F> {
     /// # Errors
     /// [`BackupError::Foreign`] if it is not one.
     pub(crate) fn open(file: F) -> Result<Reader<F>, BackupError> {
-        let meta = Meta::find(&file)?;
-        if file.length()? / meta.page_bytes < meta.pages {
-            return Err(damaged("it is truncated"));
+        let meta = MetaPage::find_latest(&file)?;
+        if file.length()? / meta.page_bytes < meta.page_count {
+            return Err(damage_error("it is truncated"));
         }
+
         Ok(Reader {
             file,
             page_bytes: meta.page_bytes,
-            pages: meta.pages,
+            page_count: meta.page_count,
             root: meta.root,
         })
     }
 
     /// Length of the pages in use.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.pages * self.page_bytes
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.page_count * self.page_bytes
     }
 
     /// The file.
@@ -155,85 +162,92 @@ impl<F: ReadAt> Reader<F> {
     }
 
     /// All buckets; their keys are their names.
-    pub(crate) fn buckets(&self) -> Entries<'_, F> {
-        Entries::new(self, Next::Page(self.root))
+    pub(crate) fn buckets(&self) -> BucketEntries<'_, F> {
+        BucketEntries::new(self, PageLocation::Page(self.root))
     }
 
     /// The entries of one of the [`Reader::buckets`], in the order of their keys.
     ///
     /// # Errors
     /// [`BackupError::Damaged`].
-    pub(crate) fn entries(&self, bucket: &BucketEntry) -> Result<Entries<'_, F>, BackupError> {
-        let head = bucket.value.get(..8).filter(|_| bucket.is_bucket);
-        let root = head
-            .and_then(|head| head.first_chunk())
-            .map(|root| u64::from_le_bytes(*root));
-        let first = match root.ok_or(damaged("one of its buckets has no root"))? {
-            0 => Next::Inline(
+    pub(crate) fn entries(
+        &self,
+        bucket: &BucketEntry,
+    ) -> Result<BucketEntries<'_, F>, BackupError> {
+        let root = match bucket.value.first_chunk::<8>() {
+            Some(root) if bucket.is_bucket => u64::from_le_bytes(*root),
+            _ => return Err(damage_error("one of its buckets has no root")),
+        };
+
+        let first = match root {
+            0 => PageLocation::Inline(
                 bucket
                     .value
-                    .get(BUCKET_BYTES..)
+                    .get(BUCKET_HEADER_BYTES..)
                     .map(|page| bucket.value.slice_ref(page)),
             ),
-            root => Next::Page(root),
+            root => PageLocation::Page(root),
         };
-        Ok(Entries::new(self, first))
+        Ok(BucketEntries::new(self, first))
     }
 
     /// The page with this number, including its overflow.
-    fn page(&self, id: u64) -> Result<Bytes, BackupError> {
-        let mut head = [0; HEAD_BYTES];
-        if id >= self.pages {
-            return Err(damaged("a page is outside the file"));
+    fn read_page(&self, id: u64) -> Result<Bytes, BackupError> {
+        let mut header = [0; PAGE_HEADER_BYTES];
+        if id >= self.page_count {
+            return Err(damage_error("a page is outside the file"));
         }
-        self.file.read_at(&mut head, id * self.page_bytes)?;
-        let mut fields = &head[..];
-        let own = fields.get_u64_le();
+
+        self.file.read_at(&mut header, id * self.page_bytes)?;
+        let mut fields = &header[..];
+        let stored_id = fields.get_u64_le();
+        // Skip the kind and the count.
         fields.advance(4);
-        let length = u64::from(fields.get_u32_le()) + 1;
-        if own != id || length > self.pages - id {
-            return Err(damaged("a page is in the wrong place"));
+        let length_pages = u64::from(fields.get_u32_le()) + 1;
+        if stored_id != id || length_pages > self.page_count - id {
+            return Err(damage_error("a page is in the wrong place"));
         }
-        let mut page = vec![0; (length * self.page_bytes) as usize];
+
+        let mut page = vec![0; (length_pages * self.page_bytes) as usize];
         self.file.read_at(&mut page, id * self.page_bytes)?;
         Ok(page.into())
     }
 }
 
 /// A page to visit.
-enum Next {
+enum PageLocation {
     Page(u64),
     /// The only page of a small bucket, which is a part of its entry.
     Inline(Option<Bytes>),
 }
 
 /// A page that is being read.
-struct Visited {
+struct PageCursor {
     page: Bytes,
     kind: u16,
     count: usize,
-    at: usize,
+    next_index: usize,
 }
 
 /// The entries of a bucket. Ends at the first error.
-pub(crate) struct Entries<'a, F> {
+pub(crate) struct BucketEntries<'a, F> {
     reader: &'a Reader<F>,
-    first: Option<Next>,
+    unvisited_root: Option<PageLocation>,
     /// The pages from the root to the current leaf.
-    path: Vec<Visited>,
+    path: Vec<PageCursor>,
     /// Length of the pages read. Exceeding the database's size means that the pages form a cycle.
     visited_bytes: u64,
-    last: Option<Bytes>,
+    last_key: Option<Bytes>,
 }
 
-impl<'a, F: ReadAt> Entries<'a, F> {
-    fn new(reader: &'a Reader<F>, first: Next) -> Entries<'a, F> {
-        Entries {
+impl<'a, F: ReadAt> BucketEntries<'a, F> {
+    fn new(reader: &'a Reader<F>, root: PageLocation) -> BucketEntries<'a, F> {
+        BucketEntries {
             reader,
-            first: Some(first),
+            unvisited_root: Some(root),
             path: Vec::new(),
             visited_bytes: 0,
-            last: None,
+            last_key: None,
         }
     }
 
@@ -242,91 +256,103 @@ impl<'a, F: ReadAt> Entries<'a, F> {
         self.visited_bytes
     }
 
-    fn visit(&mut self, next: Next) -> Result<(), BackupError> {
-        let page = match next {
-            Next::Page(id) => self.reader.page(id)?,
-            Next::Inline(page) => page.unwrap_or_default(),
+    fn descend(&mut self, location: PageLocation) -> Result<(), BackupError> {
+        let page = match location {
+            PageLocation::Page(id) => self.reader.read_page(id)?,
+            PageLocation::Inline(page) => page.unwrap_or_default(),
         };
         self.visited_bytes += page.len() as u64;
-        if self.visited_bytes > self.reader.bytes() {
-            return Err(damaged("its pages overlap"));
+        if self.visited_bytes > self.reader.size_bytes() {
+            return Err(damage_error("its pages overlap"));
         }
-        let mut head = page.get(8..12).ok_or(damaged("a page is too short"))?;
-        let kind = head.get_u16_le();
-        let count = usize::from(head.get_u16_le());
+
+        let mut header = page.get(8..12).ok_or(damage_error("a page is too short"))?;
+        let kind = header.get_u16_le();
+        let count = usize::from(header.get_u16_le());
         if kind != LEAF && kind != BRANCH {
-            return Err(damaged("a page has the wrong kind"));
+            return Err(damage_error("a page has the wrong kind"));
         }
-        self.path.push(Visited {
+
+        self.path.push(PageCursor {
             page,
             kind,
             count,
-            at: 0,
+            next_index: 0,
         });
         Ok(())
     }
 
-    fn step(&mut self) -> Result<Option<BucketEntry>, BackupError> {
-        if let Some(first) = self.first.take() {
-            self.visit(first)?;
+    fn next_entry(&mut self) -> Result<Option<BucketEntry>, BackupError> {
+        if let Some(root) = self.unvisited_root.take() {
+            self.descend(root)?;
         }
-        while let Some(visited) = self.path.last_mut() {
-            if visited.at == visited.count {
+
+        while let Some(cursor) = self.path.last_mut() {
+            if cursor.next_index == cursor.count {
                 self.path.pop();
                 continue;
             }
-            let at = visited.at;
-            visited.at += 1;
-            if visited.kind == BRANCH {
-                let mut element = element(&visited.page, at)?;
+
+            let index = cursor.next_index;
+            cursor.next_index += 1;
+            if cursor.kind == BRANCH {
+                let mut element = element_bytes(&cursor.page, index)?;
+                // Skip the position and the length of the key.
                 element.advance(8);
                 let child = element.get_u64_le();
-                self.visit(Next::Page(child))?;
+                self.descend(PageLocation::Page(child))?;
                 continue;
             }
-            let entry = entry(&visited.page, at)?;
-            if self.last.as_ref().is_some_and(|last| *last >= entry.key) {
-                return Err(damaged("its keys are out of order"));
+
+            let entry = parse_leaf_entry(&cursor.page, index)?;
+            if self
+                .last_key
+                .as_ref()
+                .is_some_and(|last| *last >= entry.key)
+            {
+                return Err(damage_error("its keys are out of order"));
             }
-            self.last = Some(entry.key.clone());
+            self.last_key = Some(entry.key.clone());
             return Ok(Some(entry));
         }
         Ok(None)
     }
 }
 
-impl<F: ReadAt> Iterator for Entries<'_, F> {
+impl<F: ReadAt> Iterator for BucketEntries<'_, F> {
     type Item = Result<BucketEntry, BackupError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let step = self.step();
-        if step.is_err() {
+        let result = self.next_entry();
+        if result.is_err() {
             self.path.clear();
         }
-        step.transpose()
+        result.transpose()
     }
 }
 
-fn element(page: &Bytes, at: usize) -> Result<&[u8], BackupError> {
-    let from = HEAD_BYTES + at * ELEMENT_BYTES;
-    let element = page.get(from..from + ELEMENT_BYTES);
-    element.ok_or(damaged("a page has more elements than fit"))
+fn element_bytes(page: &Bytes, index: usize) -> Result<&[u8], BackupError> {
+    let start = PAGE_HEADER_BYTES + index * ELEMENT_BYTES;
+    let element = page.get(start..start + ELEMENT_BYTES);
+    element.ok_or(damage_error("a page has more elements than fit"))
 }
 
-fn entry(page: &Bytes, at: usize) -> Result<BucketEntry, BackupError> {
-    let mut element = element(page, at)?;
+fn parse_leaf_entry(page: &Bytes, index: usize) -> Result<BucketEntry, BackupError> {
+    let mut element = element_bytes(page, index)?;
     let flags = element.get_u32_le();
-    let mut number = || element.get_u32_le() as usize;
-    let position = number();
-    let key = number();
-    let value = number();
-    let from = HEAD_BYTES + at * ELEMENT_BYTES + position;
-    if from + key + value > page.len() {
-        return Err(damaged("an entry is longer than its page"));
+    let mut read_u32 = || element.get_u32_le() as usize;
+    let position = read_u32();
+    let key_bytes = read_u32();
+    let value_bytes = read_u32();
+
+    let start = PAGE_HEADER_BYTES + index * ELEMENT_BYTES + position;
+    if start + key_bytes + value_bytes > page.len() {
+        return Err(damage_error("an entry is longer than its page"));
     }
+
     Ok(BucketEntry {
-        key: page.slice(from..from + key),
-        value: page.slice(from + key..from + key + value),
-        is_bucket: flags & IS_BUCKET != 0,
+        key: page.slice(start..start + key_bytes),
+        value: page.slice(start + key_bytes..start + key_bytes + value_bytes),
+        is_bucket: flags & BUCKET_FLAG != 0,
     })
 }

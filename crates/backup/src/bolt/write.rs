@@ -1,74 +1,78 @@
 //! Writes a database from front to back.
 //!
-//! The first pages say where everything else is. So all entries are counted first ([`Outline`]),
-//! which decides the place of every page, and written afterwards ([`Bucket`]). Memory only holds
-//! one key per leaf.
+//! The first pages say where everything else is. So all entries are counted first
+//! ([`BucketOutline`]), which decides the place of every page, and written afterwards
+//! ([`BucketWriter`]). Memory only holds one key per leaf.
 //!
 //! The leaves of a large bucket span several pages, as bbolt's own do if their entries are large.
 //! That keeps the list of leaves short, and the file small: a single page has room for one pod of
 //! 2.8 kB, and the rest of it would be empty.
 
 use super::{
-    BRANCH, BUCKET_BYTES, ELEMENT_BYTES, FREELIST, HEAD_BYTES, IS_BUCKET, LEAF, MAGIC, META,
-    VERSION, fnv,
+    BRANCH, BUCKET_FLAG, BUCKET_HEADER_BYTES, ELEMENT_BYTES, FREELIST, LEAF, MAGIC, META,
+    PAGE_HEADER_BYTES, VERSION, fnv1a,
 };
 
 /// Size of a page.
 pub(super) const PAGE_BYTES: usize = 4096;
 /// The room in a leaf doubles after this many leaves, up to [`DOUBLINGS_MAX`] times.
-pub(super) const DOUBLED_AFTER: usize = 1024;
+pub(super) const LEAVES_PER_DOUBLING: usize = 1024;
 /// The largest leaves have 256 KiB. When etcd changes one, it writes all of it again, divided into
 /// single pages.
 const DOUBLINGS_MAX: usize = 6;
 /// Maximum number of elements in a page. More would not fit its count.
 const ELEMENTS_MAX: usize = u16::MAX as usize - 1;
-/// The pages before the first bucket: two meta pages, the empty list of free pages, and the list of
-/// buckets.
-const DIRECTORY: u64 = 3;
+/// The empty list of free pages, which follows the two meta pages.
+const FREELIST_PAGE: u64 = 2;
+/// The list of buckets, which is the last page before the first bucket.
+const ROOT_PAGE: u64 = 3;
 
 /// Decides which entries share a page. The same entries always result in the same pages.
 #[derive(Debug, Clone, Copy, Default)]
-struct Packer {
+struct PagePacker {
     elements: usize,
     bytes: usize,
     /// Number of pages begun, each with its overflow.
-    begun: usize,
+    started_pages: usize,
 }
 
-impl Packer {
+impl PagePacker {
     /// Adds an entry with this many bytes of key and value. Returns whether it is the first one of
     /// a page.
     fn add(&mut self, data_bytes: usize) -> bool {
         let bytes = ELEMENT_BYTES + data_bytes;
-        let room = PAGE_BYTES << (self.begun / DOUBLED_AFTER).min(DOUBLINGS_MAX);
-        let is_first =
-            self.elements == 0 || self.elements == ELEMENTS_MAX || self.bytes + bytes > room;
-        if is_first {
-            *self = Packer {
+        let capacity_bytes =
+            PAGE_BYTES << (self.started_pages / LEAVES_PER_DOUBLING).min(DOUBLINGS_MAX);
+        let starts_page = self.elements == 0
+            || self.elements == ELEMENTS_MAX
+            || self.bytes + bytes > capacity_bytes;
+        if starts_page {
+            *self = PagePacker {
                 elements: 0,
-                bytes: HEAD_BYTES,
-                begun: self.begun + 1,
+                bytes: PAGE_HEADER_BYTES,
+                started_pages: self.started_pages + 1,
             };
         }
+
         self.elements += 1;
         self.bytes += bytes;
-        is_first
+        starts_page
     }
 }
 
-fn pages(bytes: usize) -> u64 {
+fn pages_needed(bytes: usize) -> u64 {
     bytes.div_ceil(PAGE_BYTES).max(1) as u64
 }
 
 /// The leaves of a bucket, without their contents.
 #[derive(Debug, Default)]
-pub(crate) struct Outline {
-    packer: Packer,
+pub(crate) struct BucketOutline {
+    packer: PagePacker,
     /// The first key and the length of each leaf.
     leaves: Vec<(Box<[u8]>, usize)>,
 }
 
-impl Outline {
+impl BucketOutline {
     /// Counts the next entry.
     pub(crate) fn add(&mut self, key: &[u8], value_bytes: usize) {
         if self.packer.add(key.len() + value_bytes) {
@@ -82,59 +86,63 @@ impl Outline {
 
 /// Where everything is in a database.
 #[derive(Debug)]
-pub(crate) struct Layout {
+pub(crate) struct FileLayout {
     /// The name and the root page of each bucket.
     roots: Vec<(String, u64)>,
-    pages: u64,
+    page_count: u64,
 }
 
-impl Layout {
+impl FileLayout {
     /// Places the buckets, which must be in the order of their names. They must be written in the
     /// same order.
-    pub(crate) fn new(outlines: Vec<(&str, Outline)>) -> (Layout, Vec<Bucket>) {
-        let mut layout = Layout {
+    pub(crate) fn new(outlines: Vec<(&str, BucketOutline)>) -> (FileLayout, Vec<BucketWriter>) {
+        let mut layout = FileLayout {
             roots: Vec::new(),
-            pages: DIRECTORY + 1,
+            page_count: ROOT_PAGE + 1,
         };
         let mut buckets = Vec::new();
         for (name, outline) in outlines {
-            let bucket = Bucket::new(outline, layout.pages);
-            layout.pages = bucket.end;
-            layout.roots.push((name.to_owned(), bucket.root));
+            let bucket = BucketWriter::new(outline, layout.page_count);
+            layout.page_count = bucket.end_page_id;
+            layout.roots.push((name.to_owned(), bucket.root_page_id));
             buckets.push(bucket);
         }
         (layout, buckets)
     }
 
     /// Length of the file.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.pages * PAGE_BYTES as u64
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.page_count * PAGE_BYTES as u64
     }
 
     /// The pages before the first bucket.
-    pub(crate) fn head(&self) -> Vec<u8> {
-        let mut directory = Page::new(LEAF);
+    pub(crate) fn header_pages(&self) -> Vec<u8> {
+        let mut root_page = PageBuilder::new(LEAF);
         for (name, root) in &self.roots {
-            let mut bucket = [0; BUCKET_BYTES];
+            let mut bucket = [0; BUCKET_HEADER_BYTES];
             bucket[..8].copy_from_slice(&root.to_le_bytes());
-            directory.add_entry(IS_BUCKET, name.as_bytes(), &bucket);
+            root_page.add_entry(BUCKET_FLAG, name.as_bytes(), &bucket);
         }
-        let directory = directory.finish(DIRECTORY);
-        assert_eq!(directory.len(), PAGE_BYTES, "too many buckets");
-        let free = Page::new(FREELIST).finish(2);
-        [self.meta(0), self.meta(1), free, directory].concat()
+        let root_page = root_page.finish(ROOT_PAGE);
+        assert_eq!(root_page.len(), PAGE_BYTES, "too many buckets");
+
+        let freelist = PageBuilder::new(FREELIST).finish(FREELIST_PAGE);
+        [self.meta_page(0), self.meta_page(1), freelist, root_page].concat()
     }
 
-    fn meta(&self, id: u64) -> Vec<u8> {
+    fn meta_page(&self, id: u64) -> Vec<u8> {
         let mut meta = Vec::new();
+        // The last field is the flags.
         for number in [MAGIC, VERSION, PAGE_BYTES as u32, 0] {
             meta.extend_from_slice(&number.to_le_bytes());
         }
-        for number in [DIRECTORY, 0, 2, self.pages, id] {
+        // The root bucket and its sequence, the freelist, the page count, and the transaction ID.
+        for number in [ROOT_PAGE, 0, FREELIST_PAGE, self.page_count, id] {
             meta.extend_from_slice(&u64::to_le_bytes(number));
         }
-        meta.extend_from_slice(&fnv(&meta).to_le_bytes());
-        let mut page = Page::new(META);
+        meta.extend_from_slice(&fnv1a(&meta).to_le_bytes());
+
+        let mut page = PageBuilder::new(META);
         page.data = meta;
         page.finish(id)
     }
@@ -142,112 +150,124 @@ impl Layout {
 
 /// Writes the pages of a bucket.
 #[derive(Debug)]
-pub(crate) struct Bucket {
+pub(crate) struct BucketWriter {
     /// The lengths of the leaves that are still to be written, the last one first.
-    leaves: Vec<usize>,
+    pending_leaf_lengths: Vec<usize>,
     branches: Vec<u8>,
-    packer: Packer,
-    page: Page,
-    next: u64,
-    root: u64,
-    end: u64,
+    packer: PagePacker,
+    page: PageBuilder,
+    next_page_id: u64,
+    root_page_id: u64,
+    end_page_id: u64,
 }
 
-impl Bucket {
-    fn new(outline: Outline, first: u64) -> Bucket {
-        let mut next = first;
-        let mut place = |bytes: usize| {
-            let id = next;
-            next += pages(bytes);
+impl BucketWriter {
+    fn new(outline: BucketOutline, first_page_id: u64) -> BucketWriter {
+        let mut next_page_id = first_page_id;
+        let mut allocate_page = |bytes: usize| {
+            let id = next_page_id;
+            next_page_id += pages_needed(bytes);
             id
         };
+
         let mut leaves = outline.leaves;
         if leaves.is_empty() {
-            leaves.push((Box::default(), HEAD_BYTES));
+            leaves.push((Box::default(), PAGE_HEADER_BYTES));
         }
         let mut lengths: Vec<usize> = leaves.iter().map(|(_, bytes)| *bytes).collect();
         lengths.reverse();
-        let mut children: Vec<Child> = leaves
+        let mut children: Vec<ChildRef> = leaves
             .into_iter()
-            .map(|(key, bytes)| (key, place(bytes)))
+            .map(|(key, bytes)| (key, allocate_page(bytes)))
             .collect();
+
+        // Build the branches level by level, until only the root is left.
         let mut branches = Vec::new();
         while children.len() > 1 {
             let mut parents = Vec::new();
-            for group in groups(&children) {
-                let mut page = Page::new(BRANCH);
-                group.iter().for_each(|(key, id)| page.add_child(key, *id));
-                let id = place(page.bytes());
+            for group in group_children(&children) {
+                let mut page = PageBuilder::new(BRANCH);
+                for (key, id) in group {
+                    page.add_child(key, *id);
+                }
+                let id = allocate_page(page.size_bytes());
                 branches.extend(page.finish(id));
                 parents.push((group[0].0.clone(), id));
             }
             children = parents;
         }
-        Bucket {
-            leaves: lengths,
+
+        BucketWriter {
+            pending_leaf_lengths: lengths,
             branches,
-            packer: Packer::default(),
-            page: Page::new(LEAF),
-            next: first,
-            root: children[0].1,
-            end: next,
+            packer: PagePacker::default(),
+            page: PageBuilder::new(LEAF),
+            next_page_id: first_page_id,
+            root_page_id: children[0].1,
+            end_page_id: next_page_id,
         }
     }
 
     /// Adds the next entry, which must be the next one that was counted. Returns the previous page
     /// if that is complete.
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
-        let is_first = self.packer.add(key.len() + value.len());
-        let full = (is_first && !self.page.elements.is_empty()).then(|| self.leaf());
+        let starts_page = self.packer.add(key.len() + value.len());
+        let completed_page = if starts_page && !self.page.elements.is_empty() {
+            Some(self.finish_leaf())
+        } else {
+            None
+        };
         self.page.add_entry(0, key, value);
-        full
+        completed_page
     }
 
     /// The remaining pages.
     pub(crate) fn finish(mut self) -> Vec<u8> {
-        let mut rest = self.leaf();
+        let mut rest = self.finish_leaf();
         assert!(
-            self.leaves.is_empty(),
+            self.pending_leaf_lengths.is_empty(),
             "there are fewer entries than were counted"
         );
         rest.append(&mut self.branches);
         rest
     }
 
-    fn leaf(&mut self) -> Vec<u8> {
-        let page = std::mem::replace(&mut self.page, Page::new(LEAF));
-        let counted = self.leaves.pop();
+    fn finish_leaf(&mut self) -> Vec<u8> {
+        let page = std::mem::replace(&mut self.page, PageBuilder::new(LEAF));
+        let expected_bytes = self.pending_leaf_lengths.pop();
         self.page
             .data
-            .reserve(self.leaves.last().copied().unwrap_or(0));
+            .reserve(self.pending_leaf_lengths.last().copied().unwrap_or(0));
         assert_eq!(
-            counted,
-            Some(page.bytes()),
+            expected_bytes,
+            Some(page.size_bytes()),
             "these entries were not counted"
         );
-        let page = page.finish(self.next);
-        self.next += pages(page.len());
+
+        let page = page.finish(self.next_page_id);
+        self.next_page_id += pages_needed(page.len());
         page
     }
 }
 
 /// The first key of a page, and its number.
-type Child = (Box<[u8]>, u64);
+type ChildRef = (Box<[u8]>, u64);
 
 /// Divides two or more children among branches.
 ///
 /// Each branch gets at least two, even if it then needs more than one page: when bbolt deletes
 /// entries, it merges a small page with another child of its branch, and panics if there is none.
-fn groups(children: &[Child]) -> Vec<&[Child]> {
-    let mut packer = Packer::default();
+fn group_children(children: &[ChildRef]) -> Vec<&[ChildRef]> {
+    let mut packer = PagePacker::default();
     let mut starts: Vec<usize> = Vec::new();
-    for (at, (key, _)) in children.iter().enumerate() {
-        let is_first = packer.add(key.len());
-        let has_two_before = starts.last().is_none_or(|start| at - start >= 2);
-        if is_first && has_two_before && children.len() - at >= 2 {
-            starts.push(at);
+    for (index, (key, _)) in children.iter().enumerate() {
+        let starts_page = packer.add(key.len());
+        let has_two_before = starts.last().is_none_or(|start| index - start >= 2);
+        if starts_page && has_two_before && children.len() - index >= 2 {
+            starts.push(index);
         }
     }
+
     let ends = starts.iter().copied().skip(1).chain([children.len()]);
     starts
         .iter()
@@ -258,24 +278,24 @@ fn groups(children: &[Child]) -> Vec<&[Child]> {
 
 /// A page that is being filled.
 #[derive(Debug)]
-struct Page {
+struct PageBuilder {
     kind: u16,
     /// The elements, with positions that count from the beginning of the data.
     elements: Vec<[u8; ELEMENT_BYTES]>,
     data: Vec<u8>,
 }
 
-impl Page {
-    fn new(kind: u16) -> Page {
-        Page {
+impl PageBuilder {
+    fn new(kind: u16) -> PageBuilder {
+        PageBuilder {
             kind,
             elements: Vec::new(),
             data: Vec::new(),
         }
     }
 
-    fn bytes(&self) -> usize {
-        HEAD_BYTES + self.elements.len() * ELEMENT_BYTES + self.data.len()
+    fn size_bytes(&self) -> usize {
+        PAGE_HEADER_BYTES + self.elements.len() * ELEMENT_BYTES + self.data.len()
     }
 
     fn add_entry(&mut self, flags: u32, key: &[u8], value: &[u8]) {
@@ -286,9 +306,10 @@ impl Page {
             value.len() as u32,
         ];
         let mut element = [0; ELEMENT_BYTES];
-        for (place, number) in element.chunks_exact_mut(4).zip(numbers) {
-            place.copy_from_slice(&number.to_le_bytes());
+        for (field, number) in element.chunks_exact_mut(4).zip(numbers) {
+            field.copy_from_slice(&number.to_le_bytes());
         }
+
         self.elements.push(element);
         self.data.extend_from_slice(key);
         self.data.extend_from_slice(value);
@@ -304,24 +325,26 @@ impl Page {
     }
 
     fn finish(self, id: u64) -> Vec<u8> {
-        let pages = pages(self.bytes());
+        let pages = pages_needed(self.size_bytes());
         let mut page = Vec::with_capacity(pages as usize * PAGE_BYTES);
         page.extend_from_slice(&id.to_le_bytes());
         page.extend_from_slice(&self.kind.to_le_bytes());
         page.extend_from_slice(&(self.elements.len() as u16).to_le_bytes());
         page.extend_from_slice(&(pages as u32 - 1).to_le_bytes());
+
         // In a leaf, the flags come first.
-        let position = if self.kind == LEAF { 4..8 } else { 0..4 };
+        let position_field = if self.kind == LEAF { 4..8 } else { 0..4 };
         let count = self.elements.len();
-        for (at, mut element) in self.elements.into_iter().enumerate() {
-            let place = &mut element[position.clone()];
-            let in_data = place
+        for (index, mut element) in self.elements.into_iter().enumerate() {
+            let field = &mut element[position_field.clone()];
+            let data_offset = field
                 .first_chunk()
                 .map_or(0, |bytes| u32::from_le_bytes(*bytes));
-            let from_here = in_data + ((count - at) * ELEMENT_BYTES) as u32;
-            place.copy_from_slice(&from_here.to_le_bytes());
+            let relative_offset = data_offset + ((count - index) * ELEMENT_BYTES) as u32;
+            field.copy_from_slice(&relative_offset.to_le_bytes());
             page.extend_from_slice(&element);
         }
+
         page.extend_from_slice(&self.data);
         page.resize(pages as usize * PAGE_BYTES, 0);
         page

@@ -1,18 +1,18 @@
 //! What a backup records about its source, in a bucket of its own.
 
 use super::Database;
-use crate::{bolt::ReadAt, error::BackupError, terms::Terms};
+use crate::{bolt::ReadAt, error::BackupError, terms::LogTerms};
 
 /// etcd keeps this bucket without reading it. Its name sorts after all others.
 pub(super) const BUCKET: &str = "quorate_origin";
-const INCOMPLETE: &[u8] = b"incomplete";
-const LINEAGE: &[u8] = b"lineage";
-const STANDBY: &[u8] = b"standby";
-const TERMS: &[u8] = b"terms";
+const INCOMPLETE_KEY: &[u8] = b"incomplete";
+const LINEAGE_KEY: &[u8] = b"lineage";
+const STANDBY_KEY: &[u8] = b"standby";
+const TERMS_KEY: &[u8] = b"terms";
 
 /// The source of a backup. Backups of etcd and of earlier releases have the default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Origin {
+pub struct BackupOrigin {
     /// The lineage ID of the cluster.
     pub lineage_id: Option<u64>,
     /// What the backup lacks, if it is incomplete.
@@ -20,10 +20,10 @@ pub struct Origin {
     /// Whether the cluster was a copy of another one, which may have had later writes.
     pub is_standby: bool,
     /// The terms of the cluster's log, up to the last entry in the backup.
-    pub terms: Option<Terms>,
+    pub terms: Option<LogTerms>,
 }
 
-impl Origin {
+impl BackupOrigin {
     /// What every reader of the backup must tell its user, if anything.
     pub fn warning(&self) -> Option<String> {
         match &self.incomplete {
@@ -38,13 +38,23 @@ impl Origin {
 
     /// The entries of the bucket, in the order of their keys.
     pub(super) fn entries(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let encode = |terms| serde_json::to_vec(terms).expect("it has only numbers");
+        let terms_json = self
+            .terms
+            .as_ref()
+            .map(|terms| serde_json::to_vec(terms).expect("it has only numbers"));
         let values = [
-            (INCOMPLETE, self.incomplete.clone().map(String::into_bytes)),
-            (LINEAGE, self.lineage_id.map(|id| id.to_be_bytes().to_vec())),
-            (STANDBY, self.is_standby.then(|| vec![1])),
-            (TERMS, self.terms.as_ref().map(encode)),
+            (
+                INCOMPLETE_KEY,
+                self.incomplete.clone().map(String::into_bytes),
+            ),
+            (
+                LINEAGE_KEY,
+                self.lineage_id.map(|id| id.to_be_bytes().to_vec()),
+            ),
+            (STANDBY_KEY, self.is_standby.then(|| vec![1])),
+            (TERMS_KEY, terms_json),
         ];
+
         values
             .into_iter()
             .filter_map(|(key, value)| Some((key.to_vec(), value?)))
@@ -55,24 +65,25 @@ impl Origin {
     ///
     /// # Errors
     /// [`BackupError`].
-    pub fn of<F: ReadAt>(database: &Database<F>) -> Result<Origin, BackupError> {
-        let mut origin = Origin::default();
+    pub fn from_database<F: ReadAt>(database: &Database<F>) -> Result<BackupOrigin, BackupError> {
+        let mut origin = BackupOrigin::default();
         // Only etcd lists members. In its database, the bucket describes the backup from which that
         // etcd was once restored.
         if database.entries("members").next().transpose()?.is_some() {
             return Ok(origin);
         }
+
         for entry in database.entries(BUCKET) {
             let entry = entry?;
             match &entry.key[..] {
-                INCOMPLETE => {
+                INCOMPLETE_KEY => {
                     origin.incomplete = Some(String::from_utf8_lossy(&entry.value).into_owned())
                 }
-                LINEAGE => {
+                LINEAGE_KEY => {
                     origin.lineage_id = entry.value[..].try_into().ok().map(u64::from_be_bytes)
                 }
-                STANDBY => origin.is_standby = true,
-                TERMS => origin.terms = serde_json::from_slice(&entry.value).ok(),
+                STANDBY_KEY => origin.is_standby = true,
+                TERMS_KEY => origin.terms = serde_json::from_slice(&entry.value).ok(),
                 _ => {}
             }
         }
@@ -90,23 +101,24 @@ mod tests {
     };
 
     #[test]
-    fn the_origin_is_read_back_and_adds_nothing_by_default() {
-        let term = |number| crate::terms::Term {
+    fn origin_round_trips_and_the_default_adds_no_bucket() {
+        let terms = (1..=64).map(|number| crate::terms::Term {
             number,
             first_index: number << 40,
             id: Some(u64::MAX),
-        };
-        let marked = Origin {
+        });
+        let populated = BackupOrigin {
             lineage_id: Some(u64::MAX - 7),
             incomplete: Some("2 keys are lost".to_owned()),
             is_standby: true,
             // More than a page.
-            terms: Some(Terms {
-                terms: (1..=64).map(term).collect(),
+            terms: Some(LogTerms {
+                terms: terms.collect(),
                 last_index: 1 << 50,
             }),
         };
-        for (origin, has_bucket) in [(marked, true), (Origin::default(), false)] {
+
+        for (origin, has_bucket) in [(populated, true), (BackupOrigin::default(), false)] {
             let mut file = Vec::new();
             let records = iter::empty::<Result<_, Infallible>>;
             write_with_origin(
@@ -114,15 +126,16 @@ mod tests {
                 &origin,
                 records,
                 iter::empty,
-                &mut |piece, _| {
-                    file.extend(piece);
+                &mut |chunk, _| {
+                    file.extend(chunk);
                     true
                 },
             )
             .unwrap();
+
             let database = Database::open(&file[..]).unwrap();
             database.check().unwrap();
-            assert_eq!(Origin::of(&database).unwrap(), origin);
+            assert_eq!(BackupOrigin::from_database(&database).unwrap(), origin);
             assert_eq!(
                 database.buckets.iter().any(|bucket| bucket.key == BUCKET),
                 has_bucket

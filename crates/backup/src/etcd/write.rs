@@ -9,17 +9,17 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 
 use super::{
-    APPLIED, AUTHORS, BUCKETS, COMPACTED, DELETED, Lease, REVISION_BYTES, SCHEDULED, StoredRole,
-    StoredUser,
-    origin::{self, Origin},
+    AUTHORS_BUCKET, CONSISTENT_INDEX_KEY, ETCD_BUCKETS, FINISHED_COMPACTION_KEY, REVISION_BYTES,
+    SCHEDULED_COMPACTION_KEY, StoredLease, StoredRole, StoredUser, TOMBSTONE_MARK,
+    origin::{self, BackupOrigin},
 };
 use crate::{
-    bolt::{Layout, Outline},
+    bolt::{BucketOutline, FileLayout},
     error::HASH_BYTES,
 };
 
 /// Bytes that are sent at a time.
-pub(super) const PIECE_BYTES: usize = 256 << 10;
+pub(super) const CHUNK_BYTES: usize = 256 << 10;
 
 /// What a database contains besides records.
 #[derive(Debug, Clone, Default)]
@@ -65,7 +65,7 @@ where
     I: Iterator<Item = Result<(Revision, Record), E>>,
     A: Iterator<Item = Result<Vec<Authorship>, E>>,
 {
-    write_with_origin(state, &Origin::default(), records, authors, send)
+    write_with_origin(state, &BackupOrigin::default(), records, authors, send)
 }
 
 /// Like [`write_with_authors`], and records the source of the backup.
@@ -74,7 +74,7 @@ where
 /// Those of the records and authors.
 pub fn write_with_origin<I, A, E>(
     state: &State,
-    origin: &Origin,
+    origin: &BackupOrigin,
     records: impl Fn() -> I,
     authors: impl Fn() -> A,
     send: &mut impl FnMut(Vec<u8>, u64) -> bool,
@@ -83,87 +83,126 @@ where
     I: Iterator<Item = Result<(Revision, Record), E>>,
     A: Iterator<Item = Result<Vec<Authorship>, E>>,
 {
-    let mut small = state.buckets();
-    small.push((origin::BUCKET, origin.entries()));
-    let small = |name: &'static str| {
-        let bucket = small.iter().filter(move |(bucket, _)| *bucket == name);
+    let mut small_buckets = state.small_buckets();
+    small_buckets.push((origin::BUCKET, origin.entries()));
+    let small_entries = |name: &'static str| {
+        let bucket = small_buckets
+            .iter()
+            .filter(move |(bucket, _)| *bucket == name);
         bucket.flat_map(|(_, entries)| entries)
     };
-    let authors = || authors().map(|group| group.map(|group| authors_entry(&group)));
+    let author_entries = || authors().map(|group| group.map(|group| authors_entry(&group)));
+
+    // The first pass measures all entries, which decides the layout of the file.
     let mut outlines = Vec::new();
-    for name in BUCKETS.into_iter().chain([AUTHORS, origin::BUCKET]) {
+    for name in ETCD_BUCKETS
+        .into_iter()
+        .chain([AUTHORS_BUCKET, origin::BUCKET])
+    {
         // Our own buckets are left out if they are empty.
-        let mut outline = BUCKETS.contains(&name).then(Outline::default);
+        let mut outline = ETCD_BUCKETS.contains(&name).then(BucketOutline::default);
         let mut add =
             |key: &[u8], value_bytes| outline.get_or_insert_default().add(key, value_bytes);
-        small(name).for_each(|(key, value)| add(key, value.len()));
-        for record in (name == "key").then(&records).into_iter().flatten() {
-            let (at, record) = record?;
-            add(&revision(at, &record), message(&record).encoded_len());
+
+        for (key, value) in small_entries(name) {
+            add(key, value.len());
         }
-        for entry in (name == AUTHORS).then(&authors).into_iter().flatten() {
-            let (key, value) = entry?;
-            add(&key, value.len());
+        if name == "key" {
+            for record in records() {
+                let (revision, record) = record?;
+                add(
+                    &record_key(revision, &record),
+                    stored_record(&record).encoded_len(),
+                );
+            }
         }
-        outlines.extend(outline.map(|outline| (name, outline)));
+        if name == AUTHORS_BUCKET {
+            for entry in author_entries() {
+                let (key, value) = entry?;
+                add(&key, value.len());
+            }
+        }
+
+        if let Some(outline) = outline {
+            outlines.push((name, outline));
+        }
     }
     let names: Vec<&'static str> = outlines.iter().map(|(name, _)| *name).collect();
-    let (layout, buckets) = Layout::new(outlines);
-    let mut out = Pieces {
+    let (layout, buckets) = FileLayout::new(outlines);
+
+    // The second pass writes the pages.
+    let mut sender = ChunkSender {
         hasher: Sha256::new(),
-        piece: layout.head(),
-        left: layout.bytes() + HASH_BYTES as u64,
+        buffer: layout.header_pages(),
+        remaining_bytes: layout.size_bytes() + HASH_BYTES as u64,
         send,
-    };
-    let record = |(at, record): (Revision, Record)| {
-        (revision(at, &record), message(&record).encode_to_vec())
     };
     for (name, mut bucket) in names.into_iter().zip(buckets) {
         let entries: Box<dyn Iterator<Item = Result<Entry, E>>> = match name {
-            "key" => Box::new(records().map(|read| read.map(record))),
-            AUTHORS => Box::new(authors()),
-            _ => Box::new(small(name).cloned().map(Ok)),
+            "key" => Box::new(
+                records()
+                    .map(|result| result.map(|(revision, record)| record_entry(revision, &record))),
+            ),
+            AUTHORS_BUCKET => Box::new(author_entries()),
+            _ => Box::new(small_entries(name).cloned().map(Ok)),
         };
         for entry in entries {
             let (key, value) = entry?;
-            if !bucket.add(&key, &value).is_none_or(|page| out.add(&page)) {
+            if let Some(page) = bucket.add(&key, &value)
+                && !sender.add(&page)
+            {
                 return Ok(());
             }
         }
-        if !out.add(&bucket.finish()) {
+        if !sender.add(&bucket.finish()) {
             return Ok(());
         }
     }
-    out.finish();
+
+    sender.finish();
     Ok(())
 }
 
-fn authors_entry(group: &[Authorship]) -> Entry {
-    let first = group.first().map_or(0, |first| first.revision);
-    (first.to_be_bytes().to_vec(), Authorship::encode(group))
+fn record_entry(revision: Revision, record: &Record) -> Entry {
+    (
+        record_key(revision, record),
+        stored_record(record).encode_to_vec(),
+    )
 }
 
-struct Pieces<'a, F> {
+fn authors_entry(group: &[Authorship]) -> Entry {
+    let first_revision = group.first().map_or(0, |author| author.revision);
+    (
+        first_revision.to_be_bytes().to_vec(),
+        Authorship::encode(group),
+    )
+}
+
+/// Sends the file in chunks, followed by its hash. Methods return `false` if the receiver stops.
+struct ChunkSender<'a, F> {
     hasher: Sha256,
-    piece: Vec<u8>,
-    left: u64,
+    buffer: Vec<u8>,
+    remaining_bytes: u64,
     send: &'a mut F,
 }
 
-impl<F: FnMut(Vec<u8>, u64) -> bool> Pieces<'_, F> {
+impl<F: FnMut(Vec<u8>, u64) -> bool> ChunkSender<'_, F> {
     fn add(&mut self, bytes: &[u8]) -> bool {
         // The branches of a large bucket are longer than the messages that clients accept.
-        bytes.chunks(PIECE_BYTES).all(|part| {
-            self.piece.extend_from_slice(part);
-            self.piece.len() < PIECE_BYTES || self.flush()
-        })
+        for part in bytes.chunks(CHUNK_BYTES) {
+            self.buffer.extend_from_slice(part);
+            if self.buffer.len() >= CHUNK_BYTES && !self.flush() {
+                return false;
+            }
+        }
+        true
     }
 
     fn flush(&mut self) -> bool {
-        let piece = std::mem::take(&mut self.piece);
-        self.hasher.update(&piece);
-        self.left -= piece.len() as u64;
-        (self.send)(piece, self.left)
+        let chunk = std::mem::take(&mut self.buffer);
+        self.hasher.update(&chunk);
+        self.remaining_bytes -= chunk.len() as u64;
+        (self.send)(chunk, self.remaining_bytes)
     }
 
     fn finish(mut self) {
@@ -174,20 +213,22 @@ impl<F: FnMut(Vec<u8>, u64) -> bool> Pieces<'_, F> {
     }
 }
 
+/// A key and its value.
 type Entry = (Vec<u8>, Vec<u8>);
 type Entries = Vec<Entry>;
 
 impl State {
     /// The entries of the small buckets, in the order of their keys.
-    fn buckets(&self) -> Vec<(&'static str, Entries)> {
+    fn small_buckets(&self) -> Vec<(&'static str, Entries)> {
         let mut leases = Entries::new();
         let mut users = Entries::new();
         let mut roles = Entries::new();
         let mut auth = Entries::new();
+
         for entry in &self.metadata {
             match entry {
                 MetadataEntry::Lease { id, term } => {
-                    let lease = Lease {
+                    let lease = StoredLease {
                         id: *id,
                         ttl_s: term.ttl_s,
                     };
@@ -222,27 +263,35 @@ impl State {
                 | MetadataEntry::Source(_) => {}
             }
         }
+
         // Keys sort as bytes, which puts negative lease IDs last.
         leases.sort();
-        let (index, term) = self.applied;
-        let mut meta = vec![(APPLIED.to_vec(), index.to_be_bytes().to_vec())];
-        if self.compacted > 0 {
-            let at = Revision {
-                main: self.compacted,
-                sub: 0,
-            };
-            meta.extend(
-                [COMPACTED, SCHEDULED].map(|name| (name.to_vec(), revision_bytes(at).to_vec())),
-            );
-        }
-        meta.push((b"term".to_vec(), term.to_be_bytes().to_vec()));
+
         vec![
             ("auth", auth),
             ("authRoles", roles),
             ("authUsers", users),
             ("lease", leases),
-            ("meta", meta),
+            ("meta", self.meta_entries()),
         ]
+    }
+
+    /// The entries of the bucket `meta`, in the order of their keys.
+    fn meta_entries(&self) -> Entries {
+        let (index, term) = self.applied;
+        let mut meta = vec![(CONSISTENT_INDEX_KEY.to_vec(), index.to_be_bytes().to_vec())];
+        if self.compacted > 0 {
+            let revision = Revision {
+                main: self.compacted,
+                sub: 0,
+            };
+            meta.extend(
+                [FINISHED_COMPACTION_KEY, SCHEDULED_COMPACTION_KEY]
+                    .map(|name| (name.to_vec(), encode_revision(revision).to_vec())),
+            );
+        }
+        meta.push((b"term".to_vec(), term.to_be_bytes().to_vec()));
+        meta
     }
 }
 
@@ -259,38 +308,42 @@ fn stored_user(name: &str, user: &User) -> StoredUser {
 }
 
 fn stored_role(name: &str, permissions: &[Permission]) -> StoredRole {
-    let permission = |Permission { kind, range }: &Permission| authpb::Permission {
-        perm_type: match kind {
-            PermissionKind::Read => authpb::permission::Type::Read,
-            PermissionKind::Write => authpb::permission::Type::Write,
-            PermissionKind::ReadWrite => authpb::permission::Type::Readwrite,
-        }
-        .into(),
-        key: range.key.clone(),
-        range_end: range.range_end.clone(),
-    };
+    let stored =
+        permissions.iter().map(
+            |Permission { kind, range }: &Permission| authpb::Permission {
+                perm_type: match kind {
+                    PermissionKind::Read => authpb::permission::Type::Read,
+                    PermissionKind::Write => authpb::permission::Type::Write,
+                    PermissionKind::ReadWrite => authpb::permission::Type::Readwrite,
+                }
+                .into(),
+                key: range.key.clone(),
+                range_end: range.range_end.clone(),
+            },
+        );
+
     StoredRole {
         name: name.to_owned().into(),
-        permissions: permissions.iter().map(permission).collect(),
+        permissions: stored.collect(),
     }
 }
 
-fn revision_bytes(at: Revision) -> [u8; REVISION_BYTES] {
+fn encode_revision(revision: Revision) -> [u8; REVISION_BYTES] {
     let mut bytes = [b'_'; REVISION_BYTES];
-    bytes[..8].copy_from_slice(&at.main.to_be_bytes());
-    bytes[9..].copy_from_slice(&at.sub.to_be_bytes());
+    bytes[..8].copy_from_slice(&revision.main.to_be_bytes());
+    bytes[9..].copy_from_slice(&revision.sub.to_be_bytes());
     bytes
 }
 
-fn revision(at: Revision, record: &Record) -> Vec<u8> {
-    let mut bytes = revision_bytes(at).to_vec();
+fn record_key(revision: Revision, record: &Record) -> Vec<u8> {
+    let mut bytes = encode_revision(revision).to_vec();
     if let Record::Delete { .. } = record {
-        bytes.push(DELETED);
+        bytes.push(TOMBSTONE_MARK);
     }
     bytes
 }
 
-fn message(record: &Record) -> mvccpb::KeyValue {
+fn stored_record(record: &Record) -> mvccpb::KeyValue {
     match record {
         Record::Put(kv) => mvccpb::KeyValue {
             key: kv.key.clone(),

@@ -12,7 +12,7 @@ use std::path::Path;
 use anyhow::Context;
 use kv_process::{outln, words};
 use quorate_checkers::history::{self, Record};
-use quorate_checkers::internals::{BALANCER, OutsideWrites};
+use quorate_checkers::internals::{BALANCER_ENDPOINT, OutsideWrites};
 use quorate_checkers::{Check, Report, Settings, Verdict};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -147,7 +147,9 @@ impl Summary {
         let gaps = gaps::around(&begun, &acknowledged, info.load_ended_ns);
         let gaps_ms: Vec<Option<f64>> = gaps.iter().map(|gap| gap.map(Gap::ms)).collect();
         let known: Vec<f64> = gaps_ms.iter().flatten().copied().collect();
-        let through_balancer = history.iter().filter(|record| record.endpoint == BALANCER);
+        let through_balancer = history
+            .iter()
+            .filter(|record| record.endpoint == BALANCER_ENDPOINT);
 
         Summary {
             title: info.title,

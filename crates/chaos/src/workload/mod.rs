@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use kv_client::Client;
 use quorate_checkers::history::{ANY, Keys, Outcome, Request};
-use quorate_checkers::internals::BALANCER;
+use quorate_checkers::internals::BALANCER_ENDPOINT;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
@@ -223,10 +223,10 @@ impl Session {
         let name = match &self.targets {
             Targets::Balancer(url) => {
                 endpoints = vec![Endpoint {
-                    name: BALANCER.to_owned(),
+                    name: BALANCER_ENDPOINT.to_owned(),
                     url: url.clone(),
                 }];
-                BALANCER.to_owned()
+                BALANCER_ENDPOINT.to_owned()
             }
             Targets::Any(first) => {
                 endpoints.rotate_left(first % count);

@@ -24,9 +24,9 @@ pub enum Error {
 ///
 /// # Errors
 /// Returns the errors of the writer.
-pub fn write(to: &mut impl Write, record: &Record) -> io::Result<()> {
-    serde_json::to_writer(&mut *to, record)?;
-    to.write_all(b"\n")
+pub fn write(writer: &mut impl Write, record: &Record) -> io::Result<()> {
+    serde_json::to_writer(&mut *writer, record)?;
+    writer.write_all(b"\n")
 }
 
 /// Reads all records.
@@ -34,9 +34,9 @@ pub fn write(to: &mut impl Write, record: &Record) -> io::Result<()> {
 /// # Errors
 /// [`Error::Io`]; [`Error::Line`] for an invalid line, including a last line that was cut off when
 /// the run was killed.
-pub fn read(from: impl BufRead) -> Result<Vec<Record>, Error> {
+pub fn read(reader: impl BufRead) -> Result<Vec<Record>, Error> {
     let mut records = Vec::new();
-    for (index, line) in from.lines().enumerate() {
+    for (index, line) in reader.lines().enumerate() {
         let record = serde_json::from_str(&line?).map_err(|source| Error::Line {
             line: index + 1,
             source,

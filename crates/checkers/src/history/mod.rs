@@ -15,10 +15,12 @@
 //! history::write(&mut lines, &record)?;
 //! assert_eq!(
 //!     String::from_utf8_lossy(&lines),
-//!     r#"{"client":1,"endpoint":"n2","start_ns":1000,"end_ns":2500,"request":{"put":{"key":"r/7","value":"1-42"}},"#
-//!         .to_owned()
-//!         + r#""outcome":{"ok":{"revision":9,"reply":"put"}}}"#
-//!         + "\n"
+//!     concat!(
+//!         r#"{"client":1,"endpoint":"n2","start_ns":1000,"end_ns":2500,"#,
+//!         r#""request":{"put":{"key":"r/7","value":"1-42"}},"#,
+//!         r#""outcome":{"ok":{"revision":9,"reply":"put"}}}"#,
+//!         "\n"
+//!     )
 //! );
 //! assert_eq!(history::read(&lines[..])?, [record]);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
@@ -44,7 +46,7 @@
 //!   write, as a normal [`Request::Watch`]. It shows what the writes with unknown outcomes did, so
 //!   the checkers can decide more cases.
 
-mod describe;
+mod display;
 mod file;
 mod reply;
 mod request;

@@ -168,7 +168,7 @@ impl Keys {
     /// Whether `key` is included.
     pub fn contain(&self, key: &str) -> bool {
         match self {
-            Keys::Key(this) => this == key,
+            Keys::Key(single_key) => single_key == key,
             Keys::Prefix(prefix) => key.starts_with(prefix.as_str()),
         }
     }

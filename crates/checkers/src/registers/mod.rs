@@ -12,7 +12,7 @@ use std::collections::{HashMap, HashSet};
 use crate::history::{Keys, Record};
 use crate::{Check, Verdict};
 use search::SearchResult;
-use step::{Register, Touched};
+use step::{KeyUsage, Register};
 
 /// Search positions that are tried before giving up: per operation on the key, and the minimum for
 /// short histories.
@@ -23,10 +23,11 @@ const POSITIONS_MIN: u64 = 1_000_000;
 const SHOWN_MAX: usize = 10;
 
 pub(crate) fn check(history: &[Record]) -> Option<Check> {
-    let registers = registers(history);
+    let registers = collect_registers(history);
     if registers.is_empty() {
         return None;
     }
+
     let verdicts = registers
         .iter()
         .map(|(key, register)| check_key(history, key, register));
@@ -39,26 +40,27 @@ pub(crate) fn check(history: &[Record]) -> Option<Check> {
 }
 
 /// The operations on every key that is only used individually, in key order.
-fn registers(history: &[Record]) -> Vec<(&str, Register<'_>)> {
-    let mut alone: HashMap<&str, Vec<usize>> = HashMap::new();
-    let mut others: HashSet<&str> = HashSet::new();
-    let mut ranges: HashSet<&Keys> = HashSet::new();
+fn collect_registers(history: &[Record]) -> Vec<(&str, Register<'_>)> {
+    let mut records_by_key: HashMap<&str, Vec<usize>> = HashMap::new();
+    let mut excluded_keys: HashSet<&str> = HashSet::new();
+    let mut excluded_ranges: HashSet<&Keys> = HashSet::new();
     for (index, record) in history.iter().enumerate() {
-        match Touched::by(&record.request) {
-            Touched::Nothing => {}
-            Touched::Register(key) => alone.entry(key).or_default().push(index),
-            Touched::Otherwise(more, keys) => {
-                ranges.extend(more);
-                others.extend(keys);
+        match KeyUsage::from_request(&record.request) {
+            KeyUsage::Irrelevant => {}
+            KeyUsage::Register(key) => records_by_key.entry(key).or_default().push(index),
+            KeyUsage::Unsupported(key_ranges, keys) => {
+                excluded_ranges.extend(key_ranges);
+                excluded_keys.extend(keys);
             }
         }
     }
-    let is_alone =
-        |key: &str| !others.contains(key) && !ranges.iter().any(|range| range.contain(key));
-    let mut registers: Vec<_> = alone
+
+    let mut registers: Vec<_> = records_by_key
         .into_iter()
-        .filter(|(key, _)| is_alone(key))
-        .map(|(key, records)| (key, Register::of(history, &records)))
+        .filter(|(key, _)| {
+            !excluded_keys.contains(*key) && !excluded_ranges.iter().any(|range| range.contain(key))
+        })
+        .map(|(key, records)| (key, Register::from_records(history, &records)))
         .collect();
     registers.sort_unstable_by_key(|(key, _)| *key);
     registers
@@ -66,33 +68,39 @@ fn registers(history: &[Record]) -> Vec<(&str, Register<'_>)> {
 
 fn check_key(history: &[Record], key: &str, register: &Register) -> Verdict {
     let positions_max = POSITIONS_MIN.max(register.steps.len() as u64 * POSITIONS_PER_STEP_MAX);
-    match search::search(&register.steps, positions_max) {
-        SearchResult::Order => Verdict::Ok,
-        SearchResult::None(stuck) => Verdict::Violation {
-            explanation: explain(history, key, register, &stuck),
+    match search::find_linearization(&register.steps, positions_max) {
+        SearchResult::Linearizable => Verdict::Ok,
+        SearchResult::NotLinearizable(dead_end) => Verdict::Violation {
+            explanation: explain(history, key, register, &dead_end),
         },
-        SearchResult::TooMany(stuck) => Verdict::Undecided {
+        SearchResult::LimitReached(dead_end) => Verdict::Undecided {
             why: format!(
                 "no valid order of the operations was found after {positions_max} attempts\n{}",
-                explain(history, key, register, &stuck)
+                explain(history, key, register, &dead_end)
             ),
         },
     }
 }
 
-fn explain(history: &[Record], key: &str, register: &Register, stuck: &search::Stuck) -> String {
+fn explain(
+    history: &[Record],
+    key: &str,
+    register: &Register,
+    dead_end: &search::DeadEnd,
+) -> String {
     let value = register
-        .value(stuck.value)
+        .value(dead_end.value)
         .map_or("absent".to_owned(), |value| format!("{value:?}"));
     let mut text = format!(
         "no order explains the responses: the longest valid one ends with {key} = {value} after {} of {} operations",
-        stuck.placed,
+        dead_end.placed_count,
         register.steps.len()
     );
-    if let Some(last) = stuck.last {
+
+    if let Some(last) = dead_end.last_write {
         text += &format!("\nlast write: {}", history[register.steps[last].record]);
     }
-    for &step in stuck.next.iter().take(SHOWN_MAX) {
+    for &step in dead_end.candidates.iter().take(SHOWN_MAX) {
         text += &format!("\ncannot be next: {}", history[register.steps[step].record]);
     }
     text

@@ -10,134 +10,140 @@
 
 use std::collections::HashSet;
 
-use super::step::{ABSENT, Step, Value};
+use super::step::{ABSENT, Step, ValueId};
 
 /// The result of the search.
 pub(super) enum SearchResult {
     /// There is a valid order.
-    Order,
+    Linearizable,
     /// There is no valid order. Contains the longest one that was found.
-    None(Stuck),
+    NotLinearizable(DeadEnd),
     /// The search was stopped after too many positions. Contains the longest order that was found.
-    TooMany(Stuck),
+    LimitReached(DeadEnd),
 }
 
 /// The end of an incomplete order.
 #[derive(Default)]
-pub(super) struct Stuck {
+pub(super) struct DeadEnd {
     /// Number of operations in the order.
-    pub(super) placed: usize,
+    pub(super) placed_count: usize,
     /// The value at the end.
-    pub(super) value: Value,
+    pub(super) value: ValueId,
     /// The last write.
-    pub(super) last: Option<usize>,
+    pub(super) last_write: Option<usize>,
     /// The candidates for the next operation, none of which is compatible.
-    pub(super) next: Vec<usize>,
+    pub(super) candidates: Vec<usize>,
 }
 
-/// Searches for a valid order of `steps`. They must be sorted: first the certain ones, then the
-/// others, each by start time.
-pub(super) fn search(steps: &[Step], positions_max: u64) -> SearchResult {
-    let certain = steps.partition_point(|step| step.certain);
+/// Searches for a valid order of `steps`. They must be sorted: first the certain ones, which are
+/// known to have taken effect, then the others, each by start time.
+pub(super) fn find_linearization(steps: &[Step], positions_max: u64) -> SearchResult {
+    let certain_count = steps.partition_point(|step| step.is_certain);
     let mut search = Search {
         steps,
-        certain,
-        placed: vec![false; steps.len()],
-        low: 0,
-        high: 0,
-        certain_left: certain,
+        certain_count,
+        is_placed: vec![false; steps.len()],
+        window_start: 0,
+        window_end: 0,
+        certain_remaining: certain_count,
         value: ABSENT,
         path: Vec::new(),
-        tried: HashSet::new(),
-        furthest: Stuck::default(),
+        visited: HashSet::new(),
+        deepest_dead_end: DeadEnd::default(),
     };
+
     for _ in 0..positions_max {
-        if search.certain_left == 0 {
-            return SearchResult::Order;
+        if search.certain_remaining == 0 {
+            return SearchResult::Linearizable;
         }
-        if !search.forward() && !search.back() {
-            return SearchResult::None(search.furthest);
+        if !search.advance() && !search.backtrack() {
+            return SearchResult::NotLinearizable(search.deepest_dead_end);
         }
     }
-    SearchResult::TooMany(search.furthest)
+    SearchResult::LimitReached(search.deepest_dead_end)
 }
 
 /// A position in the search: the placed steps and the current value. Placed are all certain steps
-/// before `low`, and all steps whose bit is set.
+/// before `window_start`, and all steps whose bit is set.
 #[derive(PartialEq, Eq, Hash)]
-struct Position {
-    low: usize,
-    certain: Box<[u64]>,
-    others: Box<[u64]>,
-    value: Value,
+struct SearchPosition {
+    window_start: usize,
+    certain_bits: Box<[u64]>,
+    uncertain_bits: Box<[u64]>,
+    value: ValueId,
 }
 
 /// A placed operation and its untried alternatives.
-struct Placed {
+struct Placement {
     step: usize,
-    value_before: Value,
-    low_before: usize,
-    others: Vec<usize>,
+    value_before: ValueId,
+    window_start_before: usize,
+    alternatives: Vec<usize>,
 }
 
 struct Search<'a> {
     steps: &'a [Step],
     /// The number of certain steps.
-    certain: usize,
-    placed: Vec<bool>,
-    /// All certain steps before `low` are placed, and none from `high` on.
-    low: usize,
-    high: usize,
-    certain_left: usize,
-    value: Value,
-    path: Vec<Placed>,
-    tried: HashSet<Position>,
-    furthest: Stuck,
+    certain_count: usize,
+    is_placed: Vec<bool>,
+    /// All certain steps before `window_start` are placed, and none from `window_end` on.
+    window_start: usize,
+    window_end: usize,
+    certain_remaining: usize,
+    value: ValueId,
+    path: Vec<Placement>,
+    visited: HashSet<SearchPosition>,
+    deepest_dead_end: DeadEnd,
 }
 
 impl Search<'_> {
     /// Places one more operation; false if none is compatible.
-    fn forward(&mut self) -> bool {
-        let open = self.open();
-        let mut fitting: Vec<usize> = open
+    fn advance(&mut self) -> bool {
+        let candidates = self.candidate_steps();
+        let mut compatible: Vec<usize> = candidates
             .iter()
             .copied()
             .filter(|&step| self.may_be_next(step))
             .collect();
-        if let Some(read) = fitting
+        if let Some(read) = compatible
             .iter()
-            .find(|&&step| self.steps[step].after.is_none())
+            .find(|&&step| self.steps[step].new_value.is_none())
         {
-            fitting = vec![*read];
+            compatible = vec![*read];
         }
+
         // The last one is tried first, so it should be the most likely.
-        fitting.sort_by_key(|&step| std::cmp::Reverse((self.steps[step].hint, step)));
-        let forward = self.place_one_of(fitting);
-        if !forward && self.path.len() >= self.furthest.placed {
-            let last = self
+        compatible.sort_by_key(|&step| std::cmp::Reverse((self.steps[step].order_hint, step)));
+        let has_advanced = self.place_one_of(compatible);
+
+        if !has_advanced && self.path.len() >= self.deepest_dead_end.placed_count {
+            let last_write = self
                 .path
                 .iter()
                 .rev()
-                .find(|placed| self.steps[placed.step].after.is_some());
-            self.furthest = Stuck {
-                placed: self.path.len(),
+                .find(|placement| self.steps[placement.step].new_value.is_some());
+            self.deepest_dead_end = DeadEnd {
+                placed_count: self.path.len(),
                 value: self.value,
-                last: last.map(|placed| placed.step),
-                next: open,
+                last_write: last_write.map(|placement| placement.step),
+                candidates,
             };
         }
-        forward
+        has_advanced
     }
 
     /// Backtracks to the last operation that has an alternative, and places that one; false if
     /// there is none.
-    fn back(&mut self) -> bool {
+    fn backtrack(&mut self) -> bool {
         while let Some(last) = self.path.pop() {
-            self.placed[last.step] = false;
-            self.certain_left += usize::from(self.steps[last.step].certain);
+            self.is_placed[last.step] = false;
+            if self.steps[last.step].is_certain {
+                self.certain_remaining += 1;
+            }
             self.value = last.value_before;
-            self.low = last.low_before;
-            if self.place_one_of(last.others) {
+            self.window_start = last.window_start_before;
+
+            if self.place_one_of(last.alternatives) {
                 return true;
             }
         }
@@ -148,91 +154,106 @@ impl Search<'_> {
     /// uncertain one, this step must depend on it. Otherwise the order without the uncertain step,
     /// or with it at a later position, is just as good.
     fn may_be_next(&self, step: usize) -> bool {
-        let needed = |last: &Placed| {
-            self.steps[last.step].certain || !self.steps[step].fits(last.value_before)
-        };
-        self.steps[step].fits(self.value) && self.path.last().is_none_or(needed)
+        let step = &self.steps[step];
+        step.accepts(self.value)
+            && self.path.last().is_none_or(|last| {
+                self.steps[last.step].is_certain || !step.accepts(last.value_before)
+            })
     }
 
     /// All steps that could be next according to their times, whether compatible or not.
-    fn open(&self) -> Vec<usize> {
+    fn candidate_steps(&self) -> Vec<usize> {
         let mut first_end_ns = u64::MAX;
-        let mut open = Vec::new();
-        for index in (self.low..self.certain).filter(|&index| !self.placed[index]) {
+        let mut candidates = Vec::new();
+        for index in (self.window_start..self.certain_count).filter(|&index| !self.is_placed[index])
+        {
             if self.steps[index].start_ns > first_end_ns {
                 break;
             }
-            open.push(index);
+            candidates.push(index);
             first_end_ns = first_end_ns.min(self.steps[index].end_ns);
         }
+
         // A step ends before it starts if its value was read before it was written.
-        open.retain(|&index| self.steps[index].start_ns <= first_end_ns);
+        candidates.retain(|&index| self.steps[index].start_ns <= first_end_ns);
+
         // Only the first one of several equivalent uncertain steps has to be tried.
-        let mut alike = HashSet::new();
-        let others = (self.certain..self.steps.len()).filter(|&index| !self.placed[index]);
-        open.extend(
-            others
+        let mut seen_effects = HashSet::new();
+        let uncertain =
+            (self.certain_count..self.steps.len()).filter(|&index| !self.is_placed[index]);
+        candidates.extend(
+            uncertain
                 .take_while(|&index| self.steps[index].start_ns <= first_end_ns)
-                .filter(|&index| alike.insert((self.steps[index].before, self.steps[index].after))),
+                .filter(|&index| {
+                    seen_effects
+                        .insert((self.steps[index].precondition, self.steps[index].new_value))
+                }),
         );
-        open
+        candidates
     }
 
     /// Places the last of these steps that leads to a new position.
     fn place_one_of(&mut self, mut choices: Vec<usize>) -> bool {
         while let Some(index) = choices.pop() {
             let value_before = self.value;
-            let low_before = self.low;
-            self.placed[index] = true;
-            while self.low < self.certain && self.placed[self.low] {
-                self.low += 1;
+            let window_start_before = self.window_start;
+            self.is_placed[index] = true;
+            while self.window_start < self.certain_count && self.is_placed[self.window_start] {
+                self.window_start += 1;
             }
-            if index < self.certain {
-                self.high = self.high.max(index + 1);
+            if index < self.certain_count {
+                self.window_end = self.window_end.max(index + 1);
             }
+
             let step = &self.steps[index];
-            self.value = step.after.unwrap_or(self.value);
-            if step.after.is_none() || self.tried.insert(self.position()) {
-                self.certain_left -= usize::from(step.certain);
-                self.path.push(Placed {
+            self.value = step.new_value.unwrap_or(self.value);
+            if step.new_value.is_none() || self.visited.insert(self.position()) {
+                if step.is_certain {
+                    self.certain_remaining -= 1;
+                }
+                self.path.push(Placement {
                     step: index,
                     value_before,
-                    low_before,
-                    others: choices,
+                    window_start_before,
+                    alternatives: choices,
                 });
                 return true;
             }
-            self.placed[index] = false;
+
+            // This position was visited before.
+            self.is_placed[index] = false;
             self.value = value_before;
-            self.low = low_before;
+            self.window_start = window_start_before;
         }
         false
     }
 
-    fn position(&self) -> Position {
-        Position {
-            low: self.low,
-            certain: bits(&self.placed[self.low..self.high.max(self.low)]),
-            others: bits(&self.placed[self.certain..]),
+    fn position(&self) -> SearchPosition {
+        SearchPosition {
+            window_start: self.window_start,
+            certain_bits: pack_bits(
+                &self.is_placed[self.window_start..self.window_end.max(self.window_start)],
+            ),
+            uncertain_bits: pack_bits(&self.is_placed[self.certain_count..]),
             value: self.value,
         }
     }
 }
 
 /// One bit per flag, without trailing words that are zero.
-fn bits(flags: &[bool]) -> Box<[u64]> {
-    let word = |flags: &[bool]| {
-        flags
-            .iter()
-            .rev()
-            .fold(0, |word, &flag| word << 1 | u64::from(flag))
-    };
-    let mut words: Vec<u64> = flags.chunks(64).map(word).collect();
-    words.truncate(
-        words
-            .iter()
-            .rposition(|word| *word != 0)
-            .map_or(0, |last| last + 1),
-    );
+fn pack_bits(flags: &[bool]) -> Box<[u64]> {
+    let mut words: Vec<u64> = flags
+        .chunks(64)
+        .map(|chunk| {
+            chunk
+                .iter()
+                .rev()
+                .fold(0, |word, &flag| word << 1 | u64::from(flag))
+        })
+        .collect();
+
+    while words.last() == Some(&0) {
+        words.pop();
+    }
     words.into()
 }

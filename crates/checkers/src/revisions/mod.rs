@@ -2,119 +2,135 @@
 //! revisions must explain every response and agree with real time.
 
 mod key_groups;
-mod known;
-mod makers;
-mod observed;
+mod observations;
+mod origins;
 mod replay;
+mod revision_times;
 mod store;
 
-pub(crate) use known::Known;
-pub(crate) use replay::Replayed;
-pub(crate) use store::Change;
+pub(crate) use replay::ReplayResult;
+pub(crate) use revision_times::RevisionTimes;
+pub(crate) use store::KeyChange;
 
 use crate::call::CallResponse;
 use crate::history::Record;
-use crate::names::Names;
+use crate::key_index::KeyIndex;
 use crate::outside_writes::OutsideWrites;
 use crate::{Check, Verdict};
-use observed::Observed;
-use replay::{Failure, Replay};
+use observations::Observations;
+use replay::{ReplayError, Replayer};
 
 /// What the revisions of a history show.
-pub(crate) struct Revisions<'a> {
+pub(crate) struct RevisionChecks<'a> {
     pub(crate) checks: Vec<Check>,
     /// `None` if no order explains the responses.
-    pub(crate) replayed: Option<Replayed<'a>>,
+    pub(crate) replay: Option<ReplayResult<'a>>,
 }
 
 pub(crate) fn check<'a>(
     history: &'a [Record],
-    names: &'a Names,
-    known: &Known,
-    strangers: Option<&OutsideWrites>,
-) -> Revisions<'a> {
-    let past =
-        |record: &Record| record.request.is_serializable() || record.request.as_of().is_some();
-    let count = |of_past: bool| {
-        history
-            .iter()
-            .filter(|record| past(record) == of_past && CallResponse::of(record).is_some())
-            .count() as u64
-    };
-    let mut order = Verdict::Ok;
-    let mut past_reads = Verdict::Ok;
-    let mut replayed = None;
-    match replay(history, names, known, strangers, &past) {
-        Ok((all, past_failure)) => {
-            replayed = Some(all);
-            past_reads = past_failure.map_or(Verdict::Ok, Verdict::from);
+    key_index: &'a KeyIndex,
+    revision_times: &RevisionTimes,
+    outside_writes: Option<&OutsideWrites>,
+) -> RevisionChecks<'a> {
+    let (replay, order_verdict, past_read_verdict) =
+        match replay_history(history, key_index, revision_times, outside_writes) {
+            Ok((replay, None)) => (Some(replay), Verdict::Ok, Verdict::Ok),
+            Ok((replay, Some(failure))) => (Some(replay), Verdict::Ok, Verdict::from(failure)),
+            Err(failure) => (None, Verdict::from(failure), Verdict::Ok),
+        };
+
+    let mut operation_count = 0;
+    let mut past_read_count = 0;
+    for record in history
+        .iter()
+        .filter(|record| CallResponse::from_record(record).is_some())
+    {
+        if is_past_read(record) {
+            past_read_count += 1;
+        } else {
+            operation_count += 1;
         }
-        Err(failure) => order = failure.into(),
     }
+
     let mut checks = Vec::new();
-    if count(false) > 0 {
+    if operation_count > 0 {
         checks.push(Check {
             checker: "transactions are strictly serializable".into(),
-            checked: count(false),
+            checked: operation_count,
             of: "operations".into(),
-            verdict: order,
+            verdict: order_verdict,
         });
     }
-    if count(true) > 0 {
+    if past_read_count > 0 {
         checks.push(Check {
             checker:
                 "serializable reads and reads of old revisions match the state at their revision"
                     .into(),
-            checked: count(true),
+            checked: past_read_count,
             of: "reads".into(),
-            verdict: past_reads,
+            verdict: past_read_verdict,
         });
     }
-    Revisions { checks, replayed }
+    RevisionChecks { checks, replay }
+}
+
+/// Whether an operation may read an older state than the current one.
+fn is_past_read(record: &Record) -> bool {
+    record.request.is_serializable() || record.request.as_of().is_some()
 }
 
 /// Replays the history. If that only succeeds without the reads of past states, also returns what
 /// is wrong with those reads.
-fn replay<'a>(
+fn replay_history<'a>(
     history: &'a [Record],
-    names: &'a Names,
-    known: &Known,
-    strangers: Option<&OutsideWrites>,
-    past: &impl Fn(&Record) -> bool,
-) -> Result<(Replayed<'a>, Option<Failure>), Failure> {
-    known::real_time(history, known).map_err(Failure::Violation)?;
-    let writers = known::writers(history).map_err(Failure::Violation)?;
-    let mut replay = Replay {
+    key_index: &'a KeyIndex,
+    revision_times: &RevisionTimes,
+    outside_writes: Option<&OutsideWrites>,
+) -> Result<(ReplayResult<'a>, Option<ReplayError>), ReplayError> {
+    revision_times::check_real_time_order(history, revision_times)
+        .map_err(ReplayError::Violation)?;
+    let writers = revision_times::writers_by_revision(history).map_err(ReplayError::Violation)?;
+
+    let mut replayer = Replayer {
         history,
-        names,
-        known,
+        key_index,
+        revision_times,
         writers: &writers,
-        strangers,
+        outside_writes,
         checks_lock_order: true,
         checks_lease_expiry: true,
-        observed: Observed::of(history, names),
+        observations: Observations::from_history(history, key_index),
     };
-    let doubt = match replay.run(|_| true) {
-        Ok(replayed) => return Ok((replayed, None)),
-        Err(Failure::Violation(_)) => None,
-        Err(Failure::Undecided(why)) => Some(why),
+
+    let undecided_reason = match replayer.run(|_| true) {
+        Ok(result) => return Ok((result, None)),
+        Err(ReplayError::Violation(_)) => None,
+        Err(ReplayError::Undecided(why)) => Some(why),
     };
+
     // Locks, leases and watches have their own checkers, so their violations are ignored here.
-    replay.checks_lock_order = false;
-    replay.checks_lease_expiry = false;
-    replay.observed = Observed::default();
-    let (replayed, failure) = match replay.run(|_| true) {
-        Ok(replayed) => (replayed, None),
-        Err(failure) => (replay.run(|record| !past(record))?, Some(failure)),
+    replayer.checks_lock_order = false;
+    replayer.checks_lease_expiry = false;
+    replayer.observations = Observations::default();
+    let (result, failure) = match replayer.run(|_| true) {
+        Ok(result) => (result, None),
+        Err(failure) => (replayer.run(|record| !is_past_read(record))?, Some(failure)),
     };
-    Ok((Replayed { doubt, ..replayed }, failure))
+    Ok((
+        ReplayResult {
+            undecided_reason,
+            ..result
+        },
+        failure,
+    ))
 }
 
-impl From<Failure> for Verdict {
-    fn from(failure: Failure) -> Verdict {
+impl From<ReplayError> for Verdict {
+    fn from(failure: ReplayError) -> Verdict {
         match failure {
-            Failure::Violation(explanation) => Verdict::Violation { explanation },
-            Failure::Undecided(why) => Verdict::Undecided { why },
+            ReplayError::Violation(explanation) => Verdict::Violation { explanation },
+            ReplayError::Undecided(why) => Verdict::Undecided { why },
         }
     }
 }

@@ -10,93 +10,97 @@ use std::collections::{HashMap, HashSet};
 use std::ops::{Range, RangeInclusive};
 
 use super::key_groups::KeyGroups;
-use super::known::{self, Known, Trace};
-use super::makers::{self, Maker, Makers};
-use super::observed::{Contradiction, Observed};
-use super::store::{Change, Difference, Store};
-use crate::call::{Call, CallResponse, Span};
+use super::observations::{ObservationMismatch, Observations};
+use super::origins::{self, OriginIndex, RevisionOrigin};
+use super::revision_times::{self, ObservedChange, RevisionTimes};
+use super::store::{Difference, KeyChange, ModelStore};
+use crate::call::{CallResponse, KeySpan, KvCall};
 use crate::history::{Record, Reply, Request};
-use crate::names::{Id, Names};
+use crate::key_index::{KeyId, KeyIndex};
 use crate::outside_writes::OutsideWrites;
 use crate::report::Verdict;
 
 /// Revisions that are replayed after the first contradiction before giving up: per revision of the
 /// history, and the minimum for short histories.
-const AGAIN_PER_REVISION_MAX: u64 = 10;
-const AGAIN_MIN: u64 = 200_000;
+const RETRIES_PER_REVISION_MAX: u64 = 10;
+const RETRY_LIMIT_MIN: u64 = 200_000;
 
 /// A successful replay.
-pub(crate) struct Replayed<'a> {
+pub(crate) struct ReplayResult<'a> {
     /// Every change, in revision order.
-    pub(crate) changes: Vec<Change<'a>>,
+    pub(crate) changes: Vec<KeyChange<'a>>,
     /// The leases whose end created a revision, each with that revision.
     pub(crate) lease_ends: Vec<(i64, u64)>,
     /// Number of unclaimed revisions that no client saw and that have more than one possible
     /// origin.
-    pub(crate) guesses: u64,
+    pub(crate) guess_count: u64,
     /// Why it could not be decided whether there is an order that also satisfies locks and leases.
-    pub(super) doubt: Option<String>,
+    pub(super) undecided_reason: Option<String>,
 }
 
-impl Replayed<'_> {
+impl ReplayResult<'_> {
     /// The verdict for a lock or lease that is wrong in this order. It is undecided if another
     /// order might be valid.
-    pub(crate) fn wrong(&self, explanation: String) -> Verdict {
-        match &self.doubt {
+    pub(crate) fn violation_verdict(&self, explanation: String) -> Verdict {
+        match &self.undecided_reason {
             None => Verdict::Violation { explanation },
-            Some(why) => Verdict::Undecided {
-                why: format!("{explanation}\n(another order of events might explain it: {why})"),
+            Some(reason) => Verdict::Undecided {
+                why: format!("{explanation}\n(another order of events might explain it: {reason})"),
             },
         }
     }
 }
 
 /// Why a replay failed.
-pub(super) enum Failure {
+pub(super) enum ReplayError {
     Violation(String),
     Undecided(String),
 }
 
 /// The input of a replay.
-pub(super) struct Replay<'r, 'a> {
+pub(super) struct Replayer<'r, 'a> {
     pub(super) history: &'a [Record],
-    pub(super) names: &'a Names,
-    pub(super) known: &'r Known,
+    pub(super) key_index: &'a KeyIndex,
+    pub(super) revision_times: &'r RevisionTimes,
     pub(super) writers: &'r HashMap<u64, usize>,
     /// The writes of clients outside the history, if there are such clients.
-    pub(super) strangers: Option<&'r OutsideWrites>,
+    pub(super) outside_writes: Option<&'r OutsideWrites>,
     /// Whether the owner of a lock must have the oldest key of that lock.
     pub(super) checks_lock_order: bool,
     /// Whether a lease must not end early.
     pub(super) checks_lease_expiry: bool,
     /// What watches and reads show about the changes.
-    pub(super) observed: Observed<'a>,
+    pub(super) observations: Observations<'a>,
 }
 
-impl<'a> Replay<'_, 'a> {
-    /// Replays the history with the reads that `include` accepts.
-    pub(super) fn run(&self, include: impl Fn(&Record) -> bool) -> Result<Replayed<'a>, Failure> {
-        let reads = reads(self.history, include);
-        let traces = known::traces(self.history, self.writers);
-        let base = base(self.writers, &traces, self.history);
-        let failure = match self.run_from(base + 1, base, reads.clone(), traces.clone()) {
-            Ok(replayed) => return Ok(replayed),
+impl<'a> Replayer<'_, 'a> {
+    /// Replays the history with the reads that `should_include` accepts.
+    pub(super) fn run(
+        &self,
+        should_include: impl Fn(&Record) -> bool,
+    ) -> Result<ReplayResult<'a>, ReplayError> {
+        let reads = collect_reads(self.history, should_include);
+        let observed_changes = revision_times::unclaimed_changes(self.history, self.writers);
+        let base = base_revision(self.writers, &observed_changes, self.history);
+
+        let failure = match self.run_from(base + 1, base, reads.clone(), observed_changes.clone()) {
+            Ok(result) => return Ok(result),
             Err(failure) => failure,
         };
+
         // Unacknowledged writes may have come before all other writes, and their effects may be
         // visible later.
-        let unheard = unheard_before(base, self.history, self.known);
-        if unheard == 0 {
+        let unacknowledged = unacknowledged_revisions_max(base, self.history, self.revision_times);
+        if unacknowledged == 0 {
             return Err(failure);
         }
-        match (
-            self.run_from(base.saturating_sub(unheard) + 1, base, reads, traces),
-            failure,
-        ) {
-            (Ok(replayed), _) => Ok(replayed),
-            (Err(Failure::Undecided(_)), Failure::Violation(why)) => {
-                Err(Failure::Violation(format!(
-                    "{why}\n(unless unacknowledged writes came before revision {base}: too many possibilities to check)"
+
+        let first = base.saturating_sub(unacknowledged) + 1;
+        match (self.run_from(first, base, reads, observed_changes), failure) {
+            (Ok(result), _) => Ok(result),
+            (Err(ReplayError::Undecided(_)), ReplayError::Violation(reason)) => {
+                Err(ReplayError::Violation(format!(
+                    "{reason}\n(unless unacknowledged writes came before revision {base}: too many possibilities to check)"
                 )))
             }
             (Err(_), failure) => Err(failure),
@@ -110,82 +114,106 @@ impl<'a> Replay<'_, 'a> {
         first: u64,
         base: u64,
         reads: Vec<(u64, usize)>,
-        traces: HashMap<u64, Vec<Trace<'a>>>,
-    ) -> Result<Replayed<'a>, Failure> {
+        observed_changes: HashMap<u64, Vec<ObservedChange<'a>>>,
+    ) -> Result<ReplayResult<'a>, ReplayError> {
         let last = self
-            .known
-            .last()
-            .max(traces.keys().copied().max().unwrap_or(0));
-        let mut run = Run {
-            replay: self,
-            makers: Makers::of(self.history, self.known, &traces, self.checks_lease_expiry),
-            strangers_until: base,
+            .revision_times
+            .latest_known()
+            .max(observed_changes.keys().copied().max().unwrap_or(0));
+        let mut search = OriginSearch {
+            input: self,
+            origins: OriginIndex::new(
+                self.history,
+                self.revision_times,
+                &observed_changes,
+                self.checks_lease_expiry,
+            ),
+            base_revision: base,
             reads,
-            traces,
-            store: Store::new(self.names),
-            made: Vec::new(),
-            used: HashSet::new(),
+            observed_changes,
+            store: ModelStore::new(self.key_index),
+            chosen_origins: Vec::new(),
+            used_origins: HashSet::new(),
             choices: Vec::new(),
-            key_groups: KeyGroups::of(self.history, self.names),
-            wrong: HashSet::new(),
-            again: 0,
-            again_max: AGAIN_MIN.max((last + 1 - first) * AGAIN_PER_REVISION_MAX),
-            furthest: None,
+            key_groups: KeyGroups::from_history(self.history, self.key_index),
+            contradicted_groups: HashSet::new(),
+            retries: 0,
+            retries_max: RETRY_LIMIT_MIN.max((last + 1 - first) * RETRIES_PER_REVISION_MAX),
+            furthest_failure: None,
         };
-        run.read_before(first)
-            .map_err(|wrong| Failure::Violation(wrong.why))?;
-        run.replay(first..=last)?;
-        Ok(Replayed {
-            lease_ends: run.lease_ends(),
-            guesses: run
+
+        search
+            .check_reads_before(first)
+            .map_err(|contradiction| ReplayError::Violation(contradiction.reason))?;
+        search.replay(first..=last)?;
+
+        Ok(ReplayResult {
+            lease_ends: search.lease_ends(),
+            guess_count: search
                 .choices
                 .iter()
-                .filter(|choice| !run.traces.contains_key(&choice.revision))
+                .filter(|choice| !search.observed_changes.contains_key(&choice.revision))
                 .count() as u64,
-            changes: run.store.changes,
-            doubt: None,
+            changes: search.store.changes,
+            undecided_reason: None,
         })
     }
 }
 
 /// All answered operations that show the state at a revision, sorted by that revision: operations
 /// that changed nothing, and operations on locks and leases.
-fn reads(history: &[Record], include: impl Fn(&Record) -> bool) -> Vec<(u64, usize)> {
+fn collect_reads(
+    history: &[Record],
+    should_include: impl Fn(&Record) -> bool,
+) -> Vec<(u64, usize)> {
     let mut reads: Vec<(u64, usize)> = Vec::new();
     for (index, record) in history.iter().enumerate() {
         let Some(answer) = record.answer() else {
             continue;
         };
-        let says = match CallResponse::of(record) {
-            Some(said) => !said.wrote() && include(record),
-            None => Remains::of(record).is_some(),
+        let shows_state = match CallResponse::from_record(record) {
+            Some(response) => !response.has_written() && should_include(record),
+            None => ExpectedState::from_record(record).is_some(),
         };
-        if says {
+        if shows_state {
             reads.push((record.request.as_of().unwrap_or(answer.revision), index));
         }
     }
+
     reads.sort_unstable();
     reads
 }
 
 /// What the response of a lock or lease operation shows about the state at its revision.
-enum Remains<'a> {
-    /// The owner's key of this lock was created at this revision and is the oldest one of the lock.
-    Held(&'a str, &'a str, u64),
+enum ExpectedState<'a> {
+    /// The owner's key was created at the revision of the token, and is the oldest one of the lock.
+    LockHeld {
+        lock: &'a str,
+        key: &'a str,
+        fencing_token: u64,
+    },
     /// This owner's key does not exist.
-    Free(&'a str),
+    KeyAbsent(&'a str),
     /// No key is attached to this revoked lease.
-    Nothing(i64),
+    LeaseWithoutKeys(i64),
 }
 
-impl<'a> Remains<'a> {
-    fn of(record: &'a Record) -> Option<Remains<'a>> {
+impl<'a> ExpectedState<'a> {
+    fn from_record(record: &'a Record) -> Option<ExpectedState<'a>> {
         match (&record.request, &record.answer()?.reply) {
             (Request::LockAcquire { name, .. }, Reply::Lock { key, fencing }) => {
-                Some(Remains::Held(name, key, *fencing))
+                Some(ExpectedState::LockHeld {
+                    lock: name,
+                    key,
+                    fencing_token: *fencing,
+                })
             }
-            (Request::LockRelease { key, .. }, Reply::LockReleased) => Some(Remains::Free(key)),
-            (Request::LeaseRevoke { lease }, Reply::LeaseRevoked) => Some(Remains::Nothing(*lease)),
+            (Request::LockRelease { key, .. }, Reply::LockReleased) => {
+                Some(ExpectedState::KeyAbsent(key))
+            }
+            (Request::LeaseRevoke { lease }, Reply::LeaseRevoked) => {
+                Some(ExpectedState::LeaseWithoutKeys(*lease))
+            }
             _ => None,
         }
     }
@@ -193,393 +221,495 @@ impl<'a> Remains<'a> {
 
 /// The revision before everything in the history. The keys of the run do not exist at that
 /// revision, unless an unacknowledged write came before.
-fn base(
+fn base_revision(
     writers: &HashMap<u64, usize>,
-    traces: &HashMap<u64, Vec<Trace<'_>>>,
+    observed_changes: &HashMap<u64, Vec<ObservedChange<'_>>>,
     history: &[Record],
 ) -> u64 {
-    let made = writers
+    let before_writes = writers
         .keys()
-        .chain(traces.keys())
+        .chain(observed_changes.keys())
         .map(|revision| revision - 1);
-    let read = history
+    let response_revisions = history
         .iter()
         .filter(|record| record.request.as_of().is_none())
         .filter_map(|record| {
-            CallResponse::of(record)
+            CallResponse::from_record(record)
                 .and(record.answer())
                 .map(|answer| answer.revision)
         });
-    made.min().into_iter().chain(read.min()).min().unwrap_or(0)
+
+    before_writes.chain(response_revisions).min().unwrap_or(0)
 }
 
 /// The maximum number of revisions up to `base` that unacknowledged operations could have created.
-fn unheard_before(base: u64, history: &[Record], known: &Known) -> u64 {
-    let unheard = |record: &&Record| record.is_unknown() && known.before(record.start_ns) < base;
-    let made = |record: &Record| match &record.request {
-        // The end of the attempt or of the lease deletes the key again.
-        Request::LockAcquire { .. } | Request::Put { lease: Some(_), .. } => 2,
-        request => u64::from(Call::of(request).is_some_and(|call| call.may_write())),
-    };
-    history.iter().filter(unheard).map(made).sum()
+fn unacknowledged_revisions_max(
+    base: u64,
+    history: &[Record],
+    revision_times: &RevisionTimes,
+) -> u64 {
+    history
+        .iter()
+        .filter(|record| {
+            record.is_unknown() && revision_times.latest_known_before(record.start_ns) < base
+        })
+        .map(|record| match &record.request {
+            // The end of the attempt or of the lease deletes the key again.
+            Request::LockAcquire { .. } | Request::Put { lease: Some(_), .. } => 2_u64,
+            request if KvCall::from_request(request).is_some_and(|call| call.may_write()) => 1,
+            _ => 0,
+        })
+        .sum()
 }
 
 /// A revision with several possible origins.
-struct Choice {
+struct ChoicePoint {
     revision: u64,
     /// Number of changes before this revision.
-    changes: usize,
+    first_change: usize,
     /// The origins that were not tried yet, the next one last.
-    others: Vec<Maker>,
+    alternatives: Vec<RevisionOrigin>,
 }
 
-struct Run<'r, 'a> {
-    replay: &'r Replay<'r, 'a>,
-    makers: Makers<'a>,
+/// The state of the backtracking search for the origins of unclaimed revisions.
+struct OriginSearch<'r, 'a> {
+    input: &'r Replayer<'r, 'a>,
+    origins: OriginIndex<'a>,
     /// Any revision up to this one can predate the history.
-    strangers_until: u64,
+    base_revision: u64,
+    /// The revision of each read, and its index in the history.
     reads: Vec<(u64, usize)>,
-    traces: HashMap<u64, Vec<Trace<'a>>>,
-    store: Store<'a>,
-    made: Vec<(u64, Maker)>,
-    used: HashSet<Maker>,
-    choices: Vec<Choice>,
+    observed_changes: HashMap<u64, Vec<ObservedChange<'a>>>,
+    store: ModelStore<'a>,
+    chosen_origins: Vec<(u64, RevisionOrigin)>,
+    used_origins: HashSet<RevisionOrigin>,
+    choices: Vec<ChoicePoint>,
     key_groups: KeyGroups,
     /// The groups of keys with contradictions; `None` stands for all groups.
-    wrong: HashSet<Option<Id>>,
+    contradicted_groups: HashSet<Option<KeyId>>,
     /// Number of revisions replayed since the first contradiction.
-    again: u64,
-    again_max: u64,
-    furthest: Option<(u64, String)>,
+    retries: u64,
+    retries_max: u64,
+    /// The highest revision with a contradiction, and its explanation.
+    furthest_failure: Option<(u64, String)>,
 }
 
 /// A contradiction in an order.
-struct Wrong {
-    why: String,
+struct Contradiction {
+    reason: String,
     /// The affected keys; empty if it could be any.
-    keys: Vec<Range<Id>>,
+    keys: Vec<Range<KeyId>>,
 }
 
-impl<'a> Run<'_, 'a> {
+impl<'a> OriginSearch<'_, 'a> {
     /// Replays these revisions.
-    fn replay(&mut self, revisions: RangeInclusive<u64>) -> Result<(), Failure> {
+    fn replay(&mut self, revisions: RangeInclusive<u64>) -> Result<(), ReplayError> {
         let mut revision = *revisions.start();
         while revisions.contains(&revision) {
-            let made = match self.replay.writers.get(&revision) {
-                Some(&writer) => self.write(writer, revision),
-                None => self.choose(revision),
+            let result = match self.input.writers.get(&revision) {
+                Some(&writer) => self.apply_write(writer, revision),
+                None => self.choose_origin(revision),
             };
-            self.again += u64::from(self.furthest.is_some());
-            match made {
+            if self.furthest_failure.is_some() {
+                self.retries += 1;
+            }
+
+            match result {
                 Ok(()) => revision += 1,
-                Err(wrong) => {
-                    self.note(revision, wrong);
-                    revision = self.choose_again()? + 1;
+                Err(contradiction) => {
+                    self.record_contradiction(revision, contradiction);
+                    revision = self.backtrack()? + 1;
                 }
             }
         }
         Ok(())
     }
 
-    fn note(&mut self, revision: u64, wrong: Wrong) {
-        if wrong.keys.is_empty() {
-            self.wrong.insert(None);
+    fn record_contradiction(&mut self, revision: u64, contradiction: Contradiction) {
+        if contradiction.keys.is_empty() {
+            self.contradicted_groups.insert(None);
         }
-        self.wrong.extend(
-            wrong
-                .keys
-                .into_iter()
-                .flatten()
-                .map(|id| Some(self.key_groups.group(id))),
-        );
+        for id in contradiction.keys.into_iter().flatten() {
+            self.contradicted_groups
+                .insert(Some(self.key_groups.group(id)));
+        }
+
         if self
-            .furthest
+            .furthest_failure
             .as_ref()
             .is_none_or(|(furthest, _)| *furthest < revision)
         {
-            self.furthest = Some((revision, wrong.why));
+            self.furthest_failure = Some((revision, contradiction.reason));
         }
     }
 
     /// Executes an acknowledged write.
-    fn write(&mut self, writer: usize, revision: u64) -> Result<(), Wrong> {
-        let record = &self.replay.history[writer];
-        let (Some(call), Some(said)) = (Call::of(&record.request), CallResponse::of(record)) else {
+    fn apply_write(&mut self, writer: usize, revision: u64) -> Result<(), Contradiction> {
+        let record = &self.input.history[writer];
+        let (Some(call), Some(response)) = (
+            KvCall::from_request(&record.request),
+            CallResponse::from_record(record),
+        ) else {
             return Ok(());
         };
-        let done_from = self.store.changes.len();
-        let differs = self
+
+        let first_change = self.store.changes.len();
+        let difference = self
             .store
             .execute(&call, revision)
-            .differs(&said, self.replay.names);
-        if let Some(differs) = differs {
-            return Err(self.wrong(record, &call, differs, "before", revision, done_from));
+            .find_difference(&response, self.input.key_index);
+        if let Some(difference) = difference {
+            return Err(self.response_contradiction(
+                record,
+                &call,
+                difference,
+                "before",
+                revision,
+                first_change,
+            ));
         }
-        self.seen(revision, done_from)
+
+        self.check_observations(revision, first_change)
     }
 
     /// Compares everything that clients saw of this revision with its changes, which begin at
-    /// `done_from`, and with the state.
-    fn seen(&mut self, revision: u64, done_from: usize) -> Result<(), Wrong> {
-        let names = self.replay.names;
-        let changes = &self.store.changes[done_from..];
-        if let Some(Contradiction { key, why }) =
-            self.replay.observed.contradiction(revision, changes, names)
+    /// `first_change`, and with the state.
+    fn check_observations(
+        &mut self,
+        revision: u64,
+        first_change: usize,
+    ) -> Result<(), Contradiction> {
+        let key_index = self.input.key_index;
+        let changes = &self.store.changes[first_change..];
+        if let Some(ObservationMismatch { key, reason }) = self
+            .input
+            .observations
+            .find_mismatch(revision, changes, key_index)
         {
             let keys: Vec<_> = std::iter::once(key..key + 1).collect();
-            let why = format!("{why}{}", self.last_changes(&keys, done_from));
-            return Err(Wrong { why, keys });
+            let reason = format!(
+                "{reason}{}",
+                self.describe_last_changes(&keys, first_change)
+            );
+            return Err(Contradiction { reason, keys });
         }
-        self.read(revision)
+
+        self.check_reads_at(revision)
     }
 
     /// Compares all reads at this revision with the state.
-    fn read(&mut self, revision: u64) -> Result<(), Wrong> {
-        let first = self.reads.partition_point(|(at, _)| *at < revision);
-        for place in first..self.reads.len() {
-            let (at, index) = self.reads[place];
-            if at > revision {
+    fn check_reads_at(&mut self, revision: u64) -> Result<(), Contradiction> {
+        let first = self
+            .reads
+            .partition_point(|(read_revision, _)| *read_revision < revision);
+        for position in first..self.reads.len() {
+            let (read_revision, index) = self.reads[position];
+            if read_revision > revision {
                 break;
             }
-            self.read_one(index, revision)?;
+            self.check_read(index, revision)?;
         }
         Ok(())
     }
 
-    fn read_one(&mut self, index: usize, revision: u64) -> Result<(), Wrong> {
-        let record = &self.replay.history[index];
-        let (Some(call), Some(said)) = (Call::of(&record.request), CallResponse::of(record)) else {
-            return Remains::of(record)
-                .map_or(Ok(()), |remains| self.remains(record, &remains, revision));
+    fn check_read(&mut self, index: usize, revision: u64) -> Result<(), Contradiction> {
+        let record = &self.input.history[index];
+        let (Some(call), Some(response)) = (
+            KvCall::from_request(&record.request),
+            CallResponse::from_record(record),
+        ) else {
+            return match ExpectedState::from_record(record) {
+                Some(expected) => self.check_expected_state(record, &expected, revision),
+                None => Ok(()),
+            };
         };
-        let done_from = self.store.changes.len();
-        let differs = self
+
+        let first_change = self.store.changes.len();
+        let difference = self
             .store
             .execute(&call, revision)
-            .differs(&said, self.replay.names);
-        self.store.undo(done_from);
-        differs.map_or(Ok(()), |differs| {
-            Err(self.wrong(record, &call, differs, "after", revision, done_from))
-        })
+            .find_difference(&response, self.input.key_index);
+        self.store.undo(first_change);
+
+        match difference {
+            Some(difference) => Err(self.response_contradiction(
+                record,
+                &call,
+                difference,
+                "after",
+                revision,
+                first_change,
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Compares the response of a lock or lease operation with the state.
-    fn remains(&self, record: &Record, remains: &Remains<'_>, revision: u64) -> Result<(), Wrong> {
-        let names = self.replay.names;
-        let (fits, keys) = match *remains {
-            Remains::Held(lock, key, since) => {
-                let line = names.ids(Span::Prefix(&format!("{lock}/")));
-                let is_first = !self.replay.checks_lock_order
-                    || self.store.oldest(line.clone()) == Some(since);
-                (self.store.created(key) == since && is_first, vec![line])
+    fn check_expected_state(
+        &self,
+        record: &Record,
+        expected: &ExpectedState<'_>,
+        revision: u64,
+    ) -> Result<(), Contradiction> {
+        let key_index = self.input.key_index;
+        let (is_consistent, keys) = match *expected {
+            ExpectedState::LockHeld {
+                lock,
+                key,
+                fencing_token,
+            } => {
+                let lock_keys = key_index.ids(KeySpan::Prefix(&format!("{lock}/")));
+                let is_first = !self.input.checks_lock_order
+                    || self.store.oldest_create_revision(lock_keys.clone()) == Some(fencing_token);
+                (
+                    self.store.create_revision(key) == fencing_token && is_first,
+                    vec![lock_keys],
+                )
             }
-            Remains::Free(key) => (self.store.is_absent(key), vec![names.ids(Span::Key(key))]),
-            Remains::Nothing(lease) => {
-                let attached = self.store.attached(lease);
+            ExpectedState::KeyAbsent(key) => (
+                self.store.is_absent(key),
+                vec![key_index.ids(KeySpan::Key(key))],
+            ),
+            ExpectedState::LeaseWithoutKeys(lease) => {
+                let attached = self.store.attached_keys(lease);
                 let keys = attached.iter().map(|id| *id..id + 1).collect();
                 (attached.is_empty(), keys)
             }
         };
-        if fits {
+        if is_consistent {
             return Ok(());
         }
-        let why = format!(
+
+        let reason = format!(
             "the state after revision {revision} contradicts this response:\n{record}{}",
-            self.last_changes(&keys, self.store.changes.len())
+            self.describe_last_changes(&keys, self.store.changes.len())
         );
-        Err(Wrong { why, keys })
+        Err(Contradiction { reason, keys })
     }
 
-    fn wrong(
+    fn response_contradiction(
         &self,
         record: &Record,
-        call: &Call<'_>,
-        differs: Difference,
-        when: &str,
+        call: &KvCall<'_>,
+        difference: Difference,
+        before_or_after: &str,
         revision: u64,
-        changes: usize,
-    ) -> Wrong {
-        let keys = differs.key.map_or_else(
-            || call.keys(self.replay.names),
-            |id| std::iter::once(id..id + 1).collect(),
+        first_change: usize,
+    ) -> Contradiction {
+        let keys = match difference.key {
+            Some(id) => std::iter::once(id..id + 1).collect(),
+            None => call.key_ranges(self.input.key_index),
+        };
+        let reason = format!(
+            "{before_or_after} revision {revision}, {}, but the response differs:\n{record}{}",
+            difference.text,
+            self.describe_last_changes(&keys, first_change)
         );
-        let why = format!(
-            "{when} revision {revision}, {}, but the response differs:\n{record}{}",
-            differs.text,
-            self.last_changes(&keys, changes)
-        );
-        Wrong { why, keys }
+        Contradiction { reason, keys }
     }
 
     /// Checks the reads of revisions before the first one of the history.
-    fn read_before(&mut self, first: u64) -> Result<(), Wrong> {
-        let count = self.reads.partition_point(|(at, _)| *at < first);
-        (0..count).try_for_each(|place| self.read_one(self.reads[place].1, first - 1))
+    fn check_reads_before(&mut self, first: u64) -> Result<(), Contradiction> {
+        let count = self
+            .reads
+            .partition_point(|(read_revision, _)| *read_revision < first);
+        (0..count).try_for_each(|position| self.check_read(self.reads[position].1, first - 1))
     }
 
     /// Chooses an origin for an unclaimed revision.
-    fn choose(&mut self, revision: u64) -> Result<(), Wrong> {
-        let traces = self.traces.get(&revision).map_or(&[][..], Vec::as_slice);
-        let by_ns = self.replay.known.since(revision);
-        let mut makers = self
-            .makers
-            .of_revision(revision, by_ns, traces, &self.store);
+    fn choose_origin(&mut self, revision: u64) -> Result<(), Contradiction> {
+        let observed_changes = self
+            .observed_changes
+            .get(&revision)
+            .map_or(&[][..], Vec::as_slice);
+        let existed_by_ns = self.input.revision_times.first_known_ns(revision);
+        let mut origins =
+            self.origins
+                .possible_origins(revision, existed_by_ns, observed_changes, &self.store);
+
         let may_be_outside = self
-            .replay
-            .strangers
+            .input
+            .outside_writes
             .is_some_and(|writes| writes.may_include(revision));
-        if traces.is_empty() && (revision <= self.strangers_until || may_be_outside) {
-            makers.insert(0, Maker::Stranger(revision));
+        if observed_changes.is_empty() && (revision <= self.base_revision || may_be_outside) {
+            origins.insert(0, RevisionOrigin::OutsideClient(revision));
         }
-        makers.retain(|maker| !self.used.contains(maker));
-        makers.reverse();
-        let changes = self.store.changes.len();
-        self.try_each(revision, changes, makers)
+
+        origins.retain(|origin| !self.used_origins.contains(origin));
+        origins.reverse();
+        let first_change = self.store.changes.len();
+        self.try_origins(revision, first_change, origins)
     }
 
     /// Takes the first origin, starting from the end, that is consistent with what clients saw.
-    fn try_each(
+    fn try_origins(
         &mut self,
         revision: u64,
-        changes: usize,
-        mut others: Vec<Maker>,
-    ) -> Result<(), Wrong> {
-        let mut read_wrong = None;
-        while let Some(maker) = others.pop() {
-            if self.makes(maker, revision, changes) {
-                match self.seen(revision, changes) {
+        first_change: usize,
+        mut alternatives: Vec<RevisionOrigin>,
+    ) -> Result<(), Contradiction> {
+        let mut last_mismatch = None;
+        while let Some(origin) = alternatives.pop() {
+            if self.apply_origin(origin, revision, first_change) {
+                match self.check_observations(revision, first_change) {
                     Ok(()) => {
-                        self.drop_equals(maker, revision, changes, &mut others);
-                        self.made.push((revision, maker));
-                        if maker.once() {
-                            self.used.insert(maker);
+                        self.prune_alternatives(origin, revision, first_change, &mut alternatives);
+                        self.chosen_origins.push((revision, origin));
+                        if origin.is_single_use() {
+                            self.used_origins.insert(origin);
                         }
-                        if !others.is_empty() {
-                            self.choices.push(Choice {
+                        if !alternatives.is_empty() {
+                            self.choices.push(ChoicePoint {
                                 revision,
-                                changes,
-                                others,
+                                first_change,
+                                alternatives,
                             });
                         }
                         return Ok(());
                     }
-                    Err(wrong) => read_wrong = Some(wrong),
+                    Err(contradiction) => last_mismatch = Some(contradiction),
                 }
             }
-            self.store.undo(changes);
+            self.store.undo(first_change);
         }
-        let mut wrong = self.unexplained(revision);
-        if let Some(read) = read_wrong {
-            wrong.why = read.why;
-            if !wrong.keys.is_empty() {
-                wrong.keys.extend(read.keys);
+
+        let mut contradiction = self.no_origin_contradiction(revision);
+        if let Some(mismatch) = last_mismatch {
+            contradiction.reason = mismatch.reason;
+            if !contradiction.keys.is_empty() {
+                contradiction.keys.extend(mismatch.keys);
             }
         }
-        Err(wrong)
+        Err(contradiction)
     }
 
-    /// Applies the changes of `maker` as `revision`. Returns whether they include everything that
+    /// Applies the changes of `origin` as `revision`. Returns whether they include everything that
     /// clients saw of it.
-    fn makes(&mut self, maker: Maker, revision: u64, changes: usize) -> bool {
-        self.makers.make(maker, revision, &mut self.store);
-        let traces = self.traces.get(&revision).map_or(&[][..], Vec::as_slice);
-        let changed = self.store.changes.len() > changes || matches!(maker, Maker::Stranger(_));
-        changed && makers::shows(&self.store, changes, traces, self.replay.names)
+    fn apply_origin(&mut self, origin: RevisionOrigin, revision: u64, first_change: usize) -> bool {
+        self.origins.apply(origin, revision, &mut self.store);
+        let observed_changes = self
+            .observed_changes
+            .get(&revision)
+            .map_or(&[][..], Vec::as_slice);
+        let has_changed = self.store.changes.len() > first_change
+            || matches!(origin, RevisionOrigin::OutsideClient(_));
+        has_changed
+            && origins::includes_observed_changes(
+                &self.store,
+                first_change,
+                observed_changes,
+                self.input.key_index,
+            )
     }
 
     /// Removes the alternatives that contradict what clients saw, or that are equivalent to the
     /// chosen one.
-    fn drop_equals(
+    fn prune_alternatives(
         &mut self,
-        taken: Maker,
+        chosen: RevisionOrigin,
         revision: u64,
-        changes: usize,
-        others: &mut Vec<Maker>,
+        first_change: usize,
+        alternatives: &mut Vec<RevisionOrigin>,
     ) {
-        let made = self.store.take_back(changes);
-        others.retain(|&other| {
-            let possible = self.makes(other, revision, changes);
-            let same = self.store.changes[changes..] == made[..];
-            self.store.undo(changes);
-            possible && !(same && self.makers.as_good(taken, other))
+        let chosen_changes = self.store.undo_and_take(first_change);
+        alternatives.retain(|&other| {
+            let is_possible = self.apply_origin(other, revision, first_change);
+            let is_same = self.store.changes[first_change..] == chosen_changes[..];
+            self.store.undo(first_change);
+            is_possible && !(is_same && self.origins.can_replace(chosen, other))
         });
-        self.makers.make(taken, revision, &mut self.store);
+        self.origins.apply(chosen, revision, &mut self.store);
     }
 
     /// Backtracks to the last choice that could affect a contradiction, and chooses another origin.
     /// Returns the revision of that choice.
-    fn choose_again(&mut self) -> Result<u64, Failure> {
+    fn backtrack(&mut self) -> Result<u64, ReplayError> {
         while let Some(choice) = self.choices.pop() {
-            if self.again > self.again_max {
-                let why = self
-                    .furthest
-                    .take()
-                    .map_or_else(String::new, |(_, why)| why);
-                return Err(Failure::Undecided(format!(
+            if self.retries > self.retries_max {
+                let reason = self.take_failure_reason();
+                return Err(ReplayError::Undecided(format!(
                     "too many possible explanations for revisions without an acknowledged write; a watch over all keys \
-                     would show what they changed\n{why}"
+                     would show what they changed\n{reason}"
                 )));
             }
-            while let Some((_, maker)) = self
-                .made
+
+            while let Some((_, origin)) = self
+                .chosen_origins
                 .pop_if(|(revision, _)| *revision >= choice.revision)
             {
-                self.used.remove(&maker);
+                self.used_origins.remove(&origin);
             }
-            let concerned = self.concerned(&choice);
-            self.store.undo(choice.changes);
-            if concerned {
-                match self.try_each(choice.revision, choice.changes, choice.others) {
+
+            let is_relevant = self.affects_contradiction(&choice);
+            self.store.undo(choice.first_change);
+            if is_relevant {
+                match self.try_origins(choice.revision, choice.first_change, choice.alternatives) {
                     Ok(()) => return Ok(choice.revision),
-                    Err(wrong) => self.note(choice.revision, wrong),
+                    Err(contradiction) => self.record_contradiction(choice.revision, contradiction),
                 }
             }
         }
-        let why = self
-            .furthest
+
+        Err(ReplayError::Violation(self.take_failure_reason()))
+    }
+
+    fn take_failure_reason(&mut self) -> String {
+        self.furthest_failure
             .take()
-            .map_or_else(String::new, |(_, why)| why);
-        Err(Failure::Violation(why))
+            .map_or_else(String::new, |(_, reason)| reason)
     }
 
     /// Whether a choice affects keys with contradictions.
-    fn concerned(&self, choice: &Choice) -> bool {
-        let of_any = !self.traces.contains_key(&choice.revision) || self.wrong.contains(&None);
-        let made = self.store.changes[choice.changes..]
+    fn affects_contradiction(&self, choice: &ChoicePoint) -> bool {
+        if !self.observed_changes.contains_key(&choice.revision)
+            || self.contradicted_groups.contains(&None)
+        {
+            return true;
+        }
+
+        self.store.changes[choice.first_change..]
             .iter()
-            .take_while(|change| change.revision == choice.revision);
-        of_any
-            || made.into_iter().any(|change| {
-                self.wrong
+            .take_while(|change| change.revision == choice.revision)
+            .any(|change| {
+                self.contradicted_groups
                     .contains(&Some(self.key_groups.group(change.key)))
             })
     }
 
-    fn unexplained(&self, revision: u64) -> Wrong {
-        let traces = self.traces.get(&revision).map_or(&[][..], Vec::as_slice);
-        let mut why = format!("no operation in the history can have created revision {revision}");
-        for Trace { key, put } in traces {
-            match put {
+    fn no_origin_contradiction(&self, revision: u64) -> Contradiction {
+        let observed_changes = self
+            .observed_changes
+            .get(&revision)
+            .map_or(&[][..], Vec::as_slice);
+        let mut reason =
+            format!("no operation in the history can have created revision {revision}");
+        for ObservedChange { key, new_value } in observed_changes {
+            match new_value {
                 Some(value) => {
-                    why += &format!("\nit put {key} = {value:?}; {}", self.makers.origin(value))
+                    reason += &format!(
+                        "\nit put {key} = {value:?}; {}",
+                        self.origins.describe_writers(value)
+                    )
                 }
-                None => why += &format!("\nit deleted {key}"),
+                None => reason += &format!("\nit deleted {key}"),
             }
         }
-        let keys = traces
+
+        let keys = observed_changes
             .iter()
-            .map(|trace| self.replay.names.ids(Span::Key(trace.key)))
+            .map(|observed| self.input.key_index.ids(KeySpan::Key(observed.key)))
             .collect();
-        Wrong { why, keys }
+        Contradiction { reason, keys }
     }
 
     /// Describes the last changes of some of these keys before the change number `before`, for
     /// explanations.
-    fn last_changes(&self, keys: &[Range<Id>], before: usize) -> String {
+    fn describe_last_changes(&self, keys: &[Range<KeyId>], before: usize) -> String {
         const SHOWN_MAX: usize = 4;
-        let names = self.replay.names;
+        let key_index = self.input.key_index;
         let mut text = String::new();
         let mut shown = HashSet::new();
+
         for change in self.store.changes[..before].iter().rev() {
             if shown.len() == SHOWN_MAX {
                 break;
@@ -587,41 +717,42 @@ impl<'a> Run<'_, 'a> {
             if !keys.iter().any(|keys| keys.contains(&change.key)) || !shown.insert(change.key) {
                 continue;
             }
-            let writer = self.replay.writers.get(&change.revision);
-            let who = writer.map_or_else(
-                || {
-                    self.made
-                        .iter()
-                        .find(|(at, _)| *at == change.revision)
-                        .map(|(_, maker)| self.who(*maker))
-                },
-                |writer| Some(self.replay.history[*writer].to_string()),
-            );
+
+            let cause = match self.input.writers.get(&change.revision) {
+                Some(&writer) => Some(self.input.history[writer].to_string()),
+                None => self
+                    .chosen_origins
+                    .iter()
+                    .find(|(revision, _)| *revision == change.revision)
+                    .map(|(_, origin)| self.describe_origin(*origin)),
+            };
             text += &format!(
                 "\nthe last change of {} was at revision {}: {}",
-                names.name(change.key),
+                key_index.key(change.key),
                 change.revision,
-                who.unwrap_or_default()
+                cause.unwrap_or_default()
             );
         }
         text
     }
 
-    fn who(&self, maker: Maker) -> String {
-        match maker {
-            Maker::Write(index) | Maker::Join(index) | Maker::Leave(index) => {
-                self.replay.history[index].to_string()
-            }
-            Maker::LeaseEnd(lease) => format!("the end of lease {lease:x}"),
-            Maker::Stranger(_) => "a client outside the history".into(),
+    fn describe_origin(&self, origin: RevisionOrigin) -> String {
+        match origin {
+            RevisionOrigin::Write(index)
+            | RevisionOrigin::LockKeyCreation(index)
+            | RevisionOrigin::LockKeyDeletion(index) => self.input.history[index].to_string(),
+            RevisionOrigin::LeaseEnd(lease) => format!("the end of lease {lease:x}"),
+            RevisionOrigin::OutsideClient(_) => "a client outside the history".into(),
         }
     }
 
     fn lease_ends(&self) -> Vec<(i64, u64)> {
-        let lease = |(revision, maker): &(u64, Maker)| match maker {
-            Maker::LeaseEnd(lease) => Some((*lease, *revision)),
-            _ => None,
-        };
-        self.made.iter().filter_map(lease).collect()
+        self.chosen_origins
+            .iter()
+            .filter_map(|(revision, origin)| match origin {
+                RevisionOrigin::LeaseEnd(lease) => Some((*lease, *revision)),
+                _ => None,
+            })
+            .collect()
     }
 }

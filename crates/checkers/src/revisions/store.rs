@@ -3,181 +3,193 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use crate::call::{Call, CallOp, CallResponse, Guard, OpResponse, Span};
+use crate::call::{CallOp, CallResponse, Condition, KeySpan, KvCall, OpResponse};
 use crate::history::KeyValue;
-use crate::names::{Id, Names};
+use crate::key_index::{KeyId, KeyIndex};
 
 /// The state of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Value<'a> {
+pub(crate) struct KeyState<'a> {
     pub(crate) value: &'a str,
-    pub(crate) created: u64,
-    pub(crate) modified: u64,
+    pub(crate) create_revision: u64,
+    pub(crate) mod_revision: u64,
     pub(crate) version: u64,
     pub(crate) lease: Option<i64>,
 }
 
 /// One change of one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Change<'a> {
+pub(crate) struct KeyChange<'a> {
     pub(crate) revision: u64,
-    pub(crate) key: Id,
-    pub(crate) before: Option<Value<'a>>,
-    pub(crate) after: Option<Value<'a>>,
+    pub(crate) key: KeyId,
+    pub(crate) before: Option<KeyState<'a>>,
+    pub(crate) after: Option<KeyState<'a>>,
 }
 
 /// The result of a call.
-pub(super) struct Done<'a> {
+pub(super) struct CallResult<'a> {
     succeeded: bool,
-    results: Vec<Result<'a>>,
+    results: Vec<OpResult<'a>>,
 }
 
 /// A difference between the result and the response that a client received.
 pub(super) struct Difference {
     pub(super) text: String,
     /// The affected key, if it is a single one.
-    pub(super) key: Option<Id>,
+    pub(super) key: Option<KeyId>,
 }
 
 impl Difference {
-    fn new(text: String, key: Option<Id>) -> Difference {
+    fn new(text: String, key: Option<KeyId>) -> Difference {
         Difference { text, key }
     }
 }
 
-enum Result<'a> {
-    Kvs(Vec<(Id, Value<'a>)>),
+enum OpResult<'a> {
+    Kvs(Vec<(KeyId, KeyState<'a>)>),
     Put,
     Deleted(u64),
 }
 
 /// The store.
-pub(super) struct Store<'a> {
-    pub(super) names: &'a Names,
-    now: Vec<Option<Value<'a>>>,
+pub(super) struct ModelStore<'a> {
+    pub(super) key_index: &'a KeyIndex,
+    states: Vec<Option<KeyState<'a>>>,
     /// Every change, in revision order.
-    pub(super) changes: Vec<Change<'a>>,
+    pub(super) changes: Vec<KeyChange<'a>>,
 }
 
-impl<'a> Store<'a> {
-    pub(super) fn new(names: &'a Names) -> Store<'a> {
-        Store {
-            names,
-            now: vec![None; names.len()],
+impl<'a> ModelStore<'a> {
+    pub(super) fn new(key_index: &'a KeyIndex) -> ModelStore<'a> {
+        ModelStore {
+            key_index,
+            states: vec![None; key_index.len()],
             changes: Vec::new(),
         }
     }
 
     /// Executes a call as this revision. All compares use the state before it.
-    pub(super) fn execute(&mut self, call: &Call<'a>, revision: u64) -> Done<'a> {
+    pub(super) fn execute(&mut self, call: &KvCall<'a>, revision: u64) -> CallResult<'a> {
         let succeeded = call
             .compares
             .iter()
-            .all(|(key, guard)| self.holds(key, *guard));
-        let acts = if succeeded {
+            .all(|(key, condition)| self.is_condition_met(key, *condition));
+        let ops = if succeeded {
             &call.then
         } else {
             &call.otherwise
         };
-        let results = acts.iter().map(|act| self.step(act, revision)).collect();
-        Done { succeeded, results }
+
+        let results = ops.iter().map(|op| self.execute_op(op, revision)).collect();
+        CallResult { succeeded, results }
     }
 
-    fn holds(&self, key: &str, guard: Guard<'_>) -> bool {
-        let value = self.names.id(key).and_then(|id| self.now[id as usize]);
-        match guard {
-            Guard::Value(wanted) => value.is_some_and(|value| value.value == wanted),
-            Guard::Version(wanted) => value.map_or(0, |value| value.version) == wanted,
-            Guard::CreateRevision(wanted) => self.created(key) == wanted,
-            Guard::ModRevision(wanted) => value.map_or(0, |value| value.modified) == wanted,
+    fn is_condition_met(&self, key: &str, condition: Condition<'_>) -> bool {
+        let state = self
+            .key_index
+            .id(key)
+            .and_then(|id| self.states[id as usize]);
+        match condition {
+            Condition::Value(expected) => state.is_some_and(|state| state.value == expected),
+            Condition::Version(expected) => state.map_or(0, |state| state.version) == expected,
+            Condition::CreateRevision(expected) => self.create_revision(key) == expected,
+            Condition::ModRevision(expected) => {
+                state.map_or(0, |state| state.mod_revision) == expected
+            }
         }
     }
 
-    fn step(&mut self, act: &CallOp<'a>, revision: u64) -> Result<'a> {
-        match act {
-            CallOp::Read(span) => Result::Kvs(self.read(*span)),
+    fn execute_op(&mut self, op: &CallOp<'a>, revision: u64) -> OpResult<'a> {
+        match op {
+            CallOp::Read(span) => OpResult::Kvs(self.read(*span)),
             CallOp::Put { key, value, lease } => {
                 self.put(key, value, *lease, revision);
-                Result::Put
+                OpResult::Put
             }
-            CallOp::Delete(span) => Result::Deleted(self.delete(*span, revision)),
+            CallOp::Delete(span) => OpResult::Deleted(self.delete(*span, revision)),
         }
     }
 
-    fn read(&self, span: Span<'_>) -> Vec<(Id, Value<'a>)> {
-        self.names
+    fn read(&self, span: KeySpan<'_>) -> Vec<(KeyId, KeyState<'a>)> {
+        self.key_index
             .ids(span)
-            .filter_map(|id| Some((id, self.now[id as usize]?)))
+            .filter_map(|id| Some((id, self.states[id as usize]?)))
             .collect()
     }
 
     pub(super) fn put(&mut self, key: &str, value: &'a str, lease: Option<i64>, revision: u64) {
         let id = self
-            .names
+            .key_index
             .id(key)
             .expect("every key of a put occurs in the history");
-        let before = self.now[id as usize];
-        let after = Value {
+
+        let before = self.states[id as usize];
+        let after = KeyState {
             value,
-            created: before.map_or(revision, |before| before.created),
-            modified: revision,
+            create_revision: before.map_or(revision, |before| before.create_revision),
+            mod_revision: revision,
             version: before.map_or(0, |before| before.version) + 1,
             lease,
         };
         self.set(id, Some(after), revision);
     }
 
-    pub(super) fn delete(&mut self, span: Span<'_>, revision: u64) -> u64 {
-        let there = self.read(span);
-        for (id, _) in &there {
+    pub(super) fn delete(&mut self, span: KeySpan<'_>, revision: u64) -> u64 {
+        let existing = self.read(span);
+        for (id, _) in &existing {
             self.set(*id, None, revision);
         }
-        there.len() as u64
+        existing.len() as u64
     }
 
     /// Deletes all keys that are attached to a lease.
     pub(super) fn end_lease(&mut self, lease: i64, revision: u64) {
-        for id in self.attached(lease) {
+        for id in self.attached_keys(lease) {
             self.set(id, None, revision);
         }
     }
 
     /// All keys that are attached to a lease.
-    pub(super) fn attached(&self, lease: i64) -> Vec<Id> {
-        let hangs =
-            |id: &Id| self.now[*id as usize].is_some_and(|value| value.lease == Some(lease));
-        (0..self.now.len() as Id).filter(hangs).collect()
+    pub(super) fn attached_keys(&self, lease: i64) -> Vec<KeyId> {
+        (0..self.states.len() as KeyId)
+            .filter(|&id| self.states[id as usize].is_some_and(|state| state.lease == Some(lease)))
+            .collect()
     }
 
     /// The oldest creation revision of the existing ones of these keys.
-    pub(super) fn oldest(&self, keys: Range<Id>) -> Option<u64> {
-        let there = keys.filter_map(|id| self.now[id as usize]);
-        there.map(|value| value.created).min()
+    pub(super) fn oldest_create_revision(&self, keys: Range<KeyId>) -> Option<u64> {
+        let existing = keys.filter_map(|id| self.states[id as usize]);
+        existing.map(|state| state.create_revision).min()
     }
 
     /// The revision that created a key; 0 if it does not exist.
-    pub(super) fn created(&self, key: &str) -> u64 {
-        let value = self.names.id(key).and_then(|id| self.now[id as usize]);
-        value.map_or(0, |value| value.created)
+    pub(super) fn create_revision(&self, key: &str) -> u64 {
+        let state = self
+            .key_index
+            .id(key)
+            .and_then(|id| self.states[id as usize]);
+        state.map_or(0, |state| state.create_revision)
     }
 
     pub(super) fn is_absent(&self, key: &str) -> bool {
-        self.names
+        self.key_index
             .id(key)
-            .is_none_or(|id| self.now[id as usize].is_none())
+            .is_none_or(|id| self.states[id as usize].is_none())
     }
 
     /// The leases that `key`, or any key, is attached to.
-    pub(super) fn leases_of(&self, key: Option<&str>) -> BTreeSet<i64> {
-        let ids = key.map_or(0..self.now.len() as Id, |key| {
-            self.names.ids(Span::Key(key))
-        });
-        ids.filter_map(|id| self.now[id as usize]?.lease).collect()
+    pub(super) fn attached_leases(&self, key: Option<&str>) -> BTreeSet<i64> {
+        let ids = match key {
+            Some(key) => self.key_index.ids(KeySpan::Key(key)),
+            None => 0..self.states.len() as KeyId,
+        };
+        ids.filter_map(|id| self.states[id as usize]?.lease)
+            .collect()
     }
 
-    fn set(&mut self, key: Id, after: Option<Value<'a>>, revision: u64) {
-        let before = std::mem::replace(&mut self.now[key as usize], after);
-        self.changes.push(Change {
+    fn set(&mut self, key: KeyId, after: Option<KeyState<'a>>, revision: u64) {
+        let before = std::mem::replace(&mut self.states[key as usize], after);
+        self.changes.push(KeyChange {
             revision,
             key,
             before,
@@ -189,54 +201,68 @@ impl<'a> Store<'a> {
     pub(super) fn undo(&mut self, keep: usize) {
         while self.changes.len() > keep {
             if let Some(change) = self.changes.pop() {
-                self.now[change.key as usize] = change.before;
+                self.states[change.key as usize] = change.before;
             }
         }
     }
 
-    /// Like [`Store::undo`], and returns the undone changes.
-    pub(super) fn take_back(&mut self, keep: usize) -> Vec<Change<'a>> {
-        let taken = self.changes[keep..].to_vec();
+    /// Like [`ModelStore::undo`], and returns the undone changes.
+    pub(super) fn undo_and_take(&mut self, keep: usize) -> Vec<KeyChange<'a>> {
+        let undone = self.changes[keep..].to_vec();
         self.undo(keep);
-        taken
+        undone
     }
 }
 
-impl Done<'_> {
+impl CallResult<'_> {
     /// The first difference between this result and the response that a client received.
-    pub(super) fn differs(&self, said: &CallResponse<'_>, names: &Names) -> Option<Difference> {
-        if self.succeeded != said.succeeded {
-            let hold = if self.succeeded { "succeed" } else { "fail" };
-            return Some(Difference::new(format!("the compares {hold}"), None));
+    pub(super) fn find_difference(
+        &self,
+        response: &CallResponse<'_>,
+        key_index: &KeyIndex,
+    ) -> Option<Difference> {
+        if self.succeeded != response.succeeded {
+            let outcome = if self.succeeded { "succeed" } else { "fail" };
+            return Some(Difference::new(format!("the compares {outcome}"), None));
         }
-        if self.results.len() != said.results.len() {
+        if self.results.len() != response.results.len() {
             return Some(Difference::new(
                 format!("the executed branch has {} operations", self.results.len()),
                 None,
             ));
         }
+
         self.results
             .iter()
-            .zip(&said.results)
-            .find_map(|(result, saw)| result.differs(saw, names))
+            .zip(&response.results)
+            .find_map(|(result, op_response)| result.find_difference(op_response, key_index))
     }
 }
 
-impl Result<'_> {
-    fn differs(&self, saw: &OpResponse<'_>, names: &Names) -> Option<Difference> {
-        let text = match (self, saw) {
-            (Result::Put, OpResponse::Put) => return None,
-            (Result::Deleted(count), OpResponse::Deleted(said)) if count == said => return None,
-            (Result::Deleted(count), OpResponse::Deleted(_)) => {
+impl OpResult<'_> {
+    fn find_difference(
+        &self,
+        response: &OpResponse<'_>,
+        key_index: &KeyIndex,
+    ) -> Option<Difference> {
+        let text = match (self, response) {
+            (OpResult::Put, OpResponse::Put) => return None,
+            (OpResult::Deleted(count), OpResponse::Deleted(actual)) if count == actual => {
+                return None;
+            }
+            (OpResult::Deleted(count), OpResponse::Deleted(_)) => {
                 format!("there were {count} keys to delete")
             }
-            (Result::Kvs(kvs), OpResponse::Kvs(said)) => return differ(kvs, said, names),
-            (Result::Kvs(kvs), OpResponse::Elements(said)) => {
+            (OpResult::Kvs(kvs), OpResponse::Kvs(actual)) => {
+                return find_read_difference(kvs, actual, key_index);
+            }
+            (OpResult::Kvs(kvs), OpResponse::Elements(actual)) => {
                 // Names include the prefix of the set, elements do not.
-                let same = |((id, value), element): (&(Id, Value<'_>), &String)| {
-                    value.value == element && names.name(*id).ends_with(element.as_str())
-                };
-                if kvs.len() == said.len() && kvs.iter().zip(*said).all(same) {
+                let is_same_set = kvs.len() == actual.len()
+                    && kvs.iter().zip(*actual).all(|((id, state), element)| {
+                        state.value == element && key_index.key(*id).ends_with(element.as_str())
+                    });
+                if is_same_set {
                     return None;
                 }
                 format!("the set had {} elements", kvs.len())
@@ -247,39 +273,45 @@ impl Result<'_> {
     }
 }
 
-fn differ(kvs: &[(Id, Value<'_>)], said: &[KeyValue], names: &Names) -> Option<Difference> {
-    let mut said = said.iter().peekable();
-    for (id, value) in kvs {
-        let name = names.name(*id);
+fn find_read_difference(
+    expected: &[(KeyId, KeyState<'_>)],
+    actual: &[KeyValue],
+    key_index: &KeyIndex,
+) -> Option<Difference> {
+    let mut actual = actual.iter().peekable();
+    for (id, state) in expected {
+        let name = key_index.key(*id);
         // Both lists are in key order, so a smaller key in the response does not exist in the
         // model.
-        let saw = said.next_if(|said| *said.key <= *name);
-        if let Some(saw) = saw
-            && *saw.key != *name
+        let kv = actual.next_if(|kv| *kv.key <= *name);
+        if let Some(kv) = kv
+            && *kv.key != *name
         {
             return Some(Difference::new(
-                format!("there was no {}", saw.key),
-                names.id(&saw.key),
+                format!("there was no {}", kv.key),
+                key_index.id(&kv.key),
             ));
         }
-        if !saw.is_some_and(|saw| value.is(name, saw)) {
+        if !kv.is_some_and(|kv| state.matches(name, kv)) {
             return Some(Difference::new(
-                format!("there was {}", value.describe(name)),
+                format!("there was {}", state.describe(name)),
                 Some(*id),
             ));
         }
     }
-    said.next()
-        .map(|saw| Difference::new(format!("there was no {}", saw.key), names.id(&saw.key)))
+
+    actual
+        .next()
+        .map(|kv| Difference::new(format!("there was no {}", kv.key), key_index.id(&kv.key)))
 }
 
-impl Value<'_> {
+impl KeyState<'_> {
     /// Whether a client saw exactly this state.
-    pub(crate) fn is(&self, key: &str, kv: &KeyValue) -> bool {
+    pub(crate) fn matches(&self, key: &str, kv: &KeyValue) -> bool {
         *kv.key == *key
             && *kv.value == *self.value
-            && kv.create_revision == self.created
-            && kv.mod_revision == self.modified
+            && kv.create_revision == self.create_revision
+            && kv.mod_revision == self.mod_revision
             && kv.version == self.version
             && kv.lease == self.lease
     }
@@ -287,7 +319,7 @@ impl Value<'_> {
     pub(crate) fn describe(&self, key: &str) -> String {
         format!(
             "{key} = {:?} (created {}, modified {}, version {})",
-            self.value, self.created, self.modified, self.version
+            self.value, self.create_revision, self.mod_revision, self.version
         )
     }
 }

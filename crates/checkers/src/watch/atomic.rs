@@ -3,13 +3,16 @@
 
 use std::collections::HashMap;
 
-use crate::session::Session;
+use crate::watch_session::WatchSession;
 
-pub(super) fn wrong(session: &Session<'_>) -> Option<String> {
-    let mut response_of = HashMap::new();
+pub(super) fn find_violation(session: &WatchSession<'_>) -> Option<String> {
+    let mut response_by_revision = HashMap::new();
     for (index, response) in session.responses.iter().enumerate() {
         for event in &response.events {
-            if *response_of.entry(event.revision()).or_insert(index) != index {
+            let first_response = *response_by_revision
+                .entry(event.revision())
+                .or_insert(index);
+            if first_response != index {
                 return Some(format!(
                     "the events of revision {} arrived in two responses",
                     event.revision()

@@ -10,109 +10,128 @@ mod unique;
 use std::collections::BTreeMap;
 
 use crate::history::Record;
-use crate::names::Names;
-use crate::revisions::Replayed;
-use crate::session::{Session, compactions};
+use crate::key_index::KeyIndex;
+use crate::revisions::ReplayResult;
+use crate::watch_session::{WatchSession, possible_compactions};
 use crate::{Check, Verdict};
 
 pub(crate) fn check(
     history: &[Record],
-    names: &Names,
-    replayed: Option<&Replayed<'_>>,
+    key_index: &KeyIndex,
+    replay: Option<&ReplayResult<'_>>,
 ) -> Vec<Check> {
-    let compactions = compactions(history);
-    let sessions: Vec<Session<'_>> = history
+    let compactions = possible_compactions(history);
+    let sessions: Vec<WatchSession<'_>> = history
         .iter()
-        .filter_map(|record| Session::of(record, names, &compactions))
+        .filter_map(|record| WatchSession::from_record(record, key_index, &compactions))
         .collect();
     if sessions.is_empty() {
         return Vec::new();
     }
-    let events = sessions
+
+    let event_count = sessions
         .iter()
         .map(|session| session.events().count() as u64)
         .sum();
-    let all = |promise: fn(&Session<'_>) -> Option<String>| {
-        let wrong = sessions
-            .iter()
-            .find_map(|session| Some((session, promise(session)?)));
-        wrong.map_or(Verdict::Ok, |(session, wrong)| violation(session, &wrong))
+    let check_all = |find_violation: fn(&WatchSession<'_>) -> Option<String>| {
+        for session in &sessions {
+            if let Some(problem) = find_violation(session) {
+                return violation(session, &problem);
+            }
+        }
+        Verdict::Ok
     };
+
     [
         (
             "ordered: events arrive in revision order",
-            all(ordered::wrong),
+            check_all(ordered::find_violation),
         ),
-        ("unique: no event arrives twice", all(unique::wrong)),
+        (
+            "unique: no event arrives twice",
+            check_all(unique::find_violation),
+        ),
         (
             "atomic: the events of a revision arrive together",
-            all(atomic::wrong),
+            check_all(atomic::find_violation),
         ),
         (
             "reliable: no event is missing or invented",
-            reliable(&sessions, names, replayed),
+            check_reliable(&sessions, key_index, replay),
         ),
         (
             "resumable: a watch continues where it stopped, or reports a compaction",
-            resumable(&sessions),
+            check_resumable(&sessions),
         ),
         (
             "bookmarkable: only newer events follow a progress notification",
-            all(bookmarkable::wrong),
+            check_all(bookmarkable::find_violation),
         ),
     ]
-    .map(|(promise, verdict)| Check {
-        checker: format!("watches are {promise}"),
-        checked: events,
+    .map(|(guarantee, verdict)| Check {
+        checker: format!("watches are {guarantee}"),
+        checked: event_count,
         of: "events".into(),
         verdict,
     })
     .into()
 }
 
-fn violation(session: &Session<'_>, wrong: &str) -> Verdict {
+fn violation(session: &WatchSession<'_>, problem: &str) -> Verdict {
     Verdict::Violation {
-        explanation: format!("{wrong}\n{}", session.record),
+        explanation: format!("{problem}\n{}", session.record),
     }
 }
 
-fn reliable(sessions: &[Session<'_>], names: &Names, replayed: Option<&Replayed<'_>>) -> Verdict {
-    let Some(replayed) = replayed else {
+fn check_reliable(
+    sessions: &[WatchSession<'_>],
+    key_index: &KeyIndex,
+    replay: Option<&ReplayResult<'_>>,
+) -> Verdict {
+    let Some(replay) = replay else {
         return Verdict::Undecided {
             why: "no order of revisions explains the responses, so the expected events are unknown"
                 .into(),
         };
     };
-    let wrong = sessions
-        .iter()
-        .find_map(|session| Some((session, reliable::wrong(session, names, replayed)?)));
-    match wrong {
+
+    let problem = sessions.iter().find_map(|session| {
+        Some((
+            session,
+            reliable::find_violation(session, key_index, replay)?,
+        ))
+    });
+    match problem {
         None => Verdict::Ok,
         // The origin of revisions that no client saw was guessed, and the guess may be wrong.
-        Some((session, wrong)) if replayed.guesses > 0 => Verdict::Undecided {
+        Some((session, problem)) if replay.guess_count > 0 => Verdict::Undecided {
             why: format!(
-                "{} revisions have more than one possible explanation; with the assumed one:\n{wrong}\n{}",
-                replayed.guesses, session.record
+                "{} revisions have more than one possible explanation; with the assumed one:\n{problem}\n{}",
+                replay.guess_count, session.record
             ),
         },
-        Some((session, wrong)) => violation(session, &wrong),
+        Some((session, problem)) => violation(session, &problem),
     }
 }
 
-fn resumable(sessions: &[Session<'_>]) -> Verdict {
-    let mut watches: BTreeMap<u64, Vec<&Session<'_>>> = BTreeMap::new();
+fn check_resumable(sessions: &[WatchSession<'_>]) -> Verdict {
+    let mut watches: BTreeMap<u64, Vec<&WatchSession<'_>>> = BTreeMap::new();
     for session in sessions {
-        watches.entry(session.watch).or_default().push(session);
+        watches.entry(session.watch_id).or_default().push(session);
     }
-    let wrong = watches.values_mut().find_map(|sessions| {
+
+    for sessions in watches.values_mut() {
         sessions.sort_unstable_by_key(|session| session.record.start_ns);
-        let one = sessions
-            .iter()
-            .find_map(|session| Some((*session, resumable::wrong(session)?)));
-        let mut pairs = sessions.iter().zip(sessions.iter().skip(1));
-        one.or_else(|| {
-            pairs.find_map(|(before, after)| Some((*after, resumable::gap(before, after)?)))
-        })
-    });
-    wrong.map_or(Verdict::Ok, |(session, wrong)| violation(session, &wrong))
+        for session in sessions.iter() {
+            if let Some(problem) = resumable::find_violation(session) {
+                return violation(session, &problem);
+            }
+        }
+        for pair in sessions.windows(2) {
+            if let Some(problem) = resumable::find_gap(pair[0], pair[1]) {
+                return violation(pair[1], &problem);
+            }
+        }
+    }
+    Verdict::Ok
 }

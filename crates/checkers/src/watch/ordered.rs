@@ -1,8 +1,8 @@
 //! Ordered: events arrive in revision order.
 
-use crate::session::Session;
+use crate::watch_session::WatchSession;
 
-pub(super) fn wrong(session: &Session<'_>) -> Option<String> {
+pub(super) fn find_violation(session: &WatchSession<'_>) -> Option<String> {
     let mut events = session.events().peekable();
     while let Some(event) = events.next() {
         if let Some(next) = events.peek()

@@ -1,86 +1,97 @@
 //! Reliable: a watch delivers every change between its first and its last revision, with correct
 //! content. The previous state may be missing if it was compacted.
 
-use crate::session::Session;
+use crate::watch_session::WatchSession;
 use crate::{
     history::Event,
-    names::{Id, Names},
-    revisions::{Change, Replayed},
+    key_index::{KeyId, KeyIndex},
+    revisions::{KeyChange, ReplayResult},
 };
 
-pub(super) fn wrong(
-    session: &Session<'_>,
-    names: &Names,
-    replayed: &Replayed<'_>,
+pub(super) fn find_violation(
+    session: &WatchSession<'_>,
+    key_index: &KeyIndex,
+    replay: &ReplayResult<'_>,
 ) -> Option<String> {
-    let through = session.delivered_through();
-    let first = replayed
+    // The changes that the watch should have delivered.
+    let last_revision = session.delivered_through();
+    let first = replay
         .changes
-        .partition_point(|change| change.revision < session.start);
-    let mut changes: Vec<&Change<'_>> = replayed.changes[first..]
+        .partition_point(|change| change.revision < session.start_revision);
+    let mut changes: Vec<&KeyChange<'_>> = replay.changes[first..]
         .iter()
-        .take_while(|change| change.revision <= through)
-        .filter(|change| session.ids.contains(&change.key))
+        .take_while(|change| change.revision <= last_revision)
+        .filter(|change| session.key_ids.contains(&change.key))
         .collect();
     changes.sort_by_key(|change| (change.revision, change.key));
-    let mut events: Vec<Delivered<'_>> = session
+
+    // The events that it did deliver, in the same order.
+    let mut events: Vec<DeliveredEvent<'_>> = session
         .responses
         .iter()
         .flat_map(|response| response.events.iter().map(|event| (response.at_ns, event)))
-        .map(|(at_ns, event)| Delivered {
-            place: (event.revision(), names.id(event.key())),
+        .map(|(at_ns, event)| DeliveredEvent {
+            position: (event.revision(), key_index.id(event.key())),
             event,
-            prev_kv: session.prev_kv && !session.may_lack(event.revision(), at_ns),
+            requires_prev_kv: session.prev_kv && !session.may_be_compacted(event.revision(), at_ns),
         })
         .collect();
-    events.sort_by_key(|delivered| delivered.place);
+    events.sort_by_key(|delivered| delivered.position);
     // `unique` checks for duplicates.
-    events.dedup_by_key(|delivered| delivered.place);
+    events.dedup_by_key(|delivered| delivered.position);
+
     let mut events = events.into_iter().peekable();
     for change in changes {
-        let place = (change.revision, Some(change.key));
-        let delivered = events.next_if(|delivered| delivered.place <= place);
+        let position = (change.revision, Some(change.key));
+        let delivered = events.next_if(|delivered| delivered.position <= position);
         match delivered {
-            None => return Some(format!("missing: {}", describe(change, names))),
-            Some(delivered) if delivered.place != place => {
-                return Some(made_up(session, delivered.event));
+            None => return Some(format!("missing: {}", describe_change(change, key_index))),
+            Some(delivered) if delivered.position != position => {
+                return Some(describe_spurious_event(session, delivered.event));
             }
-            Some(delivered) if !change.matches_event(delivered.event, names, delivered.prev_kv) => {
+            Some(delivered)
+                if !change.matches_event(
+                    delivered.event,
+                    key_index,
+                    delivered.requires_prev_kv,
+                ) =>
+            {
                 return Some(format!(
                     "the watch received {:?}, but the change was: {}",
                     delivered.event,
-                    describe(change, names)
+                    describe_change(change, key_index)
                 ));
             }
             Some(_) => {}
         }
     }
+
     events
         .next()
-        .map(|delivered| made_up(session, delivered.event))
+        .map(|delivered| describe_spurious_event(session, delivered.event))
 }
 
 /// A received event.
-struct Delivered<'a> {
+struct DeliveredEvent<'a> {
     /// The event's revision and key.
-    place: (u64, Option<Id>),
+    position: (u64, Option<KeyId>),
     event: &'a Event,
     /// Whether the event must contain the previous state.
-    prev_kv: bool,
+    requires_prev_kv: bool,
 }
 
-fn made_up(session: &Session<'_>, event: &Event) -> String {
+fn describe_spurious_event(session: &WatchSession<'_>, event: &Event) -> String {
     format!(
         "invented: {} did not change at revision {}, or a watch of {} from revision {} does not include it",
         event.key(),
         event.revision(),
         session.keys,
-        session.start
+        session.start_revision
     )
 }
 
-fn describe(change: &Change<'_>, names: &Names) -> String {
-    let name = names.name(change.key);
+fn describe_change(change: &KeyChange<'_>, key_index: &KeyIndex) -> String {
+    let name = key_index.key(change.key);
     match change.after {
         Some(after) => format!("revision {} put {}", change.revision, after.describe(name)),
         None => format!("revision {} deleted {name}", change.revision),

@@ -3,10 +3,10 @@
 //! missing.)
 
 use crate::history::WatchEnd;
-use crate::session::Session;
+use crate::watch_session::WatchSession;
 
-pub(super) fn wrong(session: &Session<'_>) -> Option<String> {
-    let start = session.start;
+pub(super) fn find_violation(session: &WatchSession<'_>) -> Option<String> {
+    let start = session.start_revision;
     if let Some(event) = session.events().find(|event| event.revision() < start) {
         return Some(format!(
             "the watch started at revision {start}, but received an event of revision {} ({})",
@@ -14,6 +14,7 @@ pub(super) fn wrong(session: &Session<'_>) -> Option<String> {
             event.key()
         ));
     }
+
     match session.end {
         WatchEnd::Compacted { compact_revision }
             if *compact_revision <= session.delivered_through() =>
@@ -29,13 +30,13 @@ pub(super) fn wrong(session: &Session<'_>) -> Option<String> {
 }
 
 /// Finds revisions that were skipped between two sessions of a watch.
-pub(super) fn gap(before: &Session<'_>, after: &Session<'_>) -> Option<String> {
-    let compacted = matches!(before.end, WatchEnd::Compacted { .. });
-    (after.start > before.delivered_through() + 1 && !compacted).then(|| {
+pub(super) fn find_gap(previous: &WatchSession<'_>, next: &WatchSession<'_>) -> Option<String> {
+    let was_compacted = matches!(previous.end, WatchEnd::Compacted { .. });
+    (next.start_revision > previous.delivered_through() + 1 && !was_compacted).then(|| {
         format!(
             "the watch continued at revision {}, although it had only received events up to revision {}",
-            after.start,
-            before.delivered_through()
+            next.start_revision,
+            previous.delivered_through()
         )
     })
 }

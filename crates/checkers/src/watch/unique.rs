@@ -2,16 +2,16 @@
 
 use std::collections::HashSet;
 
-use crate::session::Session;
+use crate::watch_session::WatchSession;
 
-pub(super) fn wrong(session: &Session<'_>) -> Option<String> {
+pub(super) fn find_violation(session: &WatchSession<'_>) -> Option<String> {
     let mut seen = HashSet::new();
-    let again = session
+    let duplicate = session
         .events()
         .find(|event| !seen.insert((event.revision(), event.key())))?;
     Some(format!(
         "the event of {} at revision {} arrived twice",
-        again.key(),
-        again.revision()
+        duplicate.key(),
+        duplicate.revision()
     ))
 }

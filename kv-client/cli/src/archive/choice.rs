@@ -2,7 +2,7 @@
 
 use kv_archive::{
     Point, Timeline,
-    internals::{alternatives, superseded, timeline_for},
+    internals::{alternative_timelines, superseded_timelines, timeline_for},
 };
 use kv_process::errln;
 
@@ -17,7 +17,7 @@ pub(super) fn check_default(timelines: &[Timeline], point: Point) -> Result<(), 
     };
     let number = chosen.number;
 
-    if let Some(other) = alternatives(timelines, chosen, point).last() {
+    if let Some(other) = alternative_timelines(timelines, chosen, point).last() {
         return Err(Failure::new(
             Exit::Other,
             format!(
@@ -27,7 +27,7 @@ pub(super) fn check_default(timelines: &[Timeline], point: Point) -> Result<(), 
         ));
     }
 
-    if let Some(other) = superseded(timelines, chosen, point).last() {
+    if let Some(other) = superseded_timelines(timelines, chosen, point).last() {
         errln!(
             "warning: timeline {number} is the latest, but timeline {0} may have other writes, up to revision {1}; to restore those, pass --timeline {0}",
             other.number,
@@ -40,7 +40,7 @@ pub(super) fn check_default(timelines: &[Timeline], point: Point) -> Result<(), 
 /// The timeline from which the newest point is restored without `--timeline`, if there is one.
 pub(super) fn default_of(timelines: &[Timeline]) -> Option<u32> {
     let last = timelines.last()?;
-    let is_clear =
-        last.rivals().is_empty() && alternatives(timelines, last, Point::Newest).is_empty();
+    let is_clear = last.conflicts().is_empty()
+        && alternative_timelines(timelines, last, Point::Newest).is_empty();
     is_clear.then_some(last.number)
 }

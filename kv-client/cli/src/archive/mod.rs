@@ -148,9 +148,11 @@ async fn list(global: &Global, url: &str) -> Outcome {
 }
 
 fn problems_of(timeline: &Timeline) -> Vec<String> {
-    let lost_end = timeline.has_lost_end().then_some(Shortfall::LostEnd {
-        timeline: timeline.number,
-    });
+    let lost_end = timeline
+        .has_lost_newest_segments()
+        .then_some(Shortfall::LostEnd {
+            timeline: timeline.number,
+        });
     let damage = timeline.problems.iter().map(ToString::to_string);
     damage
         .chain(lost_end.map(|lost| lost.to_string()))
@@ -168,7 +170,7 @@ fn as_json(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
             "timeline": timeline.number,
             "cluster_id": timeline.cluster_id().map(|id| format!("{id:x}")),
             "history": timeline.lineage().map(|lineage| format!("{:x}", lineage.id)),
-            "rivals": timeline.rivals(),
+            "rivals": timeline.conflicts(),
             "is_default": Some(timeline.number) == default,
             "replaced_by": timeline.replaced_by.map(|id| format!("{id:x}")),
             "bytes": timeline.bytes(),
@@ -198,7 +200,11 @@ fn as_table(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
                 backups.to_string(),
             ]);
         }
-        let rivals: Vec<String> = timeline.rivals().iter().map(ToString::to_string).collect();
+        let rivals: Vec<String> = timeline
+            .conflicts()
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         let beside = format!(
             ", diverged from {}, so a restore needs --timeline",
             rivals.join(" and ")

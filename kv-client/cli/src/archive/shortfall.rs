@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use kv_archive::{Timeline, internals::upcoming};
+use kv_archive::{Timeline, internals::upcoming_timeline};
 
 /// Why the newest point of a timeline may not be the last state of its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,14 +23,15 @@ impl Shortfall {
         let history = |timeline: &Timeline| timeline.lineage().map(|lineage| lineage.id);
         let has_more =
             |later: &&Timeline| history(later) != history(own) || end_of(later) > end_of(own);
-        let no_backup = upcoming(timelines)
-            .filter(has_more)
-            .map(|later| Shortfall::NoBackup {
-                timeline,
-                later: later.number,
-            });
+        let no_backup =
+            upcoming_timeline(timelines)
+                .filter(has_more)
+                .map(|later| Shortfall::NoBackup {
+                    timeline,
+                    later: later.number,
+                });
         let lost_end = own
-            .has_lost_end()
+            .has_lost_newest_segments()
             .then_some(Shortfall::LostEnd { timeline });
         let replaced = own
             .replaced_by

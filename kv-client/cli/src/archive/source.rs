@@ -99,7 +99,8 @@ impl ReadFlags {
     }
 
     pub(crate) fn open(&self, url: &str) -> Result<Archive, Failure> {
-        let archive = Archive::open(url)?.retrying(|why| errln!("warning: {}", Plain(why)))?;
+        let archive =
+            Archive::open(url)?.with_extended_retries(|why| errln!("warning: {}", Plain(why)))?;
         Ok(archive.decrypting(self.identities()?))
     }
 

@@ -45,7 +45,7 @@ pub(super) async fn choose_timeline(
     let has_default = choice::default_of(&timelines).is_some();
     let timeline = timelines.pop().expect("there is one");
     if let Some(rival) = timeline
-        .rivals()
+        .conflicts()
         .first()
         .filter(|_| read.timeline.is_none())
     {
@@ -76,8 +76,8 @@ pub(super) async fn choose_timeline(
 /// there on.
 pub(super) fn first_backup(timeline: &mut Timeline, is_all: bool) -> Result<usize, Failure> {
     // Damage before a later full backup only costs earlier points.
-    let whole_from = timeline.whole_from();
-    let is_healed = !is_all && timeline.is_healed();
+    let whole_from = timeline.first_intact_backup_index();
+    let is_healed = !is_all && timeline.is_repaired();
     if !is_healed && !timeline.problems.is_empty() {
         // Objects that are missing come last, and may have been healed.
         return Err(timeline.problems.swap_remove(0).into());

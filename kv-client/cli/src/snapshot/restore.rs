@@ -5,8 +5,8 @@ use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use kv_archive::{Archive, internals::Parent};
-use kv_backup::internals::{BeginError, Unfinished};
+use kv_archive::{Archive, internals::ParentHistory};
+use kv_backup::internals::{BeginRestoreError, PendingRestore};
 use kv_backup::{Backup, Changes, Founder, RESTORE_FILE, etcd, etcd_log};
 use kv_client::When;
 use kv_process::{errln, private};
@@ -122,7 +122,7 @@ pub(super) async fn run(args: &Restore) -> Outcome {
     let checked = match fill(args, data_dir, &unfinished).await {
         Ok(checked) => checked,
         Err(Stopped::NoBackup(mut failure)) if !args.must_exist => {
-            if unfinished.withdraw() {
+            if unfinished.abort() {
                 failure.hint +=
                     "; a node would now start without data, which --must-exist prevents";
                 return Err(failure);
@@ -156,22 +156,22 @@ pub(super) async fn run(args: &Restore) -> Outcome {
 }
 
 /// Marks the directory as unfinished, so that no node starts on it.
-fn begin(data_dir: &Path) -> Result<Unfinished, Failure> {
+fn begin(data_dir: &Path) -> Result<PendingRestore, Failure> {
     let shown = data_dir.display();
-    let unfinished = Unfinished::begin(data_dir).map_err(|error| match error {
-        BeginError::NotEmpty if data_dir.join(RESTORE_FILE).exists() => Failure::usage(
+    let unfinished = PendingRestore::begin(data_dir).map_err(|error| match error {
+        BeginRestoreError::NotEmpty if data_dir.join(RESTORE_FILE).exists() => Failure::usage(
             format!("{shown} is not empty: it contains a finished restore"),
             "start the node on it, or choose a new or empty directory with --data-dir",
         ),
-        BeginError::NotEmpty => Failure::usage(
+        BeginRestoreError::NotEmpty => Failure::usage(
             format!("{shown} is not empty"),
             "choose a new or empty directory with --data-dir",
         ),
-        BeginError::InUse => Failure::usage(
+        BeginRestoreError::InUse => Failure::usage(
             format!("{shown}: {error}"),
             "wait until that has ended, or choose another directory with --data-dir",
         ),
-        BeginError::Io(error) => unwritable(data_dir, &error),
+        BeginRestoreError::Io(error) => unwritable(data_dir, &error),
     })?;
     // The directory may belong to another user, as a mounted volume can. The files in it are
     // private in any case.
@@ -212,7 +212,7 @@ impl From<Failure> for Stopped {
 }
 
 /// Writes the backup and the changes to it, and checks the backup.
-async fn fill(args: &Restore, data_dir: &Path, part: &Unfinished) -> Result<Checked, Stopped> {
+async fn fill(args: &Restore, data_dir: &Path, part: &PendingRestore) -> Result<Checked, Stopped> {
     let checked = match remote::open(&args.file, &args.read, data_dir).await? {
         Place::Archive(archive) => from_archive(args, &archive, data_dir, part).await?,
         Place::Copy(fetched) => from_backup(args, Some(fetched), part)?,
@@ -232,7 +232,7 @@ async fn from_archive(
     args: &Restore,
     archive: &Archive,
     data_dir: &Path,
-    part: &Unfinished,
+    part: &PendingRestore,
 ) -> Result<Checked, Stopped> {
     let restored = args.read.read(archive, args.to, data_dir).await;
     // Any URL without an object was taken for an archive.
@@ -253,7 +253,7 @@ async fn from_archive(
     restored
         .parent()
         .save(data_dir)
-        .map_err(|error| unwritable(&Parent::file(data_dir), &error))?;
+        .map_err(|error| unwritable(&ParentHistory::file_path(data_dir), &error))?;
     errln!("Read {} from the archive", restored.reached);
     if args.bump_revision > 0 {
         warn_of_used_revisions(archive, restored.reached.revision + args.bump_revision).await;
@@ -288,7 +288,7 @@ async fn warn_of_used_revisions(archive: &Archive, bumped: i64) {
 fn from_backup(
     args: &Restore,
     fetched: Option<File>,
-    part: &Unfinished,
+    part: &PendingRestore,
 ) -> Result<Checked, Failure> {
     if args.to.is_some() || args.read.timeline.is_some() {
         return Err(Failure::usage(
@@ -327,7 +327,7 @@ fn from_backup(
 fn copy(
     source: Source<'_>,
     file: &Path,
-    part: &Unfinished,
+    part: &PendingRestore,
     skip_hash: bool,
 ) -> Result<Checked, Failure> {
     let path = part.path();
@@ -340,7 +340,7 @@ fn copy(
 }
 
 /// Checks the backup in the data directory. An error names `source`.
-fn check_copy(part: &Unfinished, source: &Path) -> Result<Checked, Failure> {
+fn check_copy(part: &PendingRestore, source: &Path) -> Result<Checked, Failure> {
     let copy = part.file().try_clone();
     let copy = copy.map_err(|error| unwritable(&part.path(), &error))?;
     check(copy, &progress("checking")).map_err(|error| unreadable(source, error))
@@ -508,7 +508,7 @@ mod tests {
         let data = dir.path().join("n2");
         let damaged = run(&into(&file, &data)).unwrap_err();
         assert!(damaged.what.contains("it is damaged"), "{damaged:?}");
-        assert!(Unfinished::is_marked(&data).unwrap());
+        assert!(PendingRestore::is_marked(&data).unwrap());
     }
 
     #[test]
@@ -516,14 +516,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = backup(dir.path());
         let data = dir.path().join("n1");
-        let running = Unfinished::begin(&data).unwrap();
+        let running = PendingRestore::begin(&data).unwrap();
         let refused = run(&into(&file, &data)).unwrap_err();
         assert!(refused.what.contains("another process"), "{refused:?}");
         drop(running);
 
         run(&into(&dir.path().join("missing"), &data)).unwrap_err();
         assert!(
-            Unfinished::is_marked(&data).unwrap(),
+            PendingRestore::is_marked(&data).unwrap(),
             "a rejected backup leaves an earlier mark"
         );
 
@@ -532,7 +532,7 @@ mod tests {
         fs::write(data.join("identity.json"), "{}").unwrap();
         let refused = run(&into(&file, &data)).unwrap_err();
         assert!(refused.what.contains("is not empty"), "{refused:?}");
-        assert!(data.join("identity.json").exists() && !Unfinished::is_marked(&data).unwrap());
+        assert!(data.join("identity.json").exists() && !PendingRestore::is_marked(&data).unwrap());
     }
 
     #[test]
@@ -545,7 +545,7 @@ mod tests {
 
         restore.must_exist = true;
         run(&restore).unwrap_err();
-        assert!(Unfinished::is_marked(&data).unwrap());
+        assert!(PendingRestore::is_marked(&data).unwrap());
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::io::{BufReader, Seek};
 use std::path::Path;
 
 use indicatif::ProgressBar;
-use kv_backup::{Backup, BackupError, internals::Origin, legacy};
+use kv_backup::{Backup, BackupError, internals::BackupOrigin, legacy};
 use kv_core::Record;
 use kv_process::errln;
 use serde_json::json;
@@ -34,7 +34,7 @@ pub(super) struct Checked {
     auth_enabled: bool,
     /// Users whose passwords etcd cannot check.
     not_for_etcd: Vec<String>,
-    pub(super) origin: Origin,
+    pub(super) origin: BackupOrigin,
 }
 
 pub(super) async fn run(global: &Global, file: &Path) -> Outcome {
@@ -94,7 +94,7 @@ pub(super) fn check(mut file: File, progress: &ProgressBar) -> Result<Checked, B
                 is_legacy: false,
                 auth_enabled: summary.auth_enabled,
                 not_for_etcd: summary.not_for_etcd,
-                origin: Origin::of(&database)?,
+                origin: BackupOrigin::from_database(&database)?,
             })
         }
         Backup::Legacy(_) => {
@@ -110,7 +110,7 @@ pub(super) fn check(mut file: File, progress: &ProgressBar) -> Result<Checked, B
                 // etcd cannot read the backup at all.
                 auth_enabled: false,
                 not_for_etcd: Vec::new(),
-                origin: Origin::default(),
+                origin: BackupOrigin::default(),
             })
         }
     }

@@ -21,7 +21,7 @@ use crate::format::FormatError;
 pub(crate) struct ClusterConfig {
     /// Counts the amendments; 0 while there is no cluster configuration.
     pub serial: u64,
-    /// Random, see [`kv_archive::internals::Writer`].
+    /// Random, see [`kv_archive::internals::WriterIdentity`].
     pub incarnation: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<Lineage>,

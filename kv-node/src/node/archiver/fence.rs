@@ -59,11 +59,11 @@ impl Archiver<'_> {
     async fn read_fence(&self, timeline: u32) -> Result<Option<Fence>, ArchiveError> {
         let second = async {
             sleep(SECOND_READ_AFTER).await;
-            self.archive.fence(timeline).await
+            self.archive.read_fence(timeline).await
         };
         tokio::select! {
             biased;
-            read = self.archive.fence(timeline) => read,
+            read = self.archive.read_fence(timeline) => read,
             read = second => read,
         }
     }

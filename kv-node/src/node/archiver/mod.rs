@@ -186,7 +186,7 @@ impl Archiver<'_> {
         let node = self.node;
         let is_idle = {
             let mut state = self.state.lock();
-            shipper.see_timeline(state.newest_timeline);
+            shipper.observe_timeline(state.newest_timeline);
             if std::mem::take(&mut state.is_head_lost) {
                 shipper.forget_head();
                 state.head = None;

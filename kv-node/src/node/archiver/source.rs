@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use kv_archive::{
     ArchiveError, Cluster, Shipper,
-    internals::{NOT_ENCRYPTING, Writer},
+    internals::{MISSING_ENCRYPTION_KEY, WriterIdentity},
 };
-use kv_backup::internals::Terms;
+use kv_backup::internals::LogTerms;
 use kv_core::{Changes, Position};
 use tokio::time::{Instant, timeout};
 
@@ -65,22 +65,25 @@ impl Cluster for Source<'_> {
             .await
             .map_err(ArchiveError::Cluster)?;
         if lacks_key(self.options, &self.node.cluster_config()) && !self.may_stop_encrypting() {
-            Err(ArchiveError::Key(NOT_ENCRYPTING.to_owned()))
+            Err(ArchiveError::Key(MISSING_ENCRYPTION_KEY.to_owned()))
         } else {
             Ok(changes)
         }
     }
 
-    fn writer(&self) -> Option<Writer> {
+    fn writer(&self) -> Option<WriterIdentity> {
         let cluster_config = self.node.cluster_config();
         let incarnation = cluster_config.incarnation;
-        cluster_config.history.clone().map(|lineage| Writer {
-            incarnation,
-            lineage,
-        })
+        cluster_config
+            .history
+            .clone()
+            .map(|lineage| WriterIdentity {
+                incarnation,
+                lineage,
+            })
     }
 
-    fn terms(&self) -> Option<Terms> {
+    fn terms(&self) -> Option<LogTerms> {
         self.node.applied_terms()
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use kv_archive::{
     ArchiveError, Head, Point, Reached,
-    internals::{Audit, Auditor, alternatives},
+    internals::{AuditResult, Auditor, alternative_timelines},
 };
 use kv_core::{Position, internals::Epoch};
 use kv_proto::copies;
@@ -75,15 +75,15 @@ impl Archiver<'_> {
             )
             .await?;
         match audit {
-            Audit::Restorable { backup, is_due } => {
+            AuditResult::Restorable { backup, is_due } => {
                 self.note_restorable(head, backup.unix_ms);
                 if !is_due {
                     return Ok(());
                 }
             }
-            Audit::NoBackup => self.state.lock().backup = None,
-            Audit::Broken(damage) => self.note_loss(&damage),
-            Audit::NoHead(damage) => {
+            AuditResult::NoBackup => self.state.lock().backup = None,
+            AuditResult::Broken(damage) => self.note_loss(&damage),
+            AuditResult::NoHead(damage) => {
                 self.note_loss(&damage);
                 self.state.lock().is_head_lost = true;
                 return Ok(());
@@ -146,7 +146,7 @@ impl Archiver<'_> {
             .collect();
         let info = self
             .archive
-            .put_backup_of(&peer_urls, head, (position, unix_ms), pieces)
+            .put_backup_with_peers(&peer_urls, head, (position, unix_ms), pieces)
             .await?;
         tracing::info!(
             revision = position.revision,
@@ -220,7 +220,7 @@ impl Archiver<'_> {
                 .map(|lineage| format!("{:x}", lineage.id));
             report.bytes = timeline.bytes();
             report.is_replaced = timeline.replaced_by.is_some();
-            report.rivals = timeline.rivals().to_vec();
+            report.rivals = timeline.conflicts().to_vec();
             for span in self.archive.spans(timeline).await? {
                 let mut range = copies::Range::default();
                 range.first = point(span.first);
@@ -232,7 +232,7 @@ impl Archiver<'_> {
         }
         if let Some((report, latest)) = reports.last_mut().zip(timelines.last()) {
             report.is_default = report.rivals.is_empty()
-                && alternatives(&timelines, latest, Point::Newest).is_empty();
+                && alternative_timelines(&timelines, latest, Point::Newest).is_empty();
         }
         reports.sort_by_key(|report| report.number);
         self.state.lock().timelines = reports;

@@ -21,7 +21,7 @@ use futures::Stream;
 use kv_backup::{
     BackupError, Changes, Founder, RESTORE_FILE,
     etcd::{self, Database, Summary},
-    internals::{Origin, Term, Terms, write_with_origin},
+    internals::{BackupOrigin, LogTerms, Term, write_with_origin},
     legacy::Decoder,
 };
 use kv_core::{MetadataEntry, Position, Record, Revision, internals::Role};
@@ -96,14 +96,14 @@ pub(crate) async fn stream_of(
 }
 
 /// The terms of a node's log, in the form that backups record.
-pub(crate) fn terms_of(history: &TermHistory) -> Option<Terms> {
+pub(crate) fn terms_of(history: &TermHistory) -> Option<LogTerms> {
     let log = history.summary()?;
     let terms = log.terms.iter().map(|record| Term {
         number: record.term,
         first_index: record.first,
         id: record.id,
     });
-    Some(Terms {
+    Some(LogTerms {
         terms: terms.collect(),
         last_index: log.last,
     })
@@ -192,10 +192,10 @@ fn write_view(
         _ => None,
     });
     let lineage_id = history.map(|history| history.id).or_else(|| log?.lineage());
-    let origin = Origin {
+    let origin = BackupOrigin {
         terms: log
             .and_then(terms_of)
-            .and_then(|terms| terms.up_to(header.index)),
+            .and_then(|terms| terms.truncate_to(header.index)),
         ..origin(lineage_id, Role::from_source(source, header.revision))
     };
     // An error without a fault ends the backup early.
@@ -225,7 +225,7 @@ fn write_view(
 }
 
 /// What a backup records about a cluster in this role.
-pub(crate) fn origin(lineage_id: Option<u64>, role: Role) -> Origin {
+pub(crate) fn origin(lineage_id: Option<u64>, role: Role) -> BackupOrigin {
     let incomplete = match role {
         Role::Seeding {
             backup_revision, ..
@@ -234,7 +234,7 @@ pub(crate) fn origin(lineage_id: Option<u64>, role: Role) -> Origin {
         )),
         _ => None,
     };
-    Origin {
+    BackupOrigin {
         lineage_id,
         incomplete,
         is_standby: role != Role::Primary,
@@ -338,7 +338,10 @@ impl Backup {
         let hash = match kv_backup::Backup::open(&path).map_err(unreadable)? {
             kv_backup::Backup::Etcd(database) => {
                 let scan = self.scan.insert(Scan::of(&database).map_err(unreadable)?);
-                if let Some(warning) = Origin::of(&database).map_err(unreadable)?.warning() {
+                if let Some(warning) = BackupOrigin::from_database(&database)
+                    .map_err(unreadable)?
+                    .warning()
+                {
                     tracing::warn!("{}", Plain(warning));
                 }
                 scan.summary.hash.to_string()

@@ -22,8 +22,8 @@ use std::{
 };
 
 use futures::StreamExt;
-use kv_archive::{ArchiveError, internals::NOT_ENCRYPTING};
-use kv_backup::{Backup, BackupError, internals::Terms};
+use kv_archive::{ArchiveError, internals::MISSING_ENCRYPTION_KEY};
+use kv_backup::{Backup, BackupError, internals::LogTerms};
 use kv_core::{Position, internals::Evidence};
 use kv_process::child::Group;
 use kv_store::StoreFault;
@@ -198,7 +198,7 @@ impl Scheduled {
             return Ok(());
         }
         if lacks_key(&self.options, &self.node.cluster_config()) {
-            return Err(ArchiveError::Key(NOT_ENCRYPTING.to_owned()).into());
+            return Err(ArchiveError::Key(MISSING_ENCRYPTION_KEY.to_owned()).into());
         }
         let files = &self.files().ok_or(ScheduleError::NoLineage)?;
         if !self.preserve_diverged(files).await? {
@@ -277,7 +277,7 @@ impl Scheduled {
             let by_log = terms
                 .as_ref()
                 .zip(log_end)
-                .map(|(terms, end)| terms.evidence_of(end));
+                .map(|(terms, end)| terms.check_contains(end));
             if self.node.store().revision() < revision
                 || by_log == Some(Evidence::Contradicts)
                 || Evidence::from_timestamps(self.written_ms(revision)?, unix_ms)
@@ -293,11 +293,13 @@ impl Scheduled {
         Ok(Point {
             revision: at.revision,
             unix_ms: self.written_ms(at.revision)?,
-            log_end: self.terms().and_then(|terms| terms.up_to(at.index)?.end()),
+            log_end: self
+                .terms()
+                .and_then(|terms| terms.truncate_to(at.index)?.end()),
         })
     }
 
-    fn terms(&self) -> Option<Terms> {
+    fn terms(&self) -> Option<LogTerms> {
         backup::terms_of(self.node.inner.peer_logs.history())
     }
 

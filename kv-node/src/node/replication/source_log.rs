@@ -8,7 +8,7 @@
 //! standby describes no log, because it recovers from a rollback by copying again. Neither do
 //! releases up to 0.1.4.
 
-use kv_backup::internals::{Term, Terms};
+use kv_backup::internals::{LogTerms, Term};
 use kv_core::{
     State,
     internals::{Evidence, Lineage, LogCommand},
@@ -38,7 +38,7 @@ struct SourceLog {
 }
 
 impl SourceLog {
-    fn new(incarnation: u64, log: &Terms, from_index: u64) -> SourceLog {
+    fn new(incarnation: u64, log: &LogTerms, from_index: u64) -> SourceLog {
         let first = log
             .terms
             .iter()
@@ -53,13 +53,13 @@ impl SourceLog {
         }
     }
 
-    fn terms(&self) -> Terms {
+    fn terms(&self) -> LogTerms {
         let terms = self.terms.iter().map(|&(number, first_index, id)| Term {
             number,
             first_index,
             id,
         });
-        Terms {
+        LogTerms {
             terms: terms.collect(),
             last_index: self.last_index,
         }
@@ -104,7 +104,7 @@ impl SourceHistory {
         }
         match &self.log {
             Some(log) if log.incarnation == position.incarnation => {
-                log.terms().evidence_of(position.entry)
+                log.terms().check_contains(position.entry)
             }
             _ => Evidence::Inconclusive,
         }

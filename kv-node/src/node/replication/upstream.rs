@@ -12,7 +12,7 @@ use std::{
 
 use kv_archive::{
     Archive, ArchiveError, LogReader, Successor, Timeline,
-    internals::{Fence, upcoming},
+    internals::{Fence, upcoming_timeline},
     scratch_file,
 };
 use kv_backup::etcd::Database;
@@ -183,9 +183,9 @@ impl Upstream {
                 let timelines = archive.timelines().await?;
                 // Prefer an upcoming timeline: a standby that followed its predecessor would be
                 // left behind.
-                let default = upcoming(&timelines).or(timelines.last());
+                let default = upcoming_timeline(&timelines).or(timelines.last());
                 let default = default.ok_or(ReplicationError::NoTimeline)?;
-                match default.rivals().first() {
+                match default.conflicts().first() {
                     Some(rival) => Err(ReplicationError::Rivals(
                         default.number.min(*rival),
                         default.number.max(*rival),
@@ -397,7 +397,7 @@ async fn refresh_timeline(
                 }
                 None => *number > own.number && *cluster_id != own.cluster_id(),
             };
-            is_successor && !own.rivals().contains(number)
+            is_successor && !own.conflicts().contains(number)
         };
     cursor.replaced_by = default.filter(is_other).map(|(number, ..)| number);
     cursor.end = own.head.as_ref().map(|head| head.to.revision);

@@ -25,7 +25,7 @@ use std::{
     time::SystemTime,
 };
 
-use kv_backup::internals::{BeginError, Unfinished};
+use kv_backup::internals::{BeginRestoreError, PendingRestore};
 use kv_process::{
     outln,
     output::print,
@@ -119,14 +119,14 @@ pub fn run(args: &Args) -> Result<(), RecoverError> {
         return Ok(());
     };
     let has_files = std::fs::read_dir(into).is_ok_and(|mut entries| entries.next().is_some());
-    if has_files && !Unfinished::is_marked(into).unwrap_or(false) {
+    if has_files && !PendingRestore::is_marked(into).unwrap_or(false) {
         return Err(RecoverError::NotEmpty(into.clone()));
     }
     if !args.yes {
         confirm()?;
     }
-    let unfinished = Unfinished::begin(into).map_err(|error| match error {
-        BeginError::NotEmpty => RecoverError::NotEmpty(into.clone()),
+    let unfinished = PendingRestore::begin(into).map_err(|error| match error {
+        BeginRestoreError::NotEmpty => RecoverError::NotEmpty(into.clone()),
         error => RebuildError::Into(into.clone(), error).into(),
     })?;
     let made = rebuild::rebuild(&held[best], into, unfinished)?;

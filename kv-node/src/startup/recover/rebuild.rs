@@ -3,7 +3,7 @@
 //! The directory contains a backup ([`crate::node::maintenance::backup`]) of the survivor's store
 //! with its whole log applied, and an identity whose cluster consists only of this member. The node
 //! restores the backup at its first start, like every founder with a backup. Until the directory is
-//! complete, it is marked as [`Unfinished`].
+//! complete, it is marked as [`PendingRestore`].
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kv_backup::internals::{BeginError, Unfinished};
+use kv_backup::internals::{BeginRestoreError, PendingRestore};
 use kv_process::private;
 
 use super::survivor::Opened;
@@ -28,7 +28,7 @@ pub enum RebuildError {
     #[error(transparent)]
     Dir(#[from] DirError),
     #[error("--into {}", .0.display())]
-    Into(PathBuf, #[source] BeginError),
+    Into(PathBuf, #[source] BeginRestoreError),
     #[error(transparent)]
     Write(#[from] Error),
     #[error(transparent)]
@@ -52,7 +52,7 @@ pub(super) struct Made {
 pub(super) fn rebuild(
     best: &Opened,
     into: &Path,
-    unfinished: Unfinished,
+    unfinished: PendingRestore,
 ) -> Result<Made, RebuildError> {
     let dir = DataDir::open_unfinished(into).map_err(|error| match error {
         DirError::Io { path, source } => RebuildError::Into(path, source.into()),

@@ -195,7 +195,7 @@ impl Running {
                 source,
                 cluster_config,
                 restored: is_restored
-                    .then(|| kv_archive::internals::Parent::load(&self.settings.data_dir)),
+                    .then(|| kv_archive::internals::ParentHistory::load(&self.settings.data_dir)),
                 led_at: Default::default(),
                 times: Default::default(),
                 is_to_follow: self.settings.copies.upstream.is_some(),

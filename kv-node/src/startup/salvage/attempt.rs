@@ -9,7 +9,7 @@ use std::{
 
 use kv_backup::{
     etcd,
-    internals::{Origin, write_with_origin},
+    internals::{BackupOrigin, write_with_origin},
 };
 use kv_core::{MetadataEntry, internals::role};
 use kv_store::internals::salvage::{Candidate, Losses, Salvage, SalvageError};
@@ -203,7 +203,7 @@ impl Attempt {
 
     /// The source of the backup. It is incomplete only if the cluster was, and not because of
     /// damage.
-    pub(crate) fn origin(&self) -> Origin {
+    pub(crate) fn origin(&self) -> BackupOrigin {
         let history = ClusterConfig::decode(&self.point.cluster_config)
             .ok()
             .and_then(|cluster_config| cluster_config.history);
@@ -217,7 +217,7 @@ impl Attempt {
     pub(crate) fn write(
         &self,
         metadata: Vec<MetadataEntry>,
-        origin: &Origin,
+        origin: &BackupOrigin,
         (mut file, path): (&File, &Path),
         progress: &mut Progress,
     ) -> Result<(), Error> {

@@ -27,7 +27,7 @@ use std::{
     process::ExitCode,
 };
 
-use kv_backup::internals::Origin;
+use kv_backup::internals::BackupOrigin;
 use kv_process::{errln, private};
 
 use self::{error::Error, progress::Progress, report::Report, scratch::Scratch, site::Site};
@@ -105,7 +105,7 @@ fn salvage(args: &Args) -> Result<ExitCode, Error> {
         .identity
         .as_ref()
         .and_then(|identity| identity.terms.as_ref()?.lineage);
-    let origin = Origin {
+    let origin = BackupOrigin {
         lineage_id: best.origin().lineage_id.or(logged),
         incomplete: report.mark(),
         ..best.origin()

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_backup::{RESTORE_FILE, internals::Unfinished};
+use kv_backup::{RESTORE_FILE, internals::PendingRestore};
 use kv_wal::{
     OpenError,
     internals::{Salvaged, log_id, salvage_of},
@@ -114,7 +114,7 @@ impl Site {
 /// Explains a directory without data, if a restore into it has not been completed by a node's first
 /// start.
 pub(crate) fn pending_restore(dir: &Path) -> Option<Error> {
-    if Unfinished::is_marked(dir).ok()? {
+    if PendingRestore::is_marked(dir).ok()? {
         return Some(Error::Unfinished(dir.to_owned()));
     }
     let backup = dir.join(RESTORE_FILE);

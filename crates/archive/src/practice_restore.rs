@@ -1,41 +1,44 @@
 //! Finds timelines that a restore must not take by default, because they may contain practice data.
 //!
-//! If production keeps running beside a practice cluster, their timelines are rivals, see `choice`.
-//! If it is down, the practice looks like a real restore. So a restored cluster counts as the
-//! successor only if it has taken over a peer URL of its predecessor.
+//! If production keeps running beside a practice cluster, their timelines conflict, see
+//! `timeline_selection`. If it is down, the practice looks like a real restore. So a restored
+//! cluster counts as the successor only if it has taken over a peer URL of its predecessor.
 
 use crate::{Point, Timeline};
 
 /// The earlier timelines that `chosen` has left through a restore, a recovery or a rollback, and
 /// that may also have this point. `timelines` are in the order of [`crate::Archive::timelines`].
-pub fn superseded<'a>(
+pub fn superseded_timelines<'a>(
     timelines: &'a [Timeline],
     chosen: &Timeline,
     point: Point,
 ) -> Vec<&'a Timeline> {
-    let reaches_point = |timeline: &Timeline| match (point, &timeline.head) {
-        (Point::Revision(revision), Some(head)) => revision <= head.to.revision,
-        _ => true,
-    };
     timelines
         .iter()
         .take_while(|earlier| earlier.number != chosen.number)
         .filter(|earlier| earlier.replaced_by.is_none() && !earlier.backups.is_empty())
-        .filter(|earlier| !is_failover(chosen, earlier) && reaches_point(earlier))
+        .filter(|earlier| !is_failover(chosen, earlier) && may_contain(earlier, point))
         .collect()
 }
 
-/// The numbers of the [`superseded`] timelines whose servers `chosen` has not taken over. Only an
+fn may_contain(timeline: &Timeline, point: Point) -> bool {
+    match (point, &timeline.head) {
+        (Point::Revision(revision), Some(head)) => revision <= head.to.revision,
+        _ => true,
+    }
+}
+
+/// The numbers of the [`superseded_timelines`] whose servers `chosen` has not taken over. Only an
 /// operator can choose between those and `chosen`. Releases up to 0.1.4 recorded no peer URLs, so
 /// their timelines are never among them.
-pub fn alternatives(timelines: &[Timeline], chosen: &Timeline, point: Point) -> Vec<u32> {
-    let has_peers = |timeline: &Timeline| peers(timeline).next().is_some();
+pub fn alternative_timelines(timelines: &[Timeline], chosen: &Timeline, point: Point) -> Vec<u32> {
+    let has_peers = |timeline: &Timeline| peer_hashes(timeline).next().is_some();
     if !has_peers(chosen) {
         return Vec::new();
     }
 
-    let deployment = same_deployment(timelines, chosen);
-    superseded(timelines, chosen, point)
+    let deployment = timelines_in_deployment(timelines, chosen);
+    superseded_timelines(timelines, chosen, point)
         .into_iter()
         .filter(|earlier| has_peers(earlier) && !deployment.contains(&earlier.number))
         .map(|earlier| earlier.number)
@@ -43,20 +46,21 @@ pub fn alternatives(timelines: &[Timeline], chosen: &Timeline, point: Point) -> 
 }
 
 /// The numbers of the timelines that failovers and shared peer URLs connect to `start`.
-fn same_deployment(timelines: &[Timeline], start: &Timeline) -> Vec<u32> {
-    let mut found = vec![start.number];
+fn timelines_in_deployment(timelines: &[Timeline], start: &Timeline) -> Vec<u32> {
+    let mut connected = vec![start.number];
     let mut unvisited = vec![start];
-    while let Some(one) = unvisited.pop() {
+
+    while let Some(timeline) = unvisited.pop() {
         for other in timelines {
-            if !found.contains(&other.number)
-                && (is_failover(one, other) || shares_peer(one, other))
+            if !connected.contains(&other.number)
+                && (is_failover(timeline, other) || shares_peer(timeline, other))
             {
-                found.push(other.number);
+                connected.push(other.number);
                 unvisited.push(other);
             }
         }
     }
-    found
+    connected
 }
 
 /// Whether only promotions, planned or forced, lead from `earlier` to `later`.
@@ -65,15 +69,15 @@ fn is_failover(later: &Timeline, earlier: &Timeline) -> bool {
     lineages.is_some_and(|(later, earlier)| later.id == earlier.id || later.replaces(earlier))
 }
 
-fn shares_peer(one: &Timeline, other: &Timeline) -> bool {
-    peers(one).any(|peer| peers(other).any(|theirs| theirs == peer))
+fn shares_peer(timeline: &Timeline, other: &Timeline) -> bool {
+    peer_hashes(timeline).any(|peer| peer_hashes(other).any(|other_peer| other_peer == peer))
 }
 
 /// The hashed peer URLs that a timeline's backups record.
 ///
 /// Backups without a lineage are skipped. Both a failover and a practice restore change the URLs,
 /// and only the lineage tells them apart.
-fn peers(timeline: &Timeline) -> impl Iterator<Item = &String> {
+fn peer_hashes(timeline: &Timeline) -> impl Iterator<Item = &String> {
     let backups = timeline
         .backups
         .iter()

@@ -1,6 +1,6 @@
 //! Uploads the changes of a cluster, one segment at a time.
 
-use kv_backup::internals::Terms;
+use kv_backup::internals::LogTerms;
 use kv_core::{
     Changes, Position, State,
     internals::{Epoch, Evidence, revision_times},
@@ -8,9 +8,9 @@ use kv_core::{
 
 use crate::{
     Archive, ArchiveError, Head, Header, Segment, Timeline,
-    log::{cover, name_of},
-    segment::{Writer, seal},
-    spool::blocking,
+    log::{log_object_name, without_redundant},
+    segment::{WriterIdentity, seal},
+    spool::run_blocking,
 };
 
 /// What the archive needs from the leader of a cluster.
@@ -36,13 +36,13 @@ pub trait Cluster: Sync {
     /// The cluster's identity, once it has one. The identity is at least as recent as all changes
     /// returned so far.
     #[doc(hidden)]
-    fn writer(&self) -> Option<Writer> {
+    fn writer(&self) -> Option<WriterIdentity> {
         None
     }
 
     /// The terms of the applied log, which includes all changes returned so far.
     #[doc(hidden)]
-    fn terms(&self) -> Option<Terms> {
+    fn terms(&self) -> Option<LogTerms> {
         None
     }
 
@@ -53,7 +53,7 @@ pub trait Cluster: Sync {
     }
 }
 
-/// What a step has done.
+/// The outcome of one [`Shipper::step`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Shipped {
@@ -79,16 +79,16 @@ pub struct Shipper {
     head: Option<Head>,
     /// The newest timeline with the ID of the cluster, even if it is that of an earlier cluster
     /// with the same flags.
-    namesake: Option<u32>,
+    same_id_timeline: Option<u32>,
     /// The newest timeline that is known to exist.
-    newest_seen: u32,
+    newest_timeline: u32,
 }
 
 /// Why a leader uploads nothing.
-pub const NOT_ENCRYPTING: &str = "this cluster encrypts its archive and backups, but its leader lacks --encrypt-to: give all members the flag, or --encrypt-to none to stop encrypting";
+pub const MISSING_ENCRYPTION_KEY: &str = "this cluster encrypts its archive and backups, but its leader lacks --encrypt-to: give all members the flag, or --encrypt-to none to stop encrypting";
 
 /// A position beyond any cluster's. The changes after it have no records, and all metadata.
-const END: Position = Position {
+const END_POSITION: Position = Position {
     revision: i64::MAX,
     index: 0,
 };
@@ -99,8 +99,8 @@ impl Shipper {
         Shipper {
             archive,
             head: None,
-            namesake: None,
-            newest_seen: 0,
+            same_id_timeline: None,
+            newest_timeline: 0,
         }
     }
 
@@ -114,7 +114,7 @@ impl Shipper {
         self.head
             .as_ref()
             .map(|head| head.timeline)
-            .or(self.namesake)
+            .or(self.same_id_timeline)
     }
 
     /// Makes the next step look for the newest segment again.
@@ -126,8 +126,8 @@ impl Shipper {
     /// Notes that a timeline exists. The next segment then shows that this cluster has outlived its
     /// beginning.
     #[doc(hidden)]
-    pub fn see_timeline(&mut self, number: u32) {
-        self.newest_seen = self.newest_seen.max(number);
+    pub fn observe_timeline(&mut self, number: u32) {
+        self.newest_timeline = self.newest_timeline.max(number);
     }
 
     /// Uploads the next segment, if there are changes.
@@ -136,16 +136,20 @@ impl Shipper {
     /// [`ArchiveError`]. The segment may still arrive later, which does no harm.
     pub async fn step(&mut self, cluster: &impl Cluster) -> Result<Shipped, ArchiveError> {
         match self.head.clone() {
-            Some(head) => self.continue_after(&head, cluster).await,
-            None => match self.attach(cluster).await? {
+            Some(head) => self.upload_next_segment(&head, cluster).await,
+            None => match self.attach_to_timeline(cluster).await? {
                 Continuity::Continues => Ok(Shipped::Some),
-                Continuity::RolledBack if now(cluster).await?.source.is_none() => {
-                    let timeline = self.namesake.expect("it has been compared with one");
-                    self.last_shared(cluster, timeline)
+                Continuity::RolledBack if read_current_state(cluster).await?.source.is_none() => {
+                    let timeline = self
+                        .same_id_timeline
+                        .expect("it has been compared with one");
+                    self.find_last_shared_revision(cluster, timeline)
                         .await
                         .map(Shipped::RolledBack)
                 }
-                Continuity::RolledBack | Continuity::Other => self.begin(cluster).await,
+                Continuity::RolledBack | Continuity::Unrelated => {
+                    self.begin_timeline(cluster).await
+                }
             },
         }
     }
@@ -154,27 +158,30 @@ impl Shipper {
     /// node that stops.
     #[doc(hidden)]
     pub async fn finish(&mut self, cluster: &impl Cluster) -> Result<(), ArchiveError> {
-        while self.head.is_some() || self.attach(cluster).await? == Continuity::Continues {
+        while self.head.is_some()
+            || self.attach_to_timeline(cluster).await? == Continuity::Continues
+        {
             let head = self.head.clone().expect("it is attached");
-            if self.continue_after(&head, cluster).await? == Shipped::All {
+            if self.upload_next_segment(&head, cluster).await? == Shipped::All {
                 break;
             }
         }
         Ok(())
     }
 
-    async fn continue_after(
+    async fn upload_next_segment(
         &mut self,
         head: &Head,
         cluster: &impl Cluster,
     ) -> Result<Shipped, ArchiveError> {
         let (changes, is_gap) = match cluster.changes(head.header.to).await? {
             Some(changes) => (changes, false),
-            None => (now(cluster).await?, true),
+            None => (read_current_state(cluster).await?, true),
         };
-        let header = self.header(Some(head), is_gap, &changes, cluster);
-        let history = |header: &Header| header.lineage().map(|lineage| lineage.id);
-        let has_forked = history(&head.header).is_some_and(|id| Some(id) != history(&header));
+        let header = self.build_header(Some(head), is_gap, &changes, cluster);
+
+        let lineage_id = |header: &Header| header.lineage().map(|lineage| lineage.id);
+        let has_forked = lineage_id(&head.header).is_some_and(|id| Some(id) != lineage_id(&header));
         if has_forked
             || Epoch::from_revision(changes.to.revision)
                 > Epoch::from_revision(head.header.to.revision)
@@ -183,7 +190,8 @@ impl Shipper {
             self.head = None;
             return Ok(Shipped::Some);
         }
-        let facts = |header: &Header| {
+
+        let writer_state = |header: &Header| {
             (
                 header.source,
                 header.writer.clone(),
@@ -191,23 +199,34 @@ impl Shipper {
                 header.is_encrypted,
             )
         };
-        let is_news = is_gap || !changes.is_empty() || facts(&header) != facts(&head.header);
-        let is_stored = !is_news || self.append(head.timeline, header, &changes).await?;
-        Ok(match is_stored {
-            true if is_gap => Shipped::Gap(head.header.to.revision),
-            true if changes.are_current() => Shipped::All,
-            _ => Shipped::Some,
+        let needs_upload =
+            is_gap || !changes.is_empty() || writer_state(&header) != writer_state(&head.header);
+        if needs_upload && !self.append(head.timeline, header, &changes).await? {
+            // Another writer was first.
+            return Ok(Shipped::Some);
+        }
+
+        Ok(if is_gap {
+            Shipped::Gap(head.header.to.revision)
+        } else if changes.are_current() {
+            Shipped::All
+        } else {
+            Shipped::Some
         })
     }
 
     /// Finds the timeline of the cluster, if it can continue one.
-    async fn attach(&mut self, cluster: &impl Cluster) -> Result<Continuity, ArchiveError> {
+    async fn attach_to_timeline(
+        &mut self,
+        cluster: &impl Cluster,
+    ) -> Result<Continuity, ArchiveError> {
         let numbers = self.archive.timeline_numbers().await?;
-        self.see_timeline(numbers.last().copied().unwrap_or(0));
-        self.namesake = None;
+        self.observe_timeline(numbers.last().copied().unwrap_or(0));
+        self.same_id_timeline = None;
+
         for &timeline in numbers.iter().rev() {
-            let objects = cover(self.archive.log_objects(timeline, 0).await?).0;
-            let (header, hash) = match self.archive.newest(timeline, &objects).await {
+            let objects = without_redundant(self.archive.list_log_objects(timeline, 0).await?);
+            let (header, hash) = match self.archive.read_newest_segment(timeline, &objects).await {
                 Ok(Some(Segment { header, hash, .. })) if header.cluster_id == cluster.id() => {
                     (header, hash)
                 }
@@ -215,19 +234,20 @@ impl Shipper {
                     tracing::warn!("the end of timeline {timeline} cannot be continued: {damage}");
                     continue;
                 }
-                other => {
-                    other?;
-                    continue;
-                }
+                Ok(_) => continue,
+                Err(error) => return Err(error),
             };
+
             // Without a writer, nothing tells an earlier timeline from that of an earlier cluster.
-            if *self.namesake.get_or_insert(timeline) != timeline && header.writer.is_none() {
+            let newest_with_id = *self.same_id_timeline.get_or_insert(timeline);
+            if timeline != newest_with_id && header.writer.is_none() {
                 continue;
             }
-            match continuity(cluster, &header).await? {
-                Continuity::Other => {}
+
+            match check_continuity(cluster, &header).await? {
+                Continuity::Unrelated => {}
                 Continuity::RolledBack => {
-                    self.namesake = Some(timeline);
+                    self.same_id_timeline = Some(timeline);
                     return Ok(Continuity::RolledBack);
                 }
                 Continuity::Continues => {
@@ -241,37 +261,40 @@ impl Shipper {
                 }
             }
         }
-        Ok(Continuity::Other)
+        Ok(Continuity::Unrelated)
     }
 
     /// The last revision that a cluster provably shares with the timeline that it has fallen
     /// behind. It may have written others since.
-    async fn last_shared(
+    async fn find_last_shared_revision(
         &self,
         cluster: &impl Cluster,
         timeline: u32,
     ) -> Result<i64, ArchiveError> {
-        let objects = cover(self.archive.log_objects(timeline, 0).await?).0;
-        let mut shared = State::FIRST_REVISION;
-        let mut left = &objects[..];
-        while !left.is_empty() {
-            let (earlier, rest) = left.split_at(left.len() / 2);
-            let header = match self.archive.newest(timeline, &rest[..1]).await {
+        let objects = without_redundant(self.archive.list_log_objects(timeline, 0).await?);
+
+        // Binary search for the point at which the histories diverge.
+        let mut shared_revision = State::FIRST_REVISION;
+        let mut candidates = &objects[..];
+        while !candidates.is_empty() {
+            let (earlier, rest) = candidates.split_at(candidates.len() / 2);
+            let header = match self.archive.read_newest_segment(timeline, &rest[..1]).await {
                 Err(ArchiveError::Damaged { .. }) => None,
                 segment => segment?.map(|segment| segment.header),
             };
             let Some(header) = header else { break };
-            let evidence = compare(cluster, &header).await?;
+
+            let evidence = compare_with_segment(cluster, &header).await?;
             if evidence == Evidence::Confirms {
-                shared = header.to.revision;
+                shared_revision = header.to.revision;
             }
-            left = if evidence == Evidence::Contradicts {
+            candidates = if evidence == Evidence::Contradicts {
                 earlier
             } else {
                 &rest[1..]
             };
         }
-        Ok(shared)
+        Ok(shared_revision)
     }
 
     fn check_encryption(
@@ -280,104 +303,114 @@ impl Shipper {
         is_encrypted: bool,
     ) -> Result<(), ArchiveError> {
         if is_encrypted && self.archive.recipients.is_empty() && !cluster.may_stop_encrypting() {
-            Err(ArchiveError::Key(NOT_ENCRYPTING.to_owned()))
+            Err(ArchiveError::Key(MISSING_ENCRYPTION_KEY.to_owned()))
         } else {
             Ok(())
         }
     }
 
-    /// Begins a timeline, unless the cluster is a standby, is a stranger to the archive, or first
+    /// Begins a timeline, unless the cluster is a standby, is unrelated to the archive, or first
     /// needs a new history.
-    async fn begin(&mut self, cluster: &impl Cluster) -> Result<Shipped, ArchiveError> {
-        if now(cluster).await?.source.is_some() {
+    async fn begin_timeline(&mut self, cluster: &impl Cluster) -> Result<Shipped, ArchiveError> {
+        if read_current_state(cluster).await?.source.is_some() {
             return Ok(Shipped::Nothing);
         }
+
         let timelines = self.archive.timelines().await?;
         cluster.catch_up().await?;
-        let first = now(cluster).await?;
-        let header = self.header(None, true, &first, cluster);
-        let left = timelines
+        let initial_changes = read_current_state(cluster).await?;
+        let header = self.build_header(None, true, &initial_changes, cluster);
+
+        let abandoned = timelines
             .iter()
-            .filter(|timeline| is_founded_again(&header, timeline));
-        if let Some(timeline) = left.map(|timeline| timeline.number).min() {
+            .filter(|timeline| is_bootstrapped_again(&header, timeline));
+        if let Some(timeline) = abandoned.map(|timeline| timeline.number).min() {
             return self
-                .last_shared(cluster, timeline)
+                .find_last_shared_revision(cluster, timeline)
                 .await
                 .map(Shipped::RolledBack);
         }
+
         if !timelines.is_empty()
             && !timelines
                 .iter()
-                .any(|timeline| may_join(cluster, &header, timeline))
+                .any(|timeline| may_begin_beside(cluster, &header, timeline))
         {
             return Err(ArchiveError::Foreign);
         }
-        let latest = timelines
+        let latest_head = timelines
             .iter()
             .rev()
             .find_map(|timeline| timeline.head.as_ref());
-        self.check_encryption(cluster, latest.is_some_and(|head| head.is_encrypted))?;
+        self.check_encryption(cluster, latest_head.is_some_and(|head| head.is_encrypted))?;
+
         if let Some(directory) = self.archive.local_path() {
             // `object_store` would create the directory world-readable.
             kv_process::private::create_dir(directory)?;
         }
+
         // If an operator has deleted the newest timeline, others may still remember its number.
-        let seen = timelines
+        let seen_numbers = timelines
             .iter()
             .filter_map(|timeline| timeline.head.as_ref())
             .map(|head| head.newest_seen);
-        let timeline = seen.fold(self.newest_seen, u32::max) + 1;
-        self.append(
-            timeline,
-            Header {
-                newest_seen: timeline,
-                ..header
-            },
-            &first,
-        )
-        .await?;
+        let timeline = seen_numbers.fold(self.newest_timeline, u32::max) + 1;
+        let header = Header {
+            newest_seen: timeline,
+            ..header
+        };
+        self.append(timeline, header, &initial_changes).await?;
         Ok(Shipped::Some)
     }
 
     /// The header for changes that follow a segment, or begin a timeline.
-    fn header(
+    fn build_header(
         &self,
-        after: Option<&Head>,
+        head: Option<&Head>,
         begins_span: bool,
         changes: &Changes,
         cluster: &impl Cluster,
     ) -> Header {
-        let before = after.map(|head| &head.header);
-        let sequence = before.map_or(0, |before| before.sequence + 1);
+        let previous_header = head.map(|head| &head.header);
+        let sequence = previous_header.map_or(0, |previous_header| previous_header.sequence + 1);
+        let span = match previous_header {
+            Some(header) if !begins_span => header.span,
+            _ => sequence,
+        };
+
         let to_ms = changes.time_of(changes.to.revision);
-        let mut clock = before
-            .map(|before| before.clock.clone())
+        let unix_ms = match to_ms {
+            Some(to_ms) if !changes.are_current() => to_ms,
+            _ => changes.read_ms,
+        };
+        let mut clock = previous_header
+            .map(|previous_header| previous_header.clock.clone())
             .unwrap_or_default();
-        revision_times(changes)
-            .into_iter()
-            .for_each(|stamp| clock.observe(stamp));
-        let seen_now = if changes.source.is_none() && changes.are_current() {
-            self.newest_seen
+        for stamp in revision_times(changes) {
+            clock.observe(stamp);
+        }
+
+        let seen_as_primary = if changes.source.is_none() && changes.are_current() {
+            self.newest_timeline
         } else {
             0
         };
+
         Header {
             cluster_id: changes.cluster_id,
             sequence,
-            span: before
-                .filter(|_| !begins_span)
-                .map_or(sequence, |before| before.span),
-            previous: after.map(|head| head.hash.clone()).unwrap_or_default(),
+            span,
+            previous: head.map(|head| head.hash.clone()).unwrap_or_default(),
             from: changes.from,
             to: changes.to,
             to_ms,
-            unix_ms: to_ms
-                .filter(|_| !changes.are_current())
-                .unwrap_or(changes.read_ms),
+            unix_ms,
             source: changes.source,
             is_encrypted: !self.archive.recipients.is_empty(),
             writer: cluster.writer(),
-            newest_seen: before.map_or(0, |before| before.newest_seen).max(seen_now),
+            newest_seen: previous_header
+                .map_or(0, |previous_header| previous_header.newest_seen)
+                .max(seen_as_primary),
             clock,
             log_end: cluster.terms().and_then(|terms| terms.end()),
         }
@@ -390,22 +423,26 @@ impl Shipper {
         header: Header,
         changes: &Changes,
     ) -> Result<bool, ArchiveError> {
-        let (bytes, hash) = blocking(|| {
+        let (bytes, hash) = run_blocking(|| {
             self.archive
-                .pack(changes)
+                .encode_payload(changes)
                 .map(|payload| seal(&header, &payload))
         })?;
-        let name = name_of(timeline, header.sequence, header.sequence);
+        let name = log_object_name(timeline, header.sequence, header.sequence);
+
         // Unless this attempt is known to have succeeded, only the archive knows what its newest
         // segment is.
         self.head = None;
-        if !self.archive.create(&name, bytes.clone()).await? {
+        if !self.archive.create_if_absent(&name, bytes.clone()).await? {
             return Ok(false);
         }
-        if header.sequence == 0 && self.archive.create(&name, bytes).await? {
+
+        // Creating the first segment again must fail, or the store ignores conditional writes.
+        if header.sequence == 0 && self.archive.create_if_absent(&name, bytes).await? {
             self.archive.delete(vec![name]).await?;
             return Err(ArchiveError::Unconditional);
         }
+
         self.head = Some(Head {
             timeline,
             header,
@@ -417,110 +454,121 @@ impl Shipper {
 
 /// Whether a cluster with this first header may begin a timeline beside another. An empty one with
 /// the old flags may not: after a disaster, it must not become the default for a restore.
-fn may_join(cluster: &impl Cluster, own: &Header, other: &Timeline) -> bool {
-    match (own.lineage(), other.lineage()) {
-        (Some(own), Some(other)) => own.may_descend_from(other),
+fn may_begin_beside(cluster: &impl Cluster, header: &Header, other: &Timeline) -> bool {
+    match (header.lineage(), other.lineage()) {
+        (Some(lineage), Some(other_lineage)) => lineage.may_descend_from(other_lineage),
         (_, Some(_)) => cluster.is_descendant(),
         (_, None) => {
             cluster.is_descendant()
                 || (other.head.is_none()
-                    && other.cluster_id().is_none_or(|id| id == own.cluster_id))
+                    && other.cluster_id().is_none_or(|id| id == header.cluster_id))
         }
     }
 }
 
-/// Whether a primary with this first header has founded the history of a timeline for a second
+/// Whether a primary with this first header has bootstrapped the history of a timeline for a second
 /// time. That happens if all its disks are put back to before it had a cluster configuration: they
 /// have the ID of the history, but lack what was written under it.
-fn is_founded_again(own: &Header, other: &Timeline) -> bool {
-    let (Some(writer), Some(history)) = (&own.writer, other.lineage()) else {
+fn is_bootstrapped_again(header: &Header, other: &Timeline) -> bool {
+    let (Some(writer), Some(lineage)) = (&header.writer, other.lineage()) else {
         return false;
     };
+
     let other_writer = other.head.as_ref().and_then(|head| head.writer.as_ref());
-    // Only the founder is a primary before the first promotion. After that, any former standby can
-    // be.
-    let is_second_founder = writer.lineage.promotions == 0
+    // Only the cluster that bootstrapped a history is a primary before the first promotion. After
+    // that, any former standby can be.
+    let is_second_bootstrap = writer.lineage.promotions == 0
         && other_writer.is_some_and(|other| other.incarnation != writer.incarnation);
-    own.source.is_none()
-        && writer.lineage.id == history.id
-        && (is_second_founder || writer.lineage.since != history.since)
+    header.source.is_none()
+        && writer.lineage.id == lineage.id
+        && (is_second_bootstrap || writer.lineage.since != lineage.since)
 }
 
 /// Changes that begin a span: nothing but the current position and all metadata.
-async fn now(cluster: &impl Cluster) -> Result<Changes, ArchiveError> {
-    let changes = cluster.changes(END).await?;
+async fn read_current_state(cluster: &impl Cluster) -> Result<Changes, ArchiveError> {
+    let changes = cluster.changes(END_POSITION).await?;
     changes.ok_or_else(|| ArchiveError::Cluster("a compaction came in between".to_owned()))
 }
 
-/// What a cluster is to a timeline with its ID. Clusters with the same flags have the same ID.
+/// How a cluster relates to a timeline with its ID. Clusters with the same flags have the same ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Continuity {
     /// The cluster has the history with which the timeline ends.
     Continues,
     /// The cluster wrote the timeline, but has since lost some of those writes.
     RolledBack,
-    /// The cluster did not write the timeline, has another history by now, or has founded the same
-    /// history again.
-    Other,
+    /// The cluster did not write the timeline, has another history by now, or has bootstrapped the
+    /// same history again.
+    Unrelated,
 }
 
 /// Whether a cluster has had the point at which a segment ends.
-async fn compare(cluster: &impl Cluster, header: &Header) -> Result<Evidence, ArchiveError> {
-    let end = now(cluster).await?.to;
+async fn compare_with_segment(
+    cluster: &impl Cluster,
+    header: &Header,
+) -> Result<Evidence, ArchiveError> {
+    let end = read_current_state(cluster).await?.to;
     if header.to.revision > end.revision || header.to.index > end.index {
         return Ok(Evidence::Contradicts);
     }
-    let own_ms = cluster
+
+    let local_ms = cluster
         .changes(header.to)
         .await?
         .and_then(|changes| changes.from_ms);
-    Ok(
-        match (
-            Evidence::from_timestamps(own_ms, header.to_ms),
-            compare_logs(cluster, header),
-        ) {
-            (Evidence::Inconclusive, Some(by_log)) | (_, Some(by_log @ Evidence::Contradicts)) => {
-                by_log
-            }
-            (by_time, _) => by_time,
-        },
-    )
+    let by_time = Evidence::from_timestamps(local_ms, header.to_ms);
+
+    // The log decides if it contradicts the segment, or if the times prove nothing.
+    Ok(match compare_logs(cluster, header) {
+        Some(Evidence::Contradicts) => Evidence::Contradicts,
+        Some(by_log) if by_time == Evidence::Inconclusive => by_log,
+        _ => by_time,
+    })
 }
 
 /// Whether a cluster's log has the entry that a segment records; `None` if they cannot be compared.
 fn compare_logs(cluster: &impl Cluster, header: &Header) -> Option<Evidence> {
-    let (own, writer) = (cluster.writer()?, header.writer.as_ref()?);
+    let local = cluster.writer()?;
+    let writer = header.writer.as_ref()?;
     // A cluster that was rolled back as a standby has copied everything again before its promotion.
-    if own.incarnation != writer.incarnation || own.lineage.promotions > writer.lineage.promotions {
+    if local.incarnation != writer.incarnation
+        || local.lineage.promotions > writer.lineage.promotions
+    {
         return None;
     }
-    Some(cluster.terms()?.evidence_of(header.log_end?))
+    Some(cluster.terms()?.check_contains(header.log_end?))
 }
 
-async fn continuity(cluster: &impl Cluster, header: &Header) -> Result<Continuity, ArchiveError> {
+async fn check_continuity(
+    cluster: &impl Cluster,
+    header: &Header,
+) -> Result<Continuity, ArchiveError> {
     cluster.catch_up().await?;
-    let evidence = compare(cluster, header).await?;
-    let end = now(cluster).await?.to;
+    let evidence = compare_with_segment(cluster, header).await?;
+    let end = read_current_state(cluster).await?.to;
     let is_same_epoch =
         Epoch::from_revision(end.revision) <= Epoch::from_revision(header.to.revision);
-    let identity = |writer: &Writer| (writer.incarnation, writer.lineage.id, writer.lineage.since);
+    let identity =
+        |writer: &WriterIdentity| (writer.incarnation, writer.lineage.id, writer.lineage.since);
     planted!("compacted-counts-as-same-history" if evidence == Evidence::Inconclusive && is_same_epoch => return Ok(Continuity::Continues));
+
     let continues = match (cluster.writer(), &header.writer) {
-        (Some(own), Some(writer))
-            if identity(&own) == identity(writer) && evidence == Evidence::Contradicts =>
+        (Some(local), Some(writer))
+            if identity(&local) == identity(writer) && evidence == Evidence::Contradicts =>
         {
             return Ok(Continuity::RolledBack);
         }
-        (own, Some(writer)) => own.is_some_and(|own| identity(&own) == identity(writer)),
+        (local, Some(writer)) => local.is_some_and(|local| identity(&local) == identity(writer)),
         // If this cluster had written the segment, the header would name it as the writer.
-        (Some(own), None) if evidence == Evidence::Inconclusive => {
-            header.to.revision <= own.lineage.since
+        (Some(local), None) if evidence == Evidence::Inconclusive => {
+            header.to.revision <= local.lineage.since
         }
         (_, None) => evidence != Evidence::Contradicts,
     };
+
     Ok(if continues && is_same_epoch {
         Continuity::Continues
     } else {
-        Continuity::Other
+        Continuity::Unrelated
     })
 }

@@ -19,6 +19,7 @@ impl fmt::Display for Record {
             self.end_ns as f64 / 1e9,
             self.request
         )?;
+
         match &self.outcome {
             Outcome::Ok(answer) => write!(f, "{} at revision {}", answer.reply, answer.revision),
             Outcome::Failed(error) => write!(f, "not executed ({error})"),
@@ -29,17 +30,22 @@ impl fmt::Display for Record {
 
 impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let how = |serializable: &bool| if *serializable { " serializably" } else { "" };
+        let consistency_suffix =
+            |serializable: &bool| if *serializable { " serializably" } else { "" };
+
         match self {
             Request::Read {
                 keys,
                 serializable,
                 revision,
             } => {
-                write!(f, "read {keys}{}", how(serializable))?;
-                revision.map_or(Ok(()), |revision| write!(f, " as of revision {revision}"))
+                write!(f, "read {keys}{}", consistency_suffix(serializable))?;
+                if let Some(revision) = revision {
+                    write!(f, " as of revision {revision}")?;
+                }
+                Ok(())
             }
-            Request::Put { key, value, lease } => put(f, key, value, *lease),
+            Request::Put { key, value, lease } => write_put(f, key, value, *lease),
             Request::Delete { keys } => write!(f, "delete {keys}"),
             Request::CompareAndSet {
                 key,
@@ -52,7 +58,7 @@ impl fmt::Display for Request {
             Request::Txn(txn) => txn.fmt(f),
             Request::SetAdd { set, element } => write!(f, "add {element} to {set}"),
             Request::SetRead { set, serializable } => {
-                write!(f, "read the set {set}{}", how(serializable))
+                write!(f, "read the set {set}{}", consistency_suffix(serializable))
             }
             Request::Watch {
                 watch,
@@ -61,11 +67,14 @@ impl fmt::Display for Request {
                 ..
             } => {
                 write!(f, "watch {watch} of {keys}")?;
-                start_revision.map_or(Ok(()), |revision| write!(f, " from revision {revision}"))
+                if let Some(revision) = start_revision {
+                    write!(f, " from revision {revision}")?;
+                }
+                Ok(())
             }
             Request::LockAcquire { name, lease } => {
                 write!(f, "lock {name}")?;
-                lease.map_or(Ok(()), |lease| write!(f, " with lease {lease:x}"))
+                write_lease(f, *lease)
             }
             Request::LockRelease { key, .. } => write!(f, "unlock {key}"),
             Request::LeaseGrant { lease, ttl_s } => {
@@ -95,11 +104,11 @@ impl fmt::Display for Keys {
 impl fmt::Display for Txn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("if ")?;
-        list(f, &self.compares)?;
+        write_list(f, &self.compares)?;
         f.write_str(" then ")?;
-        list(f, &self.then)?;
+        write_list(f, &self.then)?;
         f.write_str(" else ")?;
-        list(f, &self.otherwise)
+        write_list(f, &self.otherwise)
     }
 }
 
@@ -119,7 +128,7 @@ impl fmt::Display for Op {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Op::Read(keys) => write!(f, "read {keys}"),
-            Op::Put { key, value, lease } => put(f, key, value, *lease),
+            Op::Put { key, value, lease } => write_put(f, key, value, *lease),
             Op::Delete(keys) => write!(f, "delete {keys}"),
         }
     }
@@ -128,7 +137,7 @@ impl fmt::Display for Op {
 impl fmt::Display for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Reply::Read(kvs) => list(f, kvs),
+            Reply::Read(kvs) => write_list(f, kvs),
             Reply::Delete { deleted } => write!(f, "{deleted} deleted"),
             Reply::CompareAndSet { succeeded } => {
                 f.write_str(if *succeeded { "set" } else { "compare failed" })
@@ -139,7 +148,7 @@ impl fmt::Display for Reply {
                     match result {
                         super::OpReply::Read(kvs) => {
                             f.write_str(" ")?;
-                            list(f, kvs)?;
+                            write_list(f, kvs)?;
                         }
                         super::OpReply::Put => f.write_str(" put")?,
                         super::OpReply::Delete(deleted) => write!(f, " {deleted} deleted")?,
@@ -183,12 +192,24 @@ impl fmt::Display for KeyValue {
     }
 }
 
-fn put(f: &mut fmt::Formatter<'_>, key: &str, value: &str, lease: Option<i64>) -> fmt::Result {
+fn write_put(
+    f: &mut fmt::Formatter<'_>,
+    key: &str,
+    value: &str,
+    lease: Option<i64>,
+) -> fmt::Result {
     write!(f, "put {key} = {value:?}")?;
-    lease.map_or(Ok(()), |lease| write!(f, " with lease {lease:x}"))
+    write_lease(f, lease)
 }
 
-fn list<T: fmt::Display>(f: &mut fmt::Formatter<'_>, items: &[T]) -> fmt::Result {
+fn write_lease(f: &mut fmt::Formatter<'_>, lease: Option<i64>) -> fmt::Result {
+    match lease {
+        Some(lease) => write!(f, " with lease {lease:x}"),
+        None => Ok(()),
+    }
+}
+
+fn write_list<T: fmt::Display>(f: &mut fmt::Formatter<'_>, items: &[T]) -> fmt::Result {
     f.write_str("[")?;
     for (index, item) in items.iter().take(SHOWN_MAX).enumerate() {
         write!(f, "{}{item}", if index > 0 { ", " } else { "" })?;

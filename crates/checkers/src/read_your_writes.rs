@@ -6,40 +6,48 @@ use std::collections::BTreeMap;
 use crate::{Check, Outcome, Record, Request, Verdict, history::ANY};
 
 /// The endpoint of a client that connects through the balancer, and can therefore reach any node.
-pub const BALANCER: &str = "the balancer";
+pub const BALANCER_ENDPOINT: &str = "the balancer";
 
 /// Part of the error for a read at a revision that the node has not reached yet.
-const FUTURE: &str = "future revision";
+const FUTURE_REVISION_ERROR: &str = "future revision";
 
 pub(crate) fn check(history: &[Record]) -> Option<Check> {
-    let mut nodes: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
+    let mut records_by_node: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
     for record in history
         .iter()
-        .filter(|record| record.endpoint != ANY && record.endpoint != BALANCER)
+        .filter(|record| record.endpoint != ANY && record.endpoint != BALANCER_ENDPOINT)
     {
-        nodes.entry(&record.endpoint).or_default().push(record);
+        records_by_node
+            .entry(&record.endpoint)
+            .or_default()
+            .push(record);
     }
+
     let mut checked = 0;
-    let mut found = Vec::new();
-    for records in nodes.into_values() {
-        let acknowledged = acknowledged(&records);
+    let mut violations = Vec::new();
+    for records in records_by_node.into_values() {
+        let acknowledged = acknowledged_writes(&records);
         for read in records
             .into_iter()
             .filter(|record| is_read(&record.request))
         {
-            let before = acknowledged.partition_point(|(end_ns, _)| *end_ns < read.start_ns);
-            let Some((_, write)) = before.checked_sub(1).map(|last| acknowledged[last]) else {
+            let earlier_count = acknowledged.partition_point(|(end_ns, _)| *end_ns < read.start_ns);
+            let Some(&(_, write)) = acknowledged[..earlier_count].last() else {
                 continue;
             };
+
             checked += 1;
-            found.extend(is_behind(read, write).then(|| explain(read, write)));
+            if is_stale_read(read, write) {
+                violations.push(explain(read, write));
+            }
         }
     }
+
     (checked > 0).then(|| Check {
         checker: "reads see all writes acknowledged by the same node".into(),
         checked,
         of: "reads".into(),
-        verdict: match found.into_iter().next() {
+        verdict: match violations.into_iter().next() {
             None => Verdict::Ok,
             Some(explanation) => Verdict::Violation { explanation },
         },
@@ -48,25 +56,28 @@ pub(crate) fn check(history: &[Record]) -> Option<Check> {
 
 /// When a node acknowledged writes, in order, each with the write that had the latest revision up
 /// to then.
-fn acknowledged<'a>(records: &[&'a Record]) -> Vec<(u64, &'a Record)> {
+fn acknowledged_writes<'a>(records: &[&'a Record]) -> Vec<(u64, &'a Record)> {
     let mut writes: Vec<&Record> = records
         .iter()
         .copied()
         .filter(|record| is_write(&record.request) && record.answer().is_some())
         .collect();
     writes.sort_by_key(|record| record.end_ns);
+
     let mut latest: Option<&Record> = None;
     let mut acknowledged = Vec::with_capacity(writes.len());
     for write in writes {
-        if revision(write) >= latest.map_or(0, revision) {
+        if response_revision(write) >= latest.map_or(0, response_revision) {
             latest = Some(write);
         }
-        acknowledged.extend(latest.map(|latest| (write.end_ns, latest)));
+        if let Some(latest) = latest {
+            acknowledged.push((write.end_ns, latest));
+        }
     }
     acknowledged
 }
 
-fn revision(record: &Record) -> u64 {
+fn response_revision(record: &Record) -> u64 {
     record.answer().map_or(0, |answer| answer.revision)
 }
 
@@ -85,15 +96,16 @@ fn is_read(request: &Request) -> bool {
     matches!(request, Request::Read { .. } | Request::SetRead { .. })
 }
 
-fn is_behind(read: &Record, write: &Record) -> bool {
+fn is_stale_read(read: &Record, write: &Record) -> bool {
     match (&read.outcome, &read.request) {
-        (Outcome::Ok(answer), _) => answer.revision < revision(write),
+        (Outcome::Ok(answer), _) => answer.revision < response_revision(write),
         (
-            Outcome::Failed(why),
+            Outcome::Failed(error),
             Request::Read {
-                revision: Some(at), ..
+                revision: Some(read_revision),
+                ..
             },
-        ) => why.contains(FUTURE) && *at <= revision(write),
+        ) => error.contains(FUTURE_REVISION_ERROR) && *read_revision <= response_revision(write),
         _ => false,
     }
 }
@@ -102,7 +114,7 @@ fn explain(read: &Record, write: &Record) -> String {
     format!(
         "{} acknowledged a write at revision {}, but later answered {:?} with {:?}",
         read.endpoint,
-        revision(write),
+        response_revision(write),
         read.request,
         read.outcome
     )
@@ -139,16 +151,16 @@ mod tests {
         )
     }
 
-    fn read(endpoint: &str, start_ns: u64, at: Option<u64>, outcome: Outcome) -> Record {
+    fn read(endpoint: &str, start_ns: u64, read_revision: Option<u64>, outcome: Outcome) -> Record {
         let request = Request::Read {
             keys: Keys::Key("k".into()),
             serializable: true,
-            revision: at,
+            revision: read_revision,
         };
         record(endpoint, start_ns, request, outcome)
     }
 
-    fn saw(revision: u64) -> Outcome {
+    fn read_outcome(revision: u64) -> Outcome {
         let reply = Reply::Read(Vec::new());
         Outcome::Ok(Answer { revision, reply })
     }
@@ -160,31 +172,43 @@ mod tests {
     }
 
     #[test]
-    fn another_node_may_be_behind() {
+    fn stale_read_on_another_node_is_allowed() {
         let history = [
             put("n1", 0, 7),
             put("n2", 0, 3),
-            read("n2", 5, None, saw(3)),
+            read("n2", 5, None, read_outcome(3)),
         ];
         assert_eq!(verdict(&history), Verdict::Ok);
-        assert_eq!(check(&[put(ANY, 0, 7), read(ANY, 5, None, saw(3))]), None);
+        assert_eq!(
+            check(&[put(ANY, 0, 7), read(ANY, 5, None, read_outcome(3))]),
+            None
+        );
+
         // The read and the write were concurrent.
-        assert_eq!(check(&[put("n1", 5, 7), read("n1", 5, None, saw(3))]), None);
+        assert_eq!(
+            check(&[put("n1", 5, 7), read("n1", 5, None, read_outcome(3))]),
+            None
+        );
     }
 
     #[test]
-    fn the_node_that_acknowledged_may_not() {
-        let behind = [
+    fn stale_read_on_the_acknowledging_node_is_a_violation() {
+        let stale_read = [
             put("n1", 0, 7),
             put("n1", 2, 6),
-            read("n1", 5, None, saw(6)),
+            read("n1", 5, None, read_outcome(6)),
         ];
-        assert!(matches!(verdict(&behind), Verdict::Violation { .. }));
-        let refused =
+        assert!(matches!(verdict(&stale_read), Verdict::Violation { .. }));
+
+        let rejected =
             Outcome::Failed("etcdserver: mvcc: required revision is a future revision".into());
-        let own = [put("n1", 0, 7), read("n1", 5, Some(7), refused.clone())];
-        assert!(matches!(verdict(&own), Verdict::Violation { .. }));
-        let future = [put("n1", 0, 7), read("n1", 5, Some(8), refused)];
-        assert_eq!(verdict(&future), Verdict::Ok);
+        let acknowledged_revision = [put("n1", 0, 7), read("n1", 5, Some(7), rejected.clone())];
+        assert!(matches!(
+            verdict(&acknowledged_revision),
+            Verdict::Violation { .. }
+        ));
+
+        let future_revision = [put("n1", 0, 7), read("n1", 5, Some(8), rejected)];
+        assert_eq!(verdict(&future_revision), Verdict::Ok);
     }
 }

@@ -6,7 +6,7 @@ use kv_core::internals::Evidence;
 
 use crate::{
     error::BackupError,
-    etcd::{Database, origin::Origin},
+    etcd::{Database, origin::BackupOrigin},
 };
 
 /// Whether `newer` is complete, and its cluster had all the writes in `older`. Each comes with its
@@ -15,34 +15,37 @@ use crate::{
 /// # Errors
 /// If one of them cannot be read.
 pub fn supersedes(
-    (newer, newer_revision): (&Database<File>, i64),
-    (older, older_revision): (&Database<File>, i64),
+    newer: &Database<File>,
+    newer_revision: i64,
+    older: &Database<File>,
+    older_revision: i64,
 ) -> Result<bool, BackupError> {
-    let new = Origin::of(newer)?;
-    let old = Origin::of(older)?;
-    if new.incomplete.is_some()
-        || new.lineage_id != old.lineage_id
+    let newer_origin = BackupOrigin::from_database(newer)?;
+    let older_origin = BackupOrigin::from_database(older)?;
+    if newer_origin.incomplete.is_some()
+        || newer_origin.lineage_id != older_origin.lineage_id
         || newer_revision < older_revision
     {
         return Ok(false);
     }
 
-    let by_time = Evidence::from_timestamps(
-        written_ms(newer, older_revision)?,
-        written_ms(older, older_revision)?,
+    let time_evidence = Evidence::from_timestamps(
+        write_time_ms(newer, older_revision)?,
+        write_time_ms(older, older_revision)?,
     );
-    let Some((terms, end)) = new.terms.zip(old.terms.and_then(|terms| terms.end())) else {
+    let older_end = older_origin.terms.and_then(|terms| terms.end());
+    let (Some(terms), Some(end)) = (newer_origin.terms, older_end) else {
         // Earlier releases record no terms. If their backups needed a proof, a cluster that
         // compacts would keep all of them.
-        return Ok(by_time != Evidence::Contradicts);
+        return Ok(time_evidence != Evidence::Contradicts);
     };
 
-    let evidence = [by_time, terms.evidence_of(end)];
+    let evidence = [time_evidence, terms.check_contains(end)];
     Ok(evidence.contains(&Evidence::Confirms) && !evidence.contains(&Evidence::Contradicts))
 }
 
 /// When a revision was written, if the backup records that.
-fn written_ms(backup: &Database<File>, revision: i64) -> Result<Option<u64>, BackupError> {
+fn write_time_ms(backup: &Database<File>, revision: i64) -> Result<Option<u64>, BackupError> {
     for group in backup.authors() {
         if let Some(author) = group?.iter().find(|author| author.revision >= revision) {
             return Ok((author.revision == revision).then_some(author.unix_ms));

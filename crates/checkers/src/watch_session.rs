@@ -3,17 +3,17 @@
 use std::ops::Range;
 
 use crate::history::{Event, Keys, Outcome, Record, Reply, Request, WatchEnd, WatchResponse};
-use crate::names::{Id, Names};
+use crate::key_index::{KeyId, KeyIndex};
 
 /// A watch on one node, from when it was created until it ended.
-pub(crate) struct Session<'a> {
+pub(crate) struct WatchSession<'a> {
     pub(crate) record: &'a Record,
-    pub(crate) watch: u64,
+    pub(crate) watch_id: u64,
     pub(crate) keys: &'a Keys,
-    pub(crate) ids: Range<Id>,
+    pub(crate) key_ids: Range<KeyId>,
     pub(crate) prev_kv: bool,
     /// The first revision to watch.
-    pub(crate) start: u64,
+    pub(crate) start_revision: u64,
     pub(crate) responses: &'a [WatchResponse],
     pub(crate) end: &'a WatchEnd,
     /// All compactions in the history that may have been executed.
@@ -26,7 +26,7 @@ pub(crate) struct Compaction {
     pub(crate) start_ns: u64,
 }
 
-pub(crate) fn compactions(history: &[Record]) -> Vec<Compaction> {
+pub(crate) fn possible_compactions(history: &[Record]) -> Vec<Compaction> {
     let attempts = history.iter().filter_map(|record| match record.request {
         Request::Compact { revision } if !matches!(record.outcome, Outcome::Failed(_)) => {
             Some(Compaction {
@@ -39,12 +39,12 @@ pub(crate) fn compactions(history: &[Record]) -> Vec<Compaction> {
     attempts.collect()
 }
 
-impl<'a> Session<'a> {
-    pub(crate) fn of(
+impl<'a> WatchSession<'a> {
+    pub(crate) fn from_record(
         record: &'a Record,
-        names: &Names,
+        key_index: &KeyIndex,
         compactions: &'a [Compaction],
-    ) -> Option<Session<'a>> {
+    ) -> Option<WatchSession<'a>> {
         let Request::Watch {
             watch,
             keys,
@@ -58,13 +58,14 @@ impl<'a> Session<'a> {
         let Reply::Watch { responses, end } = &answer.reply else {
             return None;
         };
-        Some(Session {
+
+        Some(WatchSession {
             record,
-            watch: *watch,
+            watch_id: *watch,
             keys,
-            ids: names.ids_of(keys),
+            key_ids: key_index.ids_matching(keys),
             prev_kv: *prev_kv,
-            start: start_revision.unwrap_or(answer.revision + 1),
+            start_revision: start_revision.unwrap_or(answer.revision + 1),
             responses,
             end,
             compactions,
@@ -72,10 +73,10 @@ impl<'a> Session<'a> {
     }
 
     /// Whether the state before `revision` may have been compacted by this time.
-    pub(crate) fn may_lack(&self, revision: u64, by_ns: u64) -> bool {
+    pub(crate) fn may_be_compacted(&self, revision: u64, time_ns: u64) -> bool {
         self.compactions
             .iter()
-            .any(|compaction| compaction.revision >= revision && compaction.start_ns < by_ns)
+            .any(|compaction| compaction.revision >= revision && compaction.start_ns < time_ns)
     }
 
     pub(crate) fn events(&self) -> impl Iterator<Item = &'a Event> + use<'a> {
@@ -83,7 +84,7 @@ impl<'a> Session<'a> {
     }
 
     /// The last revision whose events were all delivered. If there was none, this is the revision
-    /// before `start`.
+    /// before `start_revision`.
     pub(crate) fn delivered_through(&self) -> u64 {
         let revisions = self.responses.iter().map(|response| {
             response
@@ -93,24 +94,24 @@ impl<'a> Session<'a> {
                 .max()
                 .unwrap_or(response.revision)
         });
-        revisions.max().unwrap_or(0).max(self.start - 1)
+        revisions.max().unwrap_or(0).max(self.start_revision - 1)
     }
 }
 
 /// For each watch, its keys, and the first and last revision for which it delivered all events.
-pub(crate) fn whole(
+pub(crate) fn fully_watched_ranges(
     history: &[Record],
-    names: &Names,
-) -> impl Iterator<Item = (Range<Id>, u64, u64)> {
+    key_index: &KeyIndex,
+) -> impl Iterator<Item = (Range<KeyId>, u64, u64)> {
     let sessions = history
         .iter()
-        .filter_map(|record| Session::of(record, names, &[]));
-    let whole = sessions.map(|session| {
+        .filter_map(|record| WatchSession::from_record(record, key_index, &[]));
+    let ranges = sessions.map(|session| {
         (
-            session.ids.clone(),
-            session.start,
+            session.key_ids.clone(),
+            session.start_revision,
             session.delivered_through(),
         )
     });
-    whole.filter(|(ids, from, to)| !ids.is_empty() && from <= to)
+    ranges.filter(|(ids, from, to)| !ids.is_empty() && from <= to)
 }

@@ -10,15 +10,15 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 /// The name of the file beside the backup that contains a [`Founder`].
-const FILE: &str = "restore.quorate.member.json";
+const FILE_NAME: &str = "restore.quorate.member.json";
 
-/// A member of the cluster that starts from a backup. Its node needs no flags to create that
-/// cluster.
+/// An initial member of the cluster that starts from a backup. Its node needs no flags to create
+/// that cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founder {
     /// The member's name, which is a key of `members`.
     pub name: String,
-    /// The peer URLs of all founders, by name.
+    /// The peer URLs of all initial members, by name.
     pub members: BTreeMap<String, Vec<String>>,
     /// Distinguishes clusters with the same members.
     pub token: String,
@@ -50,6 +50,6 @@ impl Founder {
 
     /// The path of the founder's file in a data directory.
     pub fn file(dir: &Path) -> PathBuf {
-        dir.join(FILE)
+        dir.join(FILE_NAME)
     }
 }

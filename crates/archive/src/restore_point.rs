@@ -6,7 +6,7 @@ use kv_process::time;
 
 use crate::Header;
 
-/// A point that an archive has.
+/// A point that a restore has reached or can reach: a revision, and its time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reached {
@@ -28,7 +28,7 @@ impl fmt::Display for Reached {
 }
 
 impl Header {
-    pub(crate) fn reached(&self) -> Reached {
+    pub(crate) fn restore_point(&self) -> Reached {
         Reached {
             revision: self.to.revision,
             unix_ms: self.unix_ms,

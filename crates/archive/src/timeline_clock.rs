@@ -1,0 +1,94 @@
+//! Interprets the timestamps of a timeline whose cluster's clock has stepped back.
+
+use std::time::SystemTime;
+
+use kv_core::{
+    Authorship, Changes,
+    internals::{ClockSteps, RevisionTime, adjust_times},
+};
+use kv_process::time;
+
+use crate::{ArchiveError, Timeline};
+
+/// Corrects the recorded times of a timeline for backward clock steps.
+pub(crate) struct TimelineClock {
+    clock: ClockSteps,
+    now_ms: u64,
+    /// The last revision that the restore includes, with its recorded time.
+    pub(crate) last_included: Option<RevisionTime>,
+    /// The first revision that the restore leaves out, with its recorded time.
+    first_excluded: Option<RevisionTime>,
+}
+
+impl TimelineClock {
+    pub(crate) fn new(timeline: &Timeline) -> TimelineClock {
+        let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let now_ms = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);
+
+        let mut clock = ClockSteps::default();
+        if let Some(head) = &timeline.head {
+            clock.clone_from(&head.clock);
+            clock.observe_reader_clock(head.to.revision, now_ms);
+        }
+        planted!("clock-steps-ignored" => let clock = ClockSteps::default());
+
+        TimelineClock {
+            clock,
+            now_ms,
+            last_included: None,
+            first_excluded: None,
+        }
+    }
+
+    pub(crate) fn corrected_time_ms(&self, stamp: RevisionTime) -> u64 {
+        self.clock.monotonic_time_ms(stamp, self.now_ms)
+    }
+
+    /// Like [`Changes::end_at`], but by corrected times. The authors keep their recorded ones.
+    /// Returns whether the changes went past the limit.
+    pub(crate) fn truncate_changes(
+        &mut self,
+        changes: &mut Changes,
+        revision: i64,
+        unix_ms: u64,
+    ) -> bool {
+        if self.clock.steps.is_empty() {
+            return changes.end_at(revision, unix_ms);
+        }
+
+        let mut original_authors = changes.authors.clone();
+        adjust_times(changes, |stamp| self.corrected_time_ms(stamp));
+        let is_past_limit = changes.end_at(revision, unix_ms);
+
+        let excluded_authors = original_authors.split_off(changes.authors.len());
+        let stamp = |author: &Authorship| (author.revision, author.unix_ms);
+        self.last_included = original_authors.last().map(stamp).or(self.last_included);
+        self.first_excluded = excluded_authors.first().map(stamp);
+        changes.authors = original_authors;
+        is_past_limit
+    }
+
+    /// Fails if a time may mean another revision than the one that was reached.
+    pub(crate) fn ensure_unambiguous(
+        &self,
+        unix_ms: u64,
+        reached_revision: i64,
+    ) -> Result<(), ArchiveError> {
+        let neighbours = [self.last_included, self.first_excluded];
+        let Some(step) = self
+            .clock
+            .find_ambiguous_step(unix_ms, neighbours, self.now_ms)
+        else {
+            return Ok(());
+        };
+
+        Err(ArchiveError::NoPoint(format!(
+            "that time is ambiguous: between revisions {} and {}, the cluster's clock went back from {} to {}. The time may mean \
+             revision {reached_revision}, or another one around that step: give a revision instead",
+            step.revision - 1,
+            step.revision,
+            time::local(step.from_ms),
+            time::local(step.to_ms),
+        )))
+    }
+}

@@ -1,0 +1,360 @@
+//! Chooses the default timeline for a restore, and detects when the operator has to choose.
+//!
+//! A restored cluster supersedes its source, unless the source keeps running. In that case either
+//! the restore was a drill or the old cluster was not stopped, and the archive cannot tell which.
+//! Detecting this needs no clock: a primary records in its own timeline the newest timeline that it
+//! has seen.
+
+use std::collections::BTreeMap;
+
+use kv_core::{
+    Source,
+    internals::{Epoch, Lineage},
+};
+
+use crate::{Archive, ArchiveError, Successor, Timeline};
+
+/// The start of a history that is only an earlier name of another, see [`has_failed_back`]. It
+/// sorts before all timeline numbers.
+const FAILED_BACK_START: u32 = 0;
+
+impl Archive {
+    /// All timelines that have anything. The one that a restore takes by default is the last: of
+    /// the history that began last, that of the latest primary.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Store`].
+    pub async fn timelines(&self) -> Result<Vec<Timeline>, ArchiveError> {
+        let mut timelines = Vec::new();
+        for number in self.timeline_numbers().await? {
+            timelines.push(self.timeline(number).await?);
+        }
+
+        timelines
+            .retain(|timeline| timeline.cluster_id().is_some() || !timeline.problems.is_empty());
+        sort_by_priority(&mut timelines);
+        Ok(timelines)
+    }
+
+    /// Makes a cluster at this revision the successor of all timelines of earlier epochs.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Store`].
+    pub async fn replace_earlier(
+        &self,
+        cluster_id: u64,
+        revision: i64,
+    ) -> Result<(), ArchiveError> {
+        self.replace_ancestors(cluster_id, None, Epoch::from_revision(revision))
+            .await
+    }
+
+    /// Like [`Archive::replace_earlier`], but only for the histories that a forced promotion was
+    /// meant to replace.
+    #[doc(hidden)]
+    pub async fn replace_ancestors(
+        &self,
+        cluster_id: u64,
+        lineage: Option<&Lineage>,
+        epoch: Epoch,
+    ) -> Result<(), ArchiveError> {
+        let is_restored = lineage.is_some_and(|lineage| {
+            !lineage.may_have_another_id()
+                && !lineage.ancestors.first().is_some_and(|fork| fork.is_forced)
+        });
+        if epoch == Epoch::FIRST || is_restored {
+            return Ok(());
+        }
+
+        for timeline in self.timelines().await? {
+            if timeline.replaced_by.is_none() && is_replaced(&timeline, lineage, epoch) {
+                let successor = Successor::Forced {
+                    cluster_id,
+                    revision: epoch.first_revision(),
+                };
+                self.set_successor(timeline.number, Some(successor)).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The timeline that takes the place of the default one as soon as it has a full backup.
+pub fn upcoming_timeline(timelines: &[Timeline]) -> Option<&Timeline> {
+    timelines.iter().find(|timeline| timeline.is_upcoming)
+}
+
+/// Sorts timelines so that the default for a restore is the last, and records their conflicts.
+fn sort_by_priority(timelines: &mut [Timeline]) {
+    let starts: BTreeMap<u32, u32> = timelines
+        .iter()
+        .map(|timeline| (timeline.number, history_start(timelines, timeline)))
+        .collect();
+    record_conflicts(timelines, &starts);
+
+    let prefers_lineage = should_prefer_lineage(timelines);
+    let priority =
+        |timeline: &Timeline| Priority::new(timeline, starts[&timeline.number], prefers_lineage);
+    timelines.sort_by_key(|timeline| (may_have_backup(timeline), priority(timeline)));
+
+    if let Some(latest) = timelines
+        .iter_mut()
+        .max_by_key(|timeline| priority(timeline))
+    {
+        latest.is_upcoming = !may_have_backup(latest);
+    }
+}
+
+/// Stores in each timeline those that conflict with it. `starts` has each one's [`history_start`].
+fn record_conflicts(timelines: &mut [Timeline], starts: &BTreeMap<u32, u32>) {
+    for index in 0..timelines.len() {
+        let timeline = &timelines[index];
+        let conflicts = timelines
+            .iter()
+            .filter(|other| are_in_conflict(timeline, other, starts))
+            .map(|other| other.number)
+            .collect();
+        timelines[index].conflicts = conflicts;
+    }
+}
+
+/// Whether timelines with a lineage rank above those without. Timelines of 0.1.2 have only their
+/// times, so the best of each kind is compared by that.
+fn should_prefer_lineage(timelines: &[Timeline]) -> bool {
+    let best_sort_key = |has_lineage: bool| {
+        timelines
+            .iter()
+            .filter(|timeline| timeline.lineage().is_some() == has_lineage)
+            .map(|timeline| {
+                (
+                    may_have_backup(timeline),
+                    timeline.replaced_by.is_none(),
+                    final_role_and_time(timeline),
+                )
+            })
+            .max()
+    };
+    best_sort_key(true) >= best_sort_key(false)
+}
+
+/// The sort key of a timeline. Fields are compared in order, and a restore prefers the greatest.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Priority {
+    is_not_replaced: bool,
+    /// See [`should_prefer_lineage`].
+    is_preferred_kind: bool,
+    history_start: u32,
+    promotions: u64,
+    is_primary: bool,
+    /// The last revision, or the last time if the timeline has no lineage.
+    end: u64,
+    number: u32,
+}
+
+impl Priority {
+    fn new(timeline: &Timeline, history_start: u32, prefers_lineage: bool) -> Priority {
+        let (is_primary, unix_ms) = final_role_and_time(timeline);
+        let (history_start, promotions, end) = match (timeline.lineage(), &timeline.head) {
+            (Some(lineage), Some(head)) => (
+                history_start,
+                lineage.promotions,
+                head.to.revision.unsigned_abs(),
+            ),
+            // A timeline whose last segment is unreadable may have had any number of promotions.
+            (Some(_), None) => (history_start, u64::MAX, i64::MAX.unsigned_abs()),
+            (None, _) => (0, 0, unix_ms),
+        };
+
+        Priority {
+            is_not_replaced: timeline.replaced_by.is_none(),
+            is_preferred_kind: timeline.lineage().is_some() == prefers_lineage,
+            history_start,
+            promotions,
+            is_primary,
+            end,
+            number: timeline.number,
+        }
+    }
+}
+
+/// Whether a timeline has a full backup, or damage that may hide one.
+fn may_have_backup(timeline: &Timeline) -> bool {
+    !timeline.backups.is_empty() || !timeline.problems.is_empty()
+}
+
+/// Whether a timeline ends as that of a primary, and when it ends.
+///
+/// A timeline whose last segment is unreadable may be the latest. A restore must fail on that
+/// damage instead of taking an older one.
+fn final_role_and_time(timeline: &Timeline) -> (bool, u64) {
+    timeline.head.as_ref().map_or((true, u64::MAX), |head| {
+        (head.source.is_none(), head.unix_ms)
+    })
+}
+
+/// The number of the first timeline of the same history.
+fn history_start(timelines: &[Timeline], timeline: &Timeline) -> u32 {
+    if timelines
+        .iter()
+        .any(|other| has_failed_back(timeline, other))
+    {
+        return FAILED_BACK_START;
+    }
+
+    let lineage_id = |timeline: &Timeline| timeline.lineage().map(|lineage| lineage.id);
+    let same_history = timelines
+        .iter()
+        .filter(|other| lineage_id(other) == lineage_id(timeline));
+    same_history
+        .map(|other| other.number)
+        .min()
+        .unwrap_or(timeline.number)
+}
+
+/// Whether a timeline ends as a standby of the cluster of another, which knows their history by
+/// another ID. Each of them generates one if the other runs 0.1.2 while it is the primary.
+fn has_failed_back(timeline: &Timeline, primary: &Timeline) -> bool {
+    let (Some(head), Some(primary_head)) = (&timeline.head, &primary.head) else {
+        return false;
+    };
+    let (Some(lineage), Some(primary_lineage)) = (head.lineage(), primary_head.lineage()) else {
+        return false;
+    };
+
+    let is_renamed = lineage.id != primary_lineage.id
+        && lineage.may_have_another_id()
+        && (primary_lineage.may_have_another_id() || primary_lineage.ancestors.is_empty());
+    let is_standby = head.source.is_some_and(|source: Source| {
+        source.cluster_id == primary_head.cluster_id && !source.has_diverged()
+    });
+    is_renamed && is_standby && head.to.revision <= primary_head.to.revision
+}
+
+/// Whether two timelines belong to different histories, neither of which supersedes the other.
+fn are_in_conflict(a: &Timeline, b: &Timeline, starts: &BTreeMap<u32, u32>) -> bool {
+    let a_start = starts[&a.number];
+    let b_start = starts[&b.number];
+    if a_start == FAILED_BACK_START || b_start == FAILED_BACK_START {
+        return false;
+    }
+    planted!("practice-restore-takes-over" => return false);
+
+    let (earlier, later) = if a_start < b_start { (a, b) } else { (b, a) };
+    let (Some(earlier_lineage), Some(later_lineage)) = (earlier.lineage(), later.lineage()) else {
+        return false;
+    };
+    if earlier_lineage.id == later_lineage.id || earlier.replaced_by.or(later.replaced_by).is_some()
+    {
+        return false;
+    }
+
+    let has_kept_running = earlier
+        .head
+        .as_ref()
+        .is_some_and(|head| head.newest_seen >= starts[&later.number]);
+    (has_kept_running || !later_lineage.may_descend_from(earlier_lineage))
+        && !is_replaced(
+            earlier,
+            Some(later_lineage),
+            Epoch::from_revision(later_lineage.since),
+        )
+}
+
+/// Whether a cluster in an epoch has replaced that of a timeline by force.
+fn is_replaced(timeline: &Timeline, successor: Option<&Lineage>, epoch: Epoch) -> bool {
+    let is_earlier = timeline
+        .head
+        .as_ref()
+        .is_some_and(|head| Epoch::from_revision(head.to.revision) < epoch);
+    match (successor, timeline.lineage()) {
+        (Some(successor), Some(lineage)) => is_earlier && successor.replaces(lineage),
+        _ => is_earlier,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_core::Position;
+
+    use super::*;
+    use crate::{Header, segment::WriterIdentity};
+
+    /// The timeline of the cluster with the same number, which has generated an ID for its history.
+    fn timeline_with_new_lineage(number: u32, revision: i64, source: Option<Source>) -> Timeline {
+        let lineage = Lineage::new(number.into(), 5).forked_from(None, 5, false);
+        let to = Position { revision, index: 1 };
+        let head = Header {
+            cluster_id: number.into(),
+            sequence: 0,
+            span: 0,
+            previous: String::new(),
+            from: to,
+            to,
+            to_ms: None,
+            unix_ms: 0,
+            source,
+            is_encrypted: false,
+            writer: Some(WriterIdentity {
+                incarnation: 1,
+                lineage,
+            }),
+            newest_seen: 2,
+            clock: Default::default(),
+            log_end: None,
+        };
+
+        Timeline {
+            number,
+            backups: Vec::new(),
+            head: Some(head),
+            replaced_by: None,
+            problems: Vec::new(),
+            objects: Vec::new(),
+            conflicts: Vec::new(),
+            is_upcoming: false,
+        }
+    }
+
+    #[test]
+    fn a_later_timeline_without_a_backup_is_upcoming() {
+        let upcoming_if_damaged = |number: usize| {
+            let mut timelines = [
+                timeline_with_new_lineage(1, 9, None),
+                timeline_with_new_lineage(2, 12, None),
+            ];
+            // A damaged timeline counts as having something to restore.
+            timelines[number - 1]
+                .problems
+                .push(ArchiveError::Store(String::new()));
+            sort_by_priority(&mut timelines);
+            upcoming_timeline(&timelines).map(|timeline| timeline.number)
+        };
+
+        assert_eq!(
+            [upcoming_if_damaged(1), upcoming_if_damaged(2)],
+            [Some(2), None]
+        );
+    }
+
+    #[test]
+    fn a_failback_during_an_upgrade_leaves_one_history() {
+        let default_and_conflicts = |source| {
+            let mut timelines = [
+                timeline_with_new_lineage(1, 9, None),
+                timeline_with_new_lineage(2, 8, source),
+            ];
+            sort_by_priority(&mut timelines);
+            (timelines[1].number, timelines[1].conflicts.clone())
+        };
+
+        assert_eq!(
+            default_and_conflicts(Some(Source::succeeded(1))),
+            (1, vec![])
+        );
+        assert_eq!(
+            default_and_conflicts(Some(Source::succeeded(3))),
+            (2, vec![1])
+        );
+        assert_eq!(default_and_conflicts(None), (2, vec![1]));
+    }
+}
