@@ -47,10 +47,12 @@ impl FromStr for Address {
                 _ => return Err(AddressError::Scheme(secrets::hide_in_url(scheme))),
             },
         };
+
         let rest = rest.trim_end_matches('/');
         if rest.contains(['/', '?', '#', '@']) {
             return Err(AddressError::More(secrets::hide_in_url(text)));
         }
+
         let (host, port) = match rest.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             Some((host, "")) => (host, None),
             Some((host, rest)) => match rest.strip_prefix(':') {
@@ -62,13 +64,10 @@ impl FromStr for Address {
                 .rsplit_once(':')
                 .map_or((rest, None), |(host, port)| (host, Some(port))),
         };
-        let is_valid = |c: char| c.is_ascii_alphanumeric() || "-._:%".contains(c);
-        // Only IPv6 addresses have colons; a zone such as %eth0 may follow them.
-        let address = host.split('%').next().unwrap_or_default();
-        let is_name = !host.contains(':') || address.parse::<Ipv6Addr>().is_ok();
-        if host.is_empty() || !is_name || !host.chars().all(is_valid) {
+        if !is_valid_host(host) {
             return Err(AddressError::Host(text.to_owned()));
         }
+
         let port = port.map(|port| {
             port.parse()
                 .map_err(|_| AddressError::Port(port.to_owned()))
@@ -79,6 +78,19 @@ impl FromStr for Address {
             port: port.transpose()?,
         })
     }
+}
+
+fn is_valid_host(host: &str) -> bool {
+    // Only IPv6 addresses have colons; a zone such as %eth0 may follow them.
+    let address = host.split('%').next().unwrap_or_default();
+    if host.contains(':') && address.parse::<Ipv6Addr>().is_err() {
+        return false;
+    }
+
+    !host.is_empty()
+        && host
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-._:%".contains(c))
 }
 
 impl Address {
@@ -102,7 +114,10 @@ impl fmt::Display for Address {
         } else {
             f.write_str(&self.host)?
         }
-        self.port.map_or(Ok(()), |port| write!(f, ":{port}"))
+        if let Some(port) = self.port {
+            write!(f, ":{port}")?;
+        }
+        Ok(())
     }
 }
 
@@ -111,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_people_write() {
+    fn valid_addresses_are_parsed() {
         for (text, tls, host, port) in [
             ("kv-node", None, "kv-node", None),
             ("kv-node:12379", None, "kv-node", Some(12379)),
@@ -129,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_wrong_with_the_rest() {
+    fn invalid_addresses_are_rejected_with_a_reason() {
         for (text, error) in [
             ("", "no host name in \"\": expected HOST:PORT"),
             (":2379", "no host name in \":2379\": expected HOST:PORT"),
@@ -165,15 +180,16 @@ mod tests {
                 "\"me@a:1\" has more than a host and a port: expected HOST:PORT",
             ),
         ] {
-            let found = text.parse::<Address>().map_err(|error| error.to_string());
-            assert_eq!(found, Err(error.to_owned()), "{text:?}");
+            let actual = text.parse::<Address>().map_err(|error| error.to_string());
+            assert_eq!(actual, Err(error.to_owned()), "{text:?}");
         }
     }
 
     #[test]
-    fn nothing_connects_to_port_0() {
+    fn port_0_is_rejected_for_connecting() {
         let address: Address = "a:0".parse().unwrap();
         assert!(address.port_or(2379).is_err());
+
         let address: Address = "a".parse().unwrap();
         assert_eq!(address.port_or(2379), Ok(2379));
         assert_eq!(

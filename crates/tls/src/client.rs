@@ -8,12 +8,12 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::{
     Allowed, Flags, HANDSHAKE_TIMEOUT, TlsError,
-    error::{explain, is_tls, of_issuer},
+    error::{explain, is_tls_error, unknown_issuer_hint},
     expiry_log::ExpiryLog,
     files,
-    reload::Reloading,
-    trust::{ServerVerifier, Trusted, UNKNOWN_ISSUER},
-    validity::{InUse, Validity},
+    reload::ReloadingValue,
+    trust::{ServerVerifier, TrustStore, UNKNOWN_ISSUER},
+    validity::{CertificateStatus, Validity},
 };
 
 /// The certificate files of a client.
@@ -43,20 +43,20 @@ pub enum Alpn {
     Http1,
 }
 
-struct Configs {
+struct ClientConfigs {
     http2: Arc<ClientConfig>,
     http1: Arc<ClientConfig>,
     validities: Vec<Validity>,
 }
 
-impl AsRef<[Validity]> for Configs {
+impl AsRef<[Validity]> for ClientConfigs {
     fn as_ref(&self) -> &[Validity] {
         &self.validities
     }
 }
 
 impl ClientFiles {
-    fn load(&self, is_for_proxy: bool) -> Result<Configs, TlsError> {
+    fn load(&self, is_for_proxy: bool) -> Result<ClientConfigs, TlsError> {
         let flags = self.flags;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(provider.clone())
@@ -65,32 +65,41 @@ impl ClientFiles {
                 flag: flags.ca,
                 source,
             })?;
+
         let trusted = match &self.ca {
             _ if self.insecure_skip_verify => None,
-            Some(ca) => Some(Trusted::in_file(flags.ca, ca)?),
-            None => Some(Trusted::in_system(flags.ca)?),
+            Some(ca) => Some(TrustStore::from_file(flags.ca, ca)?),
+            None => Some(TrustStore::from_system(flags.ca)?),
         };
-        let of_file = trusted.as_ref().filter(|_| self.ca.is_some());
-        let mut validities = Vec::from_iter(of_file.and_then(|trusted| trusted.validity(flags.ca)));
+        let mut validities = Vec::new();
+        if self.ca.is_some()
+            && let Some(trusted) = &trusted
+        {
+            validities.extend(trusted.validity(flags.ca));
+        }
+
         let verifier = ServerVerifier::new(trusted, self.allowed.clone(), provider.clone())?;
         let builder = builder
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
-        let mut config = match files::both(flags, self.cert.as_ref(), self.key.as_ref())? {
-            None => builder.with_no_client_auth(),
-            Some((cert, key)) => {
-                let pair = files::pair(flags, cert, key, &provider)?;
-                validities.extend(Validity::of_chain(flags.cert, &pair.cert));
-                if is_for_proxy {
-                    files::without_common_name(flags.cert, cert, &pair)?;
+
+        let mut config =
+            match files::require_both_or_neither(flags, self.cert.as_ref(), self.key.as_ref())? {
+                None => builder.with_no_client_auth(),
+                Some((cert, key)) => {
+                    let pair = files::load_certified_key(flags, cert, key, &provider)?;
+                    validities.extend(Validity::from_chain(flags.cert, &pair.cert));
+                    if is_for_proxy {
+                        files::reject_common_name(flags.cert, cert, &pair)?;
+                    }
+                    builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair)))
                 }
-                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair)))
-            }
-        };
+            };
+
         config.alpn_protocols = vec![b"h2".to_vec()];
         let http2 = Arc::new(config.clone());
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Configs {
+        Ok(ClientConfigs {
             http2,
             http1: Arc::new(config),
             validities,
@@ -98,10 +107,10 @@ impl ClientFiles {
     }
 }
 
-/// The files that a client uses now.
+/// The status of the files that a client uses now.
 #[must_use]
-pub fn client_files(tls: &ClientTls) -> InUse {
-    InUse {
+pub fn client_certificate_status(tls: &ClientTls) -> CertificateStatus {
+    CertificateStatus {
         validities: tls.0.files.current().validities.clone(),
         failure: tls.0.files.failure(),
     }
@@ -114,7 +123,7 @@ pub struct ClientTls(ClientState);
 
 #[derive(Clone)]
 struct ClientState {
-    files: Arc<Reloading<Configs>>,
+    files: Arc<ReloadingValue<ClientConfigs>>,
     expiry_log: ExpiryLog,
 }
 
@@ -152,8 +161,11 @@ impl ClientTls {
             .flatten()
             .cloned()
             .collect();
+
         Ok(ClientTls(ClientState {
-            files: Arc::new(Reloading::new(paths, move || files.load(is_for_proxy))?),
+            files: Arc::new(ReloadingValue::new(paths, move || {
+                files.load(is_for_proxy)
+            })?),
             expiry_log: ExpiryLog::default(),
         }))
     }
@@ -189,21 +201,9 @@ impl ClientTls {
             let connected = TlsConnector::from(config.clone())
                 .connect(name, stream)
                 .await;
-            connected.map_err(|error| {
-                if is_tls(&error) {
-                    let issuer = UNKNOWN_ISSUER
-                        .with(RefCell::take)
-                        .map(|name| of_issuer(&name));
-                    io::Error::other(format!(
-                        "TLS: {}{}",
-                        explain(&error),
-                        issuer.unwrap_or_default()
-                    ))
-                } else {
-                    io::Error::new(error.kind(), explain(&error))
-                }
-            })
+            connected.map_err(|error| explain_handshake_error(&error))
         });
+
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(connected) => connected,
             Err(_) => Err(io::Error::new(
@@ -212,4 +212,20 @@ impl ClientTls {
             )),
         }
     }
+}
+
+/// Rewrites the error of a handshake for users. Must be called in the scope of `UNKNOWN_ISSUER`.
+fn explain_handshake_error(error: &io::Error) -> io::Error {
+    if !is_tls_error(error) {
+        return io::Error::new(error.kind(), explain(error));
+    }
+
+    let issuer = UNKNOWN_ISSUER
+        .with(RefCell::take)
+        .map(|name| unknown_issuer_hint(&name));
+    io::Error::other(format!(
+        "TLS: {}{}",
+        explain(error),
+        issuer.unwrap_or_default()
+    ))
 }

@@ -31,18 +31,21 @@ impl Connector {
     /// # Errors
     /// If the connection fails, or the server's certificate is rejected.
     pub async fn connect(&self, url: &Uri) -> io::Result<Stream> {
-        let invalid = |what| io::Error::new(io::ErrorKind::InvalidInput, format!("{url}: {what}"));
-        let https = url.scheme_str() == Some("https");
-        let host = url.host().ok_or_else(|| invalid("no host"))?;
+        let invalid_url =
+            |reason| io::Error::new(io::ErrorKind::InvalidInput, format!("{url}: {reason}"));
+        let is_https = url.scheme_str() == Some("https");
+        let host = url.host().ok_or_else(|| invalid_url("no host"))?;
         let host = host.trim_start_matches('[').trim_end_matches(']');
-        let port = url.port_u16().unwrap_or(if https { 443 } else { 80 });
-        let tls = match (https, &self.tls) {
+        let port = url.port_u16().unwrap_or(if is_https { 443 } else { 80 });
+        let tls = match (is_https, &self.tls) {
             (false, _) => None,
             (true, Some(tls)) => Some(tls),
-            (true, None) => return Err(invalid("no certificates are configured for https")),
+            (true, None) => return Err(invalid_url("no certificates are configured for https")),
         };
+
         let stream = TcpStream::connect((host, port)).await?;
         stream.set_nodelay(true)?;
+
         let name = self.server_name.as_deref().unwrap_or(host);
         Ok(match tls {
             None => Stream::Plain(stream),

@@ -16,16 +16,16 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const HEADERS: u8 = 0x1;
 const END_STREAM: u8 = 0x1;
 /// Larger writes are not held back, because they would have to be copied.
-const HELD_BYTES_MAX: usize = 1 << 10;
+const BUFFERED_BYTES_MAX: usize = 1 << 10;
 
 /// The stream of an HTTP/2 client. It holds back the headers of a request until the tasks that are
 /// ready have run once. The bytes and their order do not change.
 #[derive(Debug)]
 pub struct Corked<S> {
     stream: S,
-    held: Vec<u8>,
+    buffered: Vec<u8>,
     /// Whether the next flush lets the other tasks run first.
-    yields: bool,
+    should_yield: bool,
 }
 
 impl<S> Corked<S> {
@@ -33,39 +33,39 @@ impl<S> Corked<S> {
     pub fn new(stream: S) -> Corked<S> {
         Corked {
             stream,
-            held: Vec::new(),
-            yields: false,
+            buffered: Vec::new(),
+            should_yield: false,
         }
     }
 }
 
 /// Whether a write looks like headers that a body follows. A wrong guess only costs a packet or a
 /// poll.
-fn awaits_body(data: &[u8]) -> bool {
-    data.len() <= HELD_BYTES_MAX
+fn is_headers_before_body(data: &[u8]) -> bool {
+    data.len() <= BUFFERED_BYTES_MAX
         && matches!(data, [_, _, _, HEADERS, flags, ..] if flags & END_STREAM == 0)
 }
 
 impl<S: AsyncWrite + Unpin> Corked<S> {
-    /// Writes all that is held, and with it as much of `more` as the stream takes. Returns how much
-    /// that is.
-    fn poll_release(
+    /// Writes all that is held, and with it as much of `extra` as the stream takes. Returns how
+    /// much that is.
+    fn poll_write_buffered(
         &mut self,
         cx: &mut Context<'_>,
-        more: &[IoSlice<'_>],
+        extra: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.yields = false;
-        let mut beyond = 0;
-        while !self.held.is_empty() {
-            let all = [&[IoSlice::new(&self.held)], more].concat();
-            let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, &all))?;
+        self.should_yield = false;
+        let mut extra_written = 0;
+        while !self.buffered.is_empty() {
+            let slices = [&[IoSlice::new(&self.buffered)], extra].concat();
+            let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, &slices))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            beyond = written.saturating_sub(self.held.len());
-            self.held.drain(..written - beyond);
+            extra_written = written.saturating_sub(self.buffered.len());
+            self.buffered.drain(..written - extra_written);
         }
-        Poll::Ready(Ok(beyond))
+        Poll::Ready(Ok(extra_written))
     }
 }
 
@@ -84,14 +84,15 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         if let [data] = parts
-            && self.held.is_empty()
-            && awaits_body(data)
+            && self.buffered.is_empty()
+            && is_headers_before_body(data)
         {
-            self.held.extend_from_slice(data);
-            self.yields = true;
+            self.buffered.extend_from_slice(data);
+            self.should_yield = true;
             return Poll::Ready(Ok(data.len()));
         }
-        match ready!(self.poll_release(cx, parts))? {
+
+        match ready!(self.poll_write_buffered(cx, parts))? {
             0 => Pin::new(&mut self.stream).poll_write_vectored(cx, parts),
             written => Poll::Ready(Ok(written)),
         }
@@ -102,16 +103,17 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if std::mem::take(&mut self.yields) {
+        if std::mem::take(&mut self.should_yield) {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        ready!(self.poll_release(cx, &[]))?;
+
+        ready!(self.poll_write_buffered(cx, &[]))?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_release(cx, &[]))?;
+        ready!(self.poll_write_buffered(cx, &[]))?;
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
@@ -134,15 +136,15 @@ mod tests {
 
     use super::*;
 
-    const BEFORE_BODY: &[u8] = b"\0\0\x01\x01\x04\0\0\0\x01h";
-    const WITHOUT_BODY: &[u8] = b"\0\0\x01\x01\x05\0\0\0\x03h";
+    const HEADERS_BEFORE_BODY: &[u8] = b"\0\0\x01\x01\x04\0\0\0\x01h";
+    const HEADERS_WITHOUT_BODY: &[u8] = b"\0\0\x01\x01\x05\0\0\0\x03h";
     const BODY: &[u8] = b"\0\0\x01\x00\x01\0\0\0\x01b";
 
     #[test]
-    fn headers_wait_once_for_their_body() {
+    fn headers_are_buffered_for_one_flush() {
         let mut corked = Corked::new(Vec::new());
         let cx = &mut Context::from_waker(Waker::noop());
-        let mut sent = |data: &[u8]| {
+        let mut write_and_flush = |data: &[u8]| {
             if !data.is_empty() {
                 assert!(matches!(
                     Pin::new(&mut corked).poll_write(cx, data),
@@ -150,40 +152,42 @@ mod tests {
                 ));
             }
             let is_flushed = Pin::new(&mut corked).poll_flush(cx).is_ready();
-            assert_eq!(is_flushed, corked.held.is_empty());
+            assert_eq!(is_flushed, corked.buffered.is_empty());
             std::mem::take(&mut corked.stream)
         };
-        assert_eq!(sent(BEFORE_BODY), b"");
-        assert_eq!(sent(BODY), [BEFORE_BODY, BODY].concat());
-        assert_eq!(sent(WITHOUT_BODY), WITHOUT_BODY);
-        assert_eq!(sent(BEFORE_BODY), b"");
-        assert_eq!(sent(b""), BEFORE_BODY);
+
+        assert_eq!(write_and_flush(HEADERS_BEFORE_BODY), b"");
+        assert_eq!(write_and_flush(BODY), [HEADERS_BEFORE_BODY, BODY].concat());
+        assert_eq!(write_and_flush(HEADERS_WITHOUT_BODY), HEADERS_WITHOUT_BODY);
+        assert_eq!(write_and_flush(HEADERS_BEFORE_BODY), b"");
+        assert_eq!(write_and_flush(b""), HEADERS_BEFORE_BODY);
     }
 
     #[tokio::test]
-    async fn everything_arrives_however_little_the_stream_takes_at_once() {
+    async fn partial_writes_lose_no_bytes() {
         let frames = [
-            BEFORE_BODY,
+            HEADERS_BEFORE_BODY,
             BODY,
-            BEFORE_BODY,
-            BEFORE_BODY,
-            WITHOUT_BODY,
-            BEFORE_BODY,
+            HEADERS_BEFORE_BODY,
+            HEADERS_BEFORE_BODY,
+            HEADERS_WITHOUT_BODY,
+            HEADERS_BEFORE_BODY,
         ];
-        for room in 1..25 {
-            let (near, mut far) = duplex(room);
+        for capacity in 1..25 {
+            let (local, mut remote) = duplex(capacity);
             let sending = async {
-                let mut corked = Corked::new(near);
+                let mut corked = Corked::new(local);
                 for frame in frames {
                     corked.write_all(frame).await.unwrap();
                 }
                 corked.shutdown().await.unwrap();
             };
+
             let mut received = Vec::new();
-            tokio::join!(sending, far.read_to_end(&mut received))
+            tokio::join!(sending, remote.read_to_end(&mut received))
                 .1
                 .unwrap();
-            assert_eq!(received, frames.concat(), "{room}");
+            assert_eq!(received, frames.concat(), "{capacity}");
         }
     }
 }

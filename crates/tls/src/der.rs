@@ -19,45 +19,52 @@ pub(crate) struct Element<'a> {
     /// The first byte of the element.
     pub(crate) tag: u8,
     /// The whole encoding: tag, length and contents.
-    pub(crate) whole: &'a [u8],
+    pub(crate) encoded: &'a [u8],
     /// What follows its tag and length.
     pub(crate) contents: &'a [u8],
 }
 
 /// The elements that follow each other in these bytes. `None` if anything is left over.
-pub(crate) fn elements(mut bytes: &[u8]) -> Option<Vec<Element<'_>>> {
-    let mut all = Vec::new();
+pub(crate) fn parse_elements(mut bytes: &[u8]) -> Option<Vec<Element<'_>>> {
+    let mut elements = Vec::new();
     while let Some(&tag) = bytes.first() {
         let (rest, value) = Any::from_der(bytes).ok()?;
-        all.push(Element {
+        elements.push(Element {
             tag,
-            whole: bytes.get(..bytes.len() - rest.len())?,
+            encoded: bytes.get(..bytes.len() - rest.len())?,
             contents: value.data,
         });
         bytes = rest;
     }
-    Some(all)
+    Some(elements)
 }
 
 /// The elements of a SEQUENCE. `None` if the bytes are anything but one SEQUENCE.
-pub(crate) fn fields(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
+pub(crate) fn parse_sequence(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
     if bytes.first() != Some(&SEQUENCE) {
         return None;
     }
-    match elements(bytes)?[..] {
-        [sequence] => elements(sequence.contents),
+    match parse_elements(bytes)?[..] {
+        [sequence] => parse_elements(sequence.contents),
         _ => None,
     }
 }
 
 /// Encodes an element that consists of these parts.
-pub(crate) fn element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+pub(crate) fn encode_element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let contents = parts.concat();
     let length = contents.len().to_be_bytes();
-    let digits = &length[length.iter().take_while(|digit| **digit == 0).count()..];
+    let length_bytes = &length[length.iter().take_while(|digit| **digit == 0).count()..];
+
+    // A length below 128 takes one byte. Otherwise that byte counts the bytes of the length.
     match u8::try_from(contents.len()) {
         Ok(short @ ..0x80) => [&[tag, short][..], &contents].concat(),
-        _ => [&[tag, 0x80 | digits.len() as u8][..], digits, &contents].concat(),
+        _ => [
+            &[tag, 0x80 | length_bytes.len() as u8][..],
+            length_bytes,
+            &contents,
+        ]
+        .concat(),
     }
 }
 
@@ -66,14 +73,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_encoded_is_read_again() {
+    fn elements_round_trip() {
         for length in [0, 1, 127, 128, 255, 256, 65_535, 65_536] {
             let contents = vec![7; length];
-            let sequence = element(SEQUENCE, &[&element(OCTET_STRING, &[&contents])]);
-            let found = fields(&sequence).unwrap();
-            assert_eq!((found.len(), found[0].contents), (1, &*contents));
-            assert!(fields(&sequence[..sequence.len() - 1]).is_none());
-            assert!(fields(&sequence.repeat(2)).is_none());
+            let sequence = encode_element(SEQUENCE, &[&encode_element(OCTET_STRING, &[&contents])]);
+
+            let parsed = parse_sequence(&sequence).unwrap();
+            assert_eq!((parsed.len(), parsed[0].contents), (1, &*contents));
+            assert!(parse_sequence(&sequence[..sequence.len() - 1]).is_none());
+            assert!(parse_sequence(&sequence.repeat(2)).is_none());
         }
     }
 }

@@ -87,6 +87,7 @@ fn find_tls_error<'e>(
         if let Some(tls) = error.downcast_ref() {
             return Some(tls);
         }
+
         // `io::Error::source` skips the error that it wraps, and returns the source of that error.
         next = match error
             .downcast_ref::<io::Error>()
@@ -100,28 +101,31 @@ fn find_tls_error<'e>(
 }
 
 fn explain_tls(error: &Error) -> String {
-    use CertificateError as Bad;
     let text = match error {
-        Error::InvalidCertificate(Bad::UnknownIssuer) => {
+        Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
             "the other side's certificate is not from a trusted CA"
         }
-        Error::InvalidCertificate(Bad::Expired | Bad::ExpiredContext { .. }) => {
-            "the other side's certificate has expired"
+        Error::InvalidCertificate(
+            CertificateError::Expired | CertificateError::ExpiredContext { .. },
+        ) => "the other side's certificate has expired",
+        Error::InvalidCertificate(
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
+        ) => "the other side's certificate is not valid yet",
+        Error::InvalidCertificate(CertificateError::Revoked) => {
+            "the other side's certificate has been revoked"
         }
-        Error::InvalidCertificate(Bad::NotValidYet | Bad::NotValidYetContext { .. }) => {
-            "the other side's certificate is not valid yet"
-        }
-        Error::InvalidCertificate(Bad::Revoked) => "the other side's certificate has been revoked",
-        Error::InvalidCertificate(Bad::NotValidForName | Bad::NotValidForNameContext { .. }) => {
+        Error::InvalidCertificate(
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+        ) => {
             return format!("the other side's certificate is for another host: {error}");
         }
-        Error::InvalidCertificate(Bad::ApplicationVerificationFailure) => {
+        Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure) => {
             "the other side's certificate has none of the allowed names"
         }
-        Error::InvalidCertificate(Bad::InvalidPurpose) => {
+        Error::InvalidCertificate(CertificateError::InvalidPurpose) => {
             "the other side's certificate is not for this use: its extended key usage lacks serverAuth or clientAuth"
         }
-        Error::InvalidCertificate(Bad::Other(reason)) => {
+        Error::InvalidCertificate(CertificateError::Other(reason)) => {
             return format!("the other side's certificate was rejected: {reason}");
         }
         Error::InvalidCertificate(_) => {
@@ -158,23 +162,23 @@ fn explain_tls(error: &Error) -> String {
 }
 
 /// In the error for a certificate of the CA that `quorate certs` makes for members.
-pub const FROM_PEER_CA: &str = "it belongs to a node's peer port";
+pub const PEER_CA_HINT: &str = "it belongs to a node's peer port";
 /// Part of the error for a certificate of the CA that `quorate certs` makes for clients.
-pub const FROM_CLIENT_CA: &str = "it belongs to a client port";
+pub const CLIENT_CA_HINT: &str = "it belongs to a client port";
 /// The most characters of a name that the other side has chosen.
 const NAME_CHARS_MAX: usize = 100;
 
 /// What follows from the name of a CA that is not trusted. Often the port is wrong, and not the CA.
-pub(crate) fn of_issuer(name: &str) -> String {
+pub(crate) fn unknown_issuer_hint(name: &str) -> String {
     let name: String = name.chars().take(NAME_CHARS_MAX).collect();
     match &*name {
-        "Quorate peer-ca" => format!(": {FROM_PEER_CA}, issued by {name:?}"),
-        "Quorate client-ca" => format!(": {FROM_CLIENT_CA}, issued by {name:?}"),
+        "Quorate peer-ca" => format!(": {PEER_CA_HINT}, issued by {name:?}"),
+        "Quorate client-ca" => format!(": {CLIENT_CA_HINT}, issued by {name:?}"),
         _ => format!(": it is issued by {name:?}"),
     }
 }
 
 /// Whether an error comes from TLS and not from the network.
-pub(crate) fn is_tls(error: &io::Error) -> bool {
+pub(crate) fn is_tls_error(error: &io::Error) -> bool {
     error.get_ref().and_then(find_tls_error).is_some()
 }

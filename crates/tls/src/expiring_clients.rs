@@ -8,30 +8,30 @@ use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::validity::notice_s;
+use crate::validity::renewal_notice_s;
 
 /// Clients that a listener remembers. Further ones are not reported until there is room.
 const EXPIRING_CLIENTS_MAX: usize = 256;
 /// How long a client is reported after its handshake, and the interval between its log lines.
-const REMEMBERED_S: i64 = 60 * 60;
+const RETENTION_S: i64 = 60 * 60;
 const SUBJECT_CHARS_MAX: usize = 200;
 
 /// Includes the address, because the instances of a program are renewed one by one.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Client {
+struct ClientKey {
     subject: String,
     address: IpAddr,
 }
 
-struct Sighting {
+struct LastHandshake {
     not_after: i64,
-    seen_s: i64,
-    logged_s: i64,
+    seen_at_s: i64,
+    logged_at_s: i64,
 }
 
 /// The clients of one listener whose certificates are overdue for renewal.
 #[derive(Default)]
-pub(crate) struct ExpiringClients(Mutex<BTreeMap<Client, Sighting>>);
+pub(crate) struct ExpiringClients(Mutex<BTreeMap<ClientKey, LastHandshake>>);
 
 impl ExpiringClients {
     /// Takes note of a certificate that a handshake has verified.
@@ -45,7 +45,7 @@ impl ExpiringClients {
             .chars()
             .take(SUBJECT_CHARS_MAX)
             .collect();
-        let client = Client { subject, address };
+        let client = ClientKey { subject, address };
         let dates = parsed.validity();
 
         if self.record(
@@ -64,27 +64,27 @@ impl ExpiringClients {
     }
 
     /// Returns whether a warning is due.
-    fn record(&self, client: &Client, not_before: i64, not_after: i64, now_s: i64) -> bool {
+    fn record(&self, client: &ClientKey, not_before: i64, not_after: i64, now_s: i64) -> bool {
         let mut clients = self.0.lock();
-        if not_after - now_s > notice_s(not_before, not_after) {
+        if not_after - now_s > renewal_notice_s(not_before, not_after) {
             clients.remove(client);
             return false;
         }
 
-        clients.retain(|_, sighting| is_recent(sighting.seen_s, now_s));
+        clients.retain(|_, handshake| is_recent(handshake.seen_at_s, now_s));
         if clients.len() >= EXPIRING_CLIENTS_MAX && !clients.contains_key(client) {
             return false;
         }
 
-        let logged_s = clients.get(client).map(|sighting| sighting.logged_s);
-        let logged_s = logged_s.filter(|&at_s| is_recent(at_s, now_s));
-        let sighting = Sighting {
+        let logged_at_s = clients.get(client).map(|handshake| handshake.logged_at_s);
+        let logged_at_s = logged_at_s.filter(|&at_s| is_recent(at_s, now_s));
+        let handshake = LastHandshake {
             not_after,
-            seen_s: now_s,
-            logged_s: logged_s.unwrap_or(now_s),
+            seen_at_s: now_s,
+            logged_at_s: logged_at_s.unwrap_or(now_s),
         };
-        clients.insert(client.clone(), sighting);
-        logged_s.is_none()
+        clients.insert(client.clone(), handshake);
+        logged_at_s.is_none()
     }
 
     /// When the first of the certificates expires, among those that are still valid.
@@ -92,9 +92,9 @@ impl ExpiringClients {
         let clients = self.0.lock();
         let recent = clients
             .values()
-            .filter(|sighting| is_recent(sighting.seen_s, now_s));
+            .filter(|handshake| is_recent(handshake.seen_at_s, now_s));
         recent
-            .map(|sighting| sighting.not_after)
+            .map(|handshake| handshake.not_after)
             .filter(|&end| end >= now_s)
             .min()
     }
@@ -102,7 +102,7 @@ impl ExpiringClients {
 
 /// Works in both directions, because the clock can be set back.
 fn is_recent(at_s: i64, now_s: i64) -> bool {
-    (now_s - at_s).abs() < REMEMBERED_S
+    (now_s - at_s).abs() < RETENTION_S
 }
 
 #[cfg(test)]
@@ -110,11 +110,11 @@ mod tests {
     use super::*;
     use crate::validity::DAY_S;
 
-    const END: i64 = 365 * DAY_S;
-    const NOW: i64 = END - DAY_S;
+    const NOT_AFTER: i64 = 365 * DAY_S;
+    const NOW: i64 = NOT_AFTER - DAY_S;
 
-    fn client(number: usize) -> Client {
-        Client {
+    fn client(number: usize) -> ClientKey {
+        ClientKey {
             subject: format!("CN={number}"),
             address: [127, 0, 0, 1].into(),
         }
@@ -123,14 +123,14 @@ mod tests {
     #[test]
     fn a_client_is_logged_hourly_and_reported_until_its_renewal() {
         let clients = ExpiringClients::default();
-        let later = NOW + REMEMBERED_S;
+        let later = NOW + RETENTION_S;
 
-        assert!(clients.record(&client(0), 0, END, NOW));
-        assert!(!clients.record(&client(0), 0, END, later - 1));
-        assert!(clients.record(&client(0), 0, END, later));
-        assert_eq!(clients.next_expiry(later), Some(END));
+        assert!(clients.record(&client(0), 0, NOT_AFTER, NOW));
+        assert!(!clients.record(&client(0), 0, NOT_AFTER, later - 1));
+        assert!(clients.record(&client(0), 0, NOT_AFTER, later));
+        assert_eq!(clients.next_expiry(later), Some(NOT_AFTER));
 
-        assert!(!clients.record(&client(0), NOW, NOW + END, later));
+        assert!(!clients.record(&client(0), NOW, NOW + NOT_AFTER, later));
         assert_eq!(clients.next_expiry(later), None);
     }
 
@@ -147,13 +147,13 @@ mod tests {
         let clients = ExpiringClients::default();
         for number in 0..=EXPIRING_CLIENTS_MAX {
             assert_eq!(
-                clients.record(&client(number), 0, END, NOW),
+                clients.record(&client(number), 0, NOT_AFTER, NOW),
                 number < EXPIRING_CLIENTS_MAX
             );
         }
 
-        let later = NOW + REMEMBERED_S;
+        let later = NOW + RETENTION_S;
         assert_eq!(clients.next_expiry(later), None);
-        assert!(clients.record(&client(EXPIRING_CLIENTS_MAX), 0, END, later));
+        assert!(clients.record(&client(EXPIRING_CLIENTS_MAX), 0, NOT_AFTER, later));
     }
 }

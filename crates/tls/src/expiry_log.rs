@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use x509_parser::time::ASN1Time;
 
 use crate::{
-    reload::Reloading,
+    reload::ReloadingValue,
     validity::{DAY_S, DateProblem, Validity, unix_now_s},
 };
 
@@ -24,20 +24,20 @@ pub(crate) struct ExpiryLog(Arc<OnceLock<JoinSet<()>>>);
 
 impl ExpiryLog {
     /// Starts the check on the current runtime, unless it has been started before.
-    pub(crate) fn start<T>(&self, files: &Arc<Reloading<T>>)
+    pub(crate) fn start<T>(&self, files: &Arc<ReloadingValue<T>>)
     where
         T: AsRef<[Validity]> + Send + Sync + 'static,
     {
         self.0
-            .get_or_init(|| JoinSet::from_iter([check(Arc::clone(files))]));
+            .get_or_init(|| JoinSet::from_iter([run_expiry_checks(Arc::clone(files))]));
     }
 }
 
-async fn check<T: AsRef<[Validity]>>(files: Arc<Reloading<T>>) {
-    let mut logged = Logged::default();
+async fn run_expiry_checks<T: AsRef<[Validity]>>(files: Arc<ReloadingValue<T>>) {
+    let mut throttle = WarningThrottle::default();
     loop {
         for validity in T::as_ref(&files.current()) {
-            if let Some(problem) = logged.due(validity, unix_now_s()) {
+            if let Some(problem) = throttle.poll_warning(validity, unix_now_s()) {
                 let text = describe(problem, validity);
                 tracing::warn!(flag = validity.flag, files = ?files.paths(), "{text}");
             }
@@ -48,8 +48,8 @@ async fn check<T: AsRef<[Validity]>>(files: Arc<Reloading<T>>) {
 }
 
 fn describe(problem: DateProblem, validity: &Validity) -> String {
-    let start = date(validity.not_before);
-    let end = date(validity.not_after);
+    let start = format_date(validity.not_before);
+    let end = format_date(validity.not_after);
     match problem {
         DateProblem::Expiring => format!("a certificate expires on {end}: renew it"),
         DateProblem::Expired => {
@@ -61,17 +61,17 @@ fn describe(problem: DateProblem, validity: &Validity) -> String {
     }
 }
 
-fn date(unix_s: i64) -> String {
+fn format_date(unix_s: i64) -> String {
     ASN1Time::from_timestamp(unix_s).map_or_else(|_| unix_s.to_string(), |time| time.to_string())
 }
 
 /// The last warning for each flag, and its time.
 #[derive(Default)]
-struct Logged(BTreeMap<&'static str, (DateProblem, i64)>);
+struct WarningThrottle(BTreeMap<&'static str, (DateProblem, i64)>);
 
-impl Logged {
+impl WarningThrottle {
     /// The problem to log now. One that persists is repeated daily.
-    fn due(&mut self, validity: &Validity, now_s: i64) -> Option<DateProblem> {
+    fn poll_warning(&mut self, validity: &Validity, now_s: i64) -> Option<DateProblem> {
         let (problem, _) = DateProblem::find(validity.not_before, validity.not_after, now_s)?;
         if let Some(&(last, at_s)) = self.0.get(validity.flag)
             && last == problem
@@ -96,7 +96,7 @@ mod tests {
             not_before: 0,
             not_after: 365 * DAY_S,
         };
-        let mut logged = Logged::default();
+        let mut throttle = WarningThrottle::default();
 
         for (now_s, expected) in [
             (334 * DAY_S, None),
@@ -106,7 +106,11 @@ mod tests {
             (365 * DAY_S, Some(DateProblem::Expiring)),
             (365 * DAY_S + 1, Some(DateProblem::Expired)),
         ] {
-            assert_eq!(logged.due(&validity, now_s), expected, "at {now_s}");
+            assert_eq!(
+                throttle.poll_warning(&validity, now_s),
+                expected,
+                "at {now_s}"
+            );
         }
     }
 }

@@ -26,66 +26,65 @@ pub struct Flags {
 }
 
 /// Requires both files or neither.
-pub(crate) fn both<'p>(
+pub(crate) fn require_both_or_neither<'p>(
     flags: Flags,
     cert: Option<&'p PathBuf>,
     key: Option<&'p PathBuf>,
 ) -> Result<Option<(&'p Path, &'p Path)>, TlsError> {
-    let half = |given, missing| Err(TlsError::Half { given, missing });
+    let missing_flag = |given, missing| Err(TlsError::Half { given, missing });
     match (cert, key) {
         (Some(cert), Some(key)) => Ok(Some((cert, key))),
         (None, None) => Ok(None),
-        (Some(_), None) => half(flags.cert, flags.key),
-        (None, Some(_)) => half(flags.key, flags.cert),
+        (Some(_), None) => missing_flag(flags.cert, flags.key),
+        (None, Some(_)) => missing_flag(flags.key, flags.cert),
     }
 }
 
 /// Reads a certificate with its chain, and its key. The certificate of the key comes first,
 /// wherever it is in the file.
-pub(crate) fn pair(
+pub(crate) fn load_certified_key(
     flags: Flags,
     cert: &Path,
     key: &Path,
     provider: &CryptoProvider,
 ) -> Result<CertifiedKey, TlsError> {
-    let mut chain = certificates(flags.cert, cert)?;
-    let private = named(flags.key, key, pem::private_key)?;
-    let private = provider.key_provider.load_private_key(private);
-    let private = private.map_err(|source| TlsError::Refused {
+    let mut chain = load_certificates(flags.cert, cert)?;
+    let private_key = load_file(flags.key, key, pem::private_key)?;
+    let private_key = provider.key_provider.load_private_key(private_key);
+    let private_key = private_key.map_err(|source| TlsError::Refused {
         flag: flags.key,
         source,
     })?;
-    let public = |certificate: &CertificateDer<'_>| {
-        let stand_in = StandIn::leaf(certificate).certificate;
+
+    let parse_public_key = |certificate: &CertificateDer<'_>| {
+        let stand_in = StandIn::for_leaf(certificate).certificate;
         ParsedCertificate::try_from(&stand_in).map(|parsed| parsed.subject_public_key_info())
     };
-    let own = private.public_key();
-    let is_own =
-        |certificate| public(certificate).is_ok_and(|public| Some(&public) == own.as_ref());
-    match chain.iter().position(is_own) {
-        // The certificates before the key's own are its issuers, from the root down.
-        Some(at) => chain[..=at].reverse(),
-        None => {
-            return Err(
-                match chain
-                    .iter()
-                    .find_map(|certificate| public(certificate).err())
-                {
-                    Some(source) => TlsError::Refused {
-                        flag: flags.cert,
-                        source,
-                    },
-                    None => TlsError::KeyMismatch {
-                        cert_flag: flags.cert,
-                        cert: cert.to_owned(),
-                        key_flag: flags.key,
-                        key: key.to_owned(),
-                    },
-                },
-            );
-        }
-    }
-    Ok(CertifiedKey::new(chain, private))
+    let expected_key = private_key.public_key();
+    let leaf_index = chain.iter().position(|certificate| {
+        parse_public_key(certificate).is_ok_and(|actual| Some(&actual) == expected_key.as_ref())
+    });
+    let Some(leaf_index) = leaf_index else {
+        let parse_error = chain
+            .iter()
+            .find_map(|certificate| parse_public_key(certificate).err());
+        return Err(match parse_error {
+            Some(source) => TlsError::Refused {
+                flag: flags.cert,
+                source,
+            },
+            None => TlsError::KeyMismatch {
+                cert_flag: flags.cert,
+                cert: cert.to_owned(),
+                key_flag: flags.key,
+                key: key.to_owned(),
+            },
+        });
+    };
+
+    // The certificates before the key's own are its issuers, from the root down.
+    chain[..=leaf_index].reverse();
+    Ok(CertifiedKey::new(chain, private_key))
 }
 
 /// Rejects a certificate with a common name. etcd treats the name as a user, but a proxy must not
@@ -93,19 +92,19 @@ pub(crate) fn pair(
 ///
 /// # Errors
 /// If it has one.
-pub(crate) fn without_common_name(
+pub(crate) fn reject_common_name(
     flag: &'static str,
     path: &Path,
     pair: &CertifiedKey,
 ) -> Result<(), TlsError> {
-    match pair.cert.first().map(PeerCertificate::of) {
-        Some(own) if !own.common_name.is_empty() => Err(TlsError::Content {
+    match pair.cert.first().map(PeerCertificate::from_certificate) {
+        Some(leaf) if !leaf.common_name.is_empty() => Err(TlsError::Content {
             flag,
             path: path.to_owned(),
             what: format!(
                 "it has the common name {:?}, so every client would act as that user: issue a certificate \
                  without a common name",
-                own.common_name
+                leaf.common_name
             ),
         }),
         _ => Ok(()),
@@ -113,15 +112,15 @@ pub(crate) fn without_common_name(
 }
 
 /// Reads the certificates of a file, at least one.
-pub(crate) fn certificates(
+pub(crate) fn load_certificates(
     flag: &'static str,
     path: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    named(flag, path, pem::certificates)
+    load_file(flag, path, pem::certificates)
 }
 
 /// Reads a file with a function of [`pem`], and adds the flag and the file to its error.
-pub(crate) fn named<T>(
+pub(crate) fn load_file<T>(
     flag: &'static str,
     path: &Path,
     read: fn(&Path) -> io::Result<T>,

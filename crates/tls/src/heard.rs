@@ -22,18 +22,18 @@ use crate::error::explain;
 #[derive(Debug)]
 pub struct Heard<S> {
     stream: S,
-    first: Option<oneshot::Sender<io::Result<()>>>,
+    first_read: Option<oneshot::Sender<io::Result<()>>>,
 }
 
 /// Wraps a stream. The receiver resolves once the first bytes are read, or with the reason why
 /// there are none. This works only while another task reads from the stream.
 pub fn heard<S>(stream: S) -> (Heard<S>, oneshot::Receiver<io::Result<()>>) {
-    let (sender, first) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let stream = Heard {
         stream,
-        first: Some(sender),
+        first_read: Some(sender),
     };
-    (stream, first)
+    (stream, receiver)
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Heard<S> {
@@ -43,11 +43,12 @@ impl<S: AsyncRead + Unpin> AsyncRead for Heard<S> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        let before = buf.filled().len();
+        let filled_before = buf.filled().len();
         let result = ready!(Pin::new(&mut this.stream).poll_read(cx, buf));
-        if let Some(first) = this.first.take() {
-            let _ = first.send(match &result {
-                Ok(()) if buf.filled().len() > before => Ok(()),
+
+        if let Some(sender) = this.first_read.take() {
+            let _ = sender.send(match &result {
+                Ok(()) if buf.filled().len() > filled_before => Ok(()),
                 Ok(()) => Err(io::Error::new(
                     io::ErrorKind::UnexpectedEof,
                     "closed by the other side",

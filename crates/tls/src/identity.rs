@@ -13,8 +13,8 @@ pub struct PeerCertificate {
 }
 
 impl PeerCertificate {
-    pub(crate) fn of(certificate: &CertificateDer<'_>) -> PeerCertificate {
-        let subject = X509Certificate::from_der(certificate)
+    pub(crate) fn from_certificate(certificate: &CertificateDer<'_>) -> PeerCertificate {
+        let common_name = X509Certificate::from_der(certificate)
             .ok()
             .map(|(_, parsed)| {
                 // If there are several, the last one counts, as in etcd.
@@ -24,7 +24,7 @@ impl PeerCertificate {
                     .to_owned()
             });
         PeerCertificate {
-            common_name: subject.unwrap_or_default().into(),
+            common_name: common_name.unwrap_or_default().into(),
         }
     }
 }

@@ -22,7 +22,7 @@ mod identity;
 pub mod pem;
 mod protocols;
 mod reload;
-mod revoked;
+mod revocation;
 pub mod secrets;
 mod server;
 mod stand_in;
@@ -31,7 +31,7 @@ mod stream;
 pub mod testing;
 mod trust;
 mod validity;
-mod weak;
+mod weak_key;
 
 pub use client::{Alpn, ClientFiles, ClientTls};
 pub use connector::Connector;
@@ -41,7 +41,7 @@ pub use files::Flags;
 pub use heard::{Heard, heard};
 pub use identity::PeerCertificate;
 pub use protocols::{Protocols, Version, cipher_suite};
-pub use revoked::RevocationFile;
+pub use revocation::RevocationFile;
 pub use rustls::{CipherSuite, pki_types::ServerName};
 pub use server::{HANDSHAKE_TIMEOUT, ServerFiles, ServerTls, begins_tls};
 pub use stream::{AnyStream, ReadWrite, Stream};
@@ -55,9 +55,9 @@ pub use trust::fuzz;
 #[doc(hidden)]
 pub mod internals {
     pub use crate::{
-        client::client_files,
-        error::{FROM_CLIENT_CA, FROM_PEER_CA},
-        server::{client_expiry, log_server_expiry, server_files},
-        validity::{DateProblem, InUse, Validity, unix_now_s},
+        client::client_certificate_status,
+        error::{CLIENT_CA_HINT, PEER_CA_HINT},
+        server::{log_server_expiry, next_client_expiry, server_certificate_status},
+        validity::{CertificateStatus, DateProblem, Validity, unix_now_s},
     };
 }

@@ -80,12 +80,13 @@ pub fn cipher_suite(name: &str) -> Option<(CipherSuite, bool)> {
         name.replacen("TLS_", "TLS13_", 1),
         format!("{name}_SHA256"),
     ];
-    let is_named = |suite: &CipherSuite| {
+    let suite = (0..=u16::MAX).map(CipherSuite::from).find(|suite| {
         suite
             .as_str()
-            .is_some_and(|own| names.iter().any(|name| name == own))
-    };
-    let suite = (0..=u16::MAX).map(CipherSuite::from).find(is_named)?;
+            .is_some_and(|suite_name| names.iter().any(|name| name == suite_name))
+    })?;
+
     let supported = default_provider().cipher_suites;
-    Some((suite, supported.iter().any(|own| own.suite() == suite)))
+    let is_supported = supported.iter().any(|candidate| candidate.suite() == suite);
+    Some((suite, is_supported))
 }

@@ -17,7 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Identifies a version of a file.
 #[derive(Debug, PartialEq, Eq)]
-struct Stamp {
+struct FileVersion {
     /// Changes when a symbolic link is replaced, as Kubernetes does.
     inode: u64,
     modified: Option<SystemTime>,
@@ -26,9 +26,9 @@ struct Stamp {
     access: [u32; 3],
 }
 
-fn stamp(path: &PathBuf) -> Option<Stamp> {
+fn file_version(path: &PathBuf) -> Option<FileVersion> {
     let meta = std::fs::metadata(path).ok()?;
-    Some(Stamp {
+    Some(FileVersion {
         inode: meta.ino(),
         modified: meta.modified().ok(),
         length: meta.len(),
@@ -36,18 +36,24 @@ fn stamp(path: &PathBuf) -> Option<Stamp> {
     })
 }
 
-type Load<T> = Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>;
+type Loader<T> = Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>;
+
+/// When the files were last checked, and their versions at that time.
+struct LastCheck {
+    time: Instant,
+    versions: Vec<Option<FileVersion>>,
+}
 
 /// A value that is loaded from files.
-pub(crate) struct Reloading<T> {
+pub(crate) struct ReloadingValue<T> {
     paths: Vec<PathBuf>,
-    load: Load<T>,
+    load: Loader<T>,
     current: ArcSwap<T>,
-    last_check: Mutex<(Instant, Vec<Option<Stamp>>)>,
+    last_check: Mutex<LastCheck>,
     failure: Mutex<Option<String>>,
 }
 
-impl<T> Reloading<T> {
+impl<T> ReloadingValue<T> {
     /// Loads the value for the first time.
     ///
     /// # Errors
@@ -55,14 +61,17 @@ impl<T> Reloading<T> {
     pub(crate) fn new(
         paths: Vec<PathBuf>,
         load: impl Fn() -> Result<T, TlsError> + Send + Sync + 'static,
-    ) -> Result<Reloading<T>, TlsError> {
+    ) -> Result<ReloadingValue<T>, TlsError> {
         // Before loading, so that the next check notices changes made in the meantime.
-        let stamps = paths.iter().map(stamp).collect();
-        Ok(Reloading {
+        let versions = paths.iter().map(file_version).collect();
+        Ok(ReloadingValue {
             current: ArcSwap::from_pointee(load()?),
             paths,
             load: Box::new(load),
-            last_check: Mutex::new((Instant::now(), stamps)),
+            last_check: Mutex::new(LastCheck {
+                time: Instant::now(),
+                versions,
+            }),
             failure: Mutex::default(),
         })
     }
@@ -71,17 +80,18 @@ impl<T> Reloading<T> {
     /// the last valid value is kept.
     pub(crate) fn current(&self) -> Arc<T> {
         if let Some(mut last_check) = self.last_check.try_lock()
-            && last_check.0.elapsed() >= CHECK_INTERVAL
+            && last_check.time.elapsed() >= CHECK_INTERVAL
         {
-            last_check.0 = Instant::now();
-            let stamps: Vec<Option<Stamp>> = self.paths.iter().map(stamp).collect();
-            if stamps != last_check.1 {
+            last_check.time = Instant::now();
+            let versions: Vec<Option<FileVersion>> = self.paths.iter().map(file_version).collect();
+            if versions != last_check.versions {
                 // Stored even if loading fails. So a half-finished renewal is logged once, and the
                 // next check notices when it is complete.
-                last_check.1 = stamps;
+                last_check.versions = versions;
                 self.reload();
             }
         }
+
         self.current.load_full()
     }
 
@@ -97,6 +107,7 @@ impl<T> Reloading<T> {
     fn reload(&self) {
         let loaded = (self.load)();
         *self.failure.lock() = loaded.as_ref().err().map(ToString::to_string);
+
         match loaded {
             Ok(value) => {
                 tracing::info!(files = ?self.paths, "reloaded certificates");
@@ -119,9 +130,9 @@ mod tests {
     fn corrected_permissions_count_as_a_change() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let path = file.path().to_owned();
-        let before = stamp(&path);
+        let before = file_version(&path);
 
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
-        assert_ne!(stamp(&path), before);
+        assert_ne!(file_version(&path), before);
     }
 }

@@ -7,7 +7,7 @@ pub const HIDDEN: &str = "(hidden)";
 /// How the label of every private key in PEM ends.
 const KEY_LABEL: &str = "PRIVATE KEY-----";
 /// How PEM begins when it is encoded once more, as in a secret of Kubernetes.
-pub(crate) const PEM_IN_BASE64: &str = "LS0tLS1CRUdJTi";
+pub(crate) const BASE64_PEM_PREFIX: &str = "LS0tLS1CRUdJTi";
 /// The length of the shortest private key in base64, which is one for Ed25519.
 const BASE64_KEY_CHARS_MIN: usize = 64;
 
@@ -24,10 +24,12 @@ pub fn hide(text: &str) -> String {
 #[must_use]
 pub fn hide_in_url(url: &str) -> String {
     let parts = url.split("://").map(|part| {
-        let user = part.rsplit_once('@');
-        match user.and_then(|(user, host)| Some((user.split_once(':')?.0, host))) {
-            Some((name, host)) => format!("{name}:{HIDDEN}@{host}"),
-            None => part.to_owned(),
+        if let Some((user_info, host)) = part.rsplit_once('@')
+            && let Some((name, _password)) = user_info.split_once(':')
+        {
+            format!("{name}:{HIDDEN}@{host}")
+        } else {
+            part.to_owned()
         }
     });
     parts.collect::<Vec<_>>().join("://")
@@ -36,46 +38,47 @@ pub fn hide_in_url(url: &str) -> String {
 /// The text without private keys in PEM or base64.
 pub(crate) fn hide_keys(text: &str) -> String {
     // Every second part lies between BEGIN and END, or is a key whose end has been cut off.
-    let parts = text
-        .split(KEY_LABEL)
-        .enumerate()
-        .map(|(at, part)| match at % 2 {
-            0 => hide_base64(part),
-            _ => format!(
-                "{HIDDEN}{}",
-                if part.contains("-----END") {
-                    "-----END "
-                } else {
-                    ""
-                }
-            ),
-        });
+    let parts = text.split(KEY_LABEL).enumerate().map(|(index, part)| {
+        if index.is_multiple_of(2) {
+            return hide_base64(part);
+        }
+
+        let end_marker = if part.contains("-----END") {
+            "-----END "
+        } else {
+            ""
+        };
+        format!("{HIDDEN}{end_marker}")
+    });
     parts.collect::<Vec<_>>().join(KEY_LABEL)
 }
 
+/// Hides keys in base64 that have no PEM markers. A key may span several lines.
 fn hide_base64(text: &str) -> String {
     let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/".contains(c);
     let mut is_in_key = false;
     let runs = text.split_inclusive(|c| !is_base64(c)).map(|run| {
-        let (digits, end) = run.split_at(run.trim_end_matches(|c| !is_base64(c)).len());
-        let begins_key = digits.len() >= BASE64_KEY_CHARS_MIN && begins_der_or_pem(digits);
+        let (digits, separator) = run.split_at(run.trim_end_matches(|c| !is_base64(c)).len());
+        let begins_key = digits.len() >= BASE64_KEY_CHARS_MIN && starts_like_der_or_pem(digits);
         let shown = match (is_in_key, begins_key) {
             (true, _) => "",
             (false, true) => HIDDEN,
             (false, false) => digits,
         };
+
         // A full line may be followed by more, also after an escaped line end.
         let may_continue = digits.len() >= BASE64_KEY_CHARS_MIN || digits.len() <= 1;
-        is_in_key =
-            (is_in_key || begins_key) && may_continue && matches!(end, "\n" | "\r" | "\\" | " ");
-        [shown, if is_in_key { "" } else { end }].concat()
+        is_in_key = (is_in_key || begins_key)
+            && may_continue
+            && matches!(separator, "\n" | "\r" | "\\" | " ");
+        [shown, if is_in_key { "" } else { separator }].concat()
     });
     runs.collect()
 }
 
 /// Whether base64 begins as a SEQUENCE of DER does, or as PEM.
-pub(crate) fn begins_der_or_pem(base64: &str) -> bool {
-    ["MC", "ME", "MF", "MH", "MI", PEM_IN_BASE64]
+pub(crate) fn starts_like_der_or_pem(base64: &str) -> bool {
+    ["MC", "ME", "MF", "MH", "MI", BASE64_PEM_PREFIX]
         .iter()
         .any(|start| base64.starts_with(start))
 }
@@ -111,17 +114,20 @@ mod tests {
         let pem =
             format!("-----BEGIN EC PRIVATE KEY-----\n{line}\ns3==\n-----END EC PRIVATE KEY-----");
         let hidden = "-----BEGIN EC PRIVATE KEY-----(hidden)";
+
         assert_eq!(
             hide(&format!("'{pem}' is")),
             format!("'{hidden}-----END PRIVATE KEY-----' is")
         );
         assert_eq!(hide(&pem[..70]), hidden);
+
         for end in ["\n", "\r\n", "\\n", "\\r\\n", " "] {
             assert_eq!(
                 hide(&format!("'{line}{end}{line}{end}s3' is")),
                 "'(hidden)' is"
             );
         }
+
         let harmless = format!("/{line}/MIGH.pem: no such file");
         assert_eq!(hide(&harmless), harmless);
     }

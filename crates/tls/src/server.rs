@@ -15,13 +15,13 @@ use crate::{
     expiring_clients::ExpiringClients,
     expiry_log::ExpiryLog,
     files,
-    reload::Reloading,
-    trust::{self, ClientVerifier, Trusted},
-    validity::{InUse, Validity, unix_now_s},
+    reload::ReloadingValue,
+    trust::{self, ClientVerifier, TrustStore},
+    validity::{CertificateStatus, Validity, unix_now_s},
 };
 
 /// How long a client has to read why its handshake failed.
-const REASON_READ_WITHIN: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a handshake may take.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -29,7 +29,7 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const HANDSHAKE_RECORD: u8 = 22;
 /// The response to clients that use HTTP without TLS. It has the same text as that of Go's servers,
 /// because people search for it.
-const PLAIN_ANSWER: &[u8] =
+const PLAIN_HTTP_RESPONSE: &[u8] =
     b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
 
 /// The certificate files of a server.
@@ -62,13 +62,14 @@ impl ServerFiles {
         trusted_ca: Option<&PathBuf>,
         client_auth: bool,
     ) -> Result<Option<ServerFiles>, TlsError> {
-        let pair = files::both(flags, cert, key)?;
+        let pair = files::require_both_or_neither(flags, cert, key)?;
         if client_auth && trusted_ca.is_none() {
             return Err(TlsError::NoClientCa {
                 auth_flag: flags.client_auth,
                 ca_flag: flags.ca,
             });
         }
+
         match pair {
             Some((cert, key)) => Ok(Some(ServerFiles {
                 cert: cert.to_owned(),
@@ -97,18 +98,19 @@ impl ServerFiles {
     /// If a file cannot be read.
     pub fn shares_trust_with(&self, other: &ServerFiles) -> Result<bool, TlsError> {
         match (&self.trusted_ca, &other.trusted_ca) {
-            (Some(own), Some(others)) => {
-                trust::have_a_key_in_common((self.flags.ca, own), (other.flags.ca, others))
+            (Some(path), Some(other_path)) => {
+                trust::have_a_key_in_common(self.flags.ca, path, other.flags.ca, other_path)
             }
             _ => Ok(false),
         }
     }
 
-    fn load(&self) -> Result<Loaded, TlsError> {
+    fn load(&self) -> Result<LoadedConfig, TlsError> {
         let flags = self.flags;
         let provider = self.protocols.provider();
-        let pair = files::pair(flags, &self.cert, &self.key, &provider)?;
-        let mut validities = Vec::from_iter(Validity::of_chain(flags.cert, &pair.cert));
+        let pair = files::load_certified_key(flags, &self.cert, &self.key, &provider)?;
+        let mut validities = Vec::from_iter(Validity::from_chain(flags.cert, &pair.cert));
+
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&self.protocols.versions())
             .map_err(|source| TlsError::Refused {
@@ -118,12 +120,13 @@ impl ServerFiles {
         let builder = match &self.trusted_ca {
             None => builder.with_no_client_auth(),
             Some(ca) => {
-                let trusted = Trusted::in_file(flags.ca, ca)?;
+                let trusted = TrustStore::from_file(flags.ca, ca)?;
                 validities.extend(trusted.validity(flags.ca));
                 let verifier = ClientVerifier::new(trusted, self.allowed.clone(), provider)?;
                 builder.with_client_cert_verifier(Arc::new(verifier))
             }
         };
+
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         if self.trusted_ca.is_some() {
@@ -132,28 +135,28 @@ impl ServerFiles {
             config.session_storage = Arc::new(NoServerSessionStorage {});
         }
 
-        Ok(Loaded {
+        Ok(LoadedConfig {
             config: Arc::new(config),
             validities,
         })
     }
 }
 
-struct Loaded {
+struct LoadedConfig {
     config: Arc<ServerConfig>,
     validities: Vec<Validity>,
 }
 
-impl AsRef<[Validity]> for Loaded {
+impl AsRef<[Validity]> for LoadedConfig {
     fn as_ref(&self) -> &[Validity] {
         &self.validities
     }
 }
 
-/// The files that a server uses now.
+/// The status of the files that a server uses now.
 #[must_use]
-pub fn server_files(tls: &ServerTls) -> InUse {
-    InUse {
+pub fn server_certificate_status(tls: &ServerTls) -> CertificateStatus {
+    CertificateStatus {
         validities: tls.0.files.current().validities.clone(),
         failure: tls.0.files.failure(),
     }
@@ -162,7 +165,7 @@ pub fn server_files(tls: &ServerTls) -> InUse {
 /// The next expiry among the certificates of recent clients that are overdue for renewal, in
 /// seconds since 1970.
 #[must_use]
-pub fn client_expiry(tls: &ServerTls) -> Option<i64> {
+pub fn next_client_expiry(tls: &ServerTls) -> Option<i64> {
     tls.0.expiring_clients.next_expiry(unix_now_s())
 }
 
@@ -178,7 +181,7 @@ pub struct ServerTls(ServerState);
 
 #[derive(Clone)]
 struct ServerState {
-    files: Arc<Reloading<Loaded>>,
+    files: Arc<ReloadingValue<LoadedConfig>>,
     expiry_log: ExpiryLog,
     expiring_clients: Arc<ExpiringClients>,
 }
@@ -203,8 +206,9 @@ impl ServerTls {
             revoked,
         ];
         let paths = paths.into_iter().flatten().cloned().collect();
+
         Ok(ServerTls(ServerState {
-            files: Arc::new(Reloading::new(paths, move || files.load())?),
+            files: Arc::new(ReloadingValue::new(paths, move || files.load())?),
             expiry_log: ExpiryLog::default(),
             expiring_clients: Arc::default(),
         }))
@@ -222,19 +226,21 @@ impl ServerTls {
     ) -> io::Result<(TlsStream<TcpStream>, Option<PeerCertificate>)> {
         let handshake = async {
             if !begins_tls(&stream).await? {
-                return Err(turn_away(stream).await);
+                return Err(reject_plain_http(stream).await);
             }
+
             let acceptor = TlsAcceptor::from(self.0.files.current().config.clone());
             match acceptor.accept(stream).into_fallible().await {
                 Ok(stream) => Ok(stream),
                 Err((error, stream)) => {
-                    until_closed(stream).await;
+                    drain_and_close(stream).await;
                     Err(io::Error::other(explain(&error)))
                 }
             }
         };
+
         let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
-            Ok(done) => done?,
+            Ok(result) => result?,
             Err(_) => {
                 return Err(io::Error::new(
                     io::ErrorKind::TimedOut,
@@ -251,7 +257,7 @@ impl ServerTls {
                 .observe(certificate, address.ip(), unix_now_s());
         }
 
-        let peer = certificate.map(PeerCertificate::of);
+        let peer = certificate.map(PeerCertificate::from_certificate);
         Ok((stream, peer))
     }
 }
@@ -272,22 +278,22 @@ pub async fn begins_tls(stream: &TcpStream) -> io::Result<bool> {
 
 /// Lets the client read why its handshake failed. Closing a socket with unread bytes would reset
 /// the connection, and the reason would be lost.
-async fn until_closed(mut stream: TcpStream) {
+async fn drain_and_close(mut stream: TcpStream) {
     let mut unread = [0; 4096];
     let closed = async {
         stream.shutdown().await?;
         while stream.read(&mut unread).await? > 0 {}
         io::Result::Ok(())
     };
-    let _ = tokio::time::timeout(REASON_READ_WITHIN, closed).await;
+    let _ = tokio::time::timeout(LINGER_TIMEOUT, closed).await;
 }
 
-async fn turn_away(mut stream: TcpStream) -> io::Error {
+async fn reject_plain_http(mut stream: TcpStream) -> io::Error {
     // Read first: closing a socket with unread bytes would reset the connection, and the response
     // would be lost.
     let mut head = [0; 4096];
     let _ = stream.try_read(&mut head);
-    let _ = stream.write_all(PLAIN_ANSWER).await;
+    let _ = stream.write_all(PLAIN_HTTP_RESPONSE).await;
     let _ = stream.shutdown().await;
     io::Error::new(io::ErrorKind::InvalidData, "the client does not speak TLS")
 }

@@ -12,9 +12,9 @@
 //!
 //! All other bytes are copied, so webpki still checks the chain, times, names, usage and name
 //! constraints. Nobody has signed a stand-in. When webpki asks whether a signature is valid for
-//! one, [`OfOriginals`] answers whether it is valid for the certificate that it was made from. A
-//! stand-in is therefore only accepted if its issuer has signed a certificate with the same
-//! meaning, and it is never a CA unless that certificate is.
+//! one, [`OriginalSignatureVerifier`] answers whether it is valid for the certificate that it was
+//! made from. A stand-in is therefore only accepted if its issuer has signed a certificate with the
+//! same meaning, and it is never a CA unless that certificate is.
 //!
 //! So one verifier builds all chains. Of the others, openssl needs libclang to build on aws-lc,
 //! x509-validator lets version 1 act as a CA, and pkix-path builds no chains.
@@ -37,11 +37,11 @@ const VERSION_3: &[u8] = &[0xa0, 3, INTEGER, 1, 2];
 /// The fields of version 1: serial number, algorithm, issuer, validity, subject and key.
 const VERSION_1_FIELDS: usize = 6;
 /// The tag of the field with the extensions.
-const EXTENSIONS: u8 = 0xa3;
+const EXTENSIONS_TAG: u8 = 0xa3;
 
 /// The place of a certificate in a chain.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
+enum ChainRole {
     /// The certificate of the other side of the connection.
     Leaf,
     /// The certificate is the issuer of another one.
@@ -53,72 +53,81 @@ pub(crate) struct StandIn<'a> {
     /// What webpki reads.
     pub(crate) certificate: CertificateDer<'a>,
     /// `None` if the certificate is malformed.
-    change: Option<Change<'a>>,
+    signed_part: Option<SignedPart<'a>>,
 }
 
 /// The part of a certificate that its signature covers.
 #[derive(Debug)]
-pub(crate) struct Change<'a> {
+pub(crate) struct SignedPart<'a> {
     /// As the issuer has signed it.
     original: &'a [u8],
     /// As it is in the stand-in.
-    copy: Cow<'a, [u8]>,
+    rewritten: Cow<'a, [u8]>,
 }
 
 impl<'a> StandIn<'a> {
     /// For the first certificate of a chain.
-    pub(crate) fn leaf(certificate: &'a [u8]) -> StandIn<'a> {
-        StandIn::new(certificate, Role::Leaf)
+    pub(crate) fn for_leaf(certificate: &'a [u8]) -> StandIn<'a> {
+        StandIn::new(certificate, ChainRole::Leaf)
     }
 
     /// For any other certificate of a chain.
-    pub(crate) fn issuer(certificate: &'a [u8]) -> StandIn<'a> {
-        StandIn::new(certificate, Role::Issuer)
+    pub(crate) fn for_issuer(certificate: &'a [u8]) -> StandIn<'a> {
+        StandIn::new(certificate, ChainRole::Issuer)
     }
 
     /// The signed parts of the stand-in and of the original certificate.
-    pub(crate) fn change(&self) -> Option<&Change<'a>> {
-        self.change.as_ref()
+    pub(crate) fn signed_part(&self) -> Option<&SignedPart<'a>> {
+        self.signed_part.as_ref()
     }
 
-    fn new(certificate: &'a [u8], role: Role) -> StandIn<'a> {
+    fn new(certificate: &'a [u8], role: ChainRole) -> StandIn<'a> {
         // A malformed certificate is left to webpki, which says what is wrong with it.
-        StandIn::changed(certificate, role).unwrap_or_else(|| StandIn::unchanged(certificate))
+        StandIn::try_rewrite(certificate, role).unwrap_or_else(|| StandIn::unchanged(certificate))
     }
 
     /// Records an unchanged certificate as its own original. Otherwise a copy that nobody has
     /// signed would be accepted if its original came later in the chain.
     fn unchanged(certificate: &'a [u8]) -> StandIn<'a> {
-        let signed = der::fields(certificate).and_then(|fields| fields.first().copied());
+        let signed = der::parse_sequence(certificate).and_then(|fields| fields.first().copied());
         StandIn {
             certificate: certificate.into(),
-            change: signed.map(|signed| Change {
-                original: signed.whole,
-                copy: signed.whole.into(),
+            signed_part: signed.map(|signed| SignedPart {
+                original: signed.encoded,
+                rewritten: signed.encoded.into(),
             }),
         }
     }
 
-    fn changed(certificate: &'a [u8], role: Role) -> Option<StandIn<'a>> {
-        let [signed, algorithm, signature] = der::fields(certificate)?[..] else {
+    fn try_rewrite(certificate: &'a [u8], role: ChainRole) -> Option<StandIn<'a>> {
+        let [signed, algorithm, signature] = der::parse_sequence(certificate)?[..] else {
             return None;
         };
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         // An extension that occurs twice is a reason to refuse a certificate, and must not be left
         // out.
         parsed.extensions_map().ok()?;
-        let copy = copy(&der::fields(signed.whole)?, role)?;
+
+        let rewritten = rewrite_signed_part(&der::parse_sequence(signed.encoded)?, role)?;
         // No signature covers the outermost length, and webpki would not see that it is not in
         // DER's one form.
-        if der::element(SEQUENCE, &[signed.whole, algorithm.whole, signature.whole]) != certificate
+        if der::encode_element(
+            SEQUENCE,
+            &[signed.encoded, algorithm.encoded, signature.encoded],
+        ) != certificate
         {
             return None;
         }
+
         Some(StandIn {
-            certificate: der::element(SEQUENCE, &[&copy, algorithm.whole, signature.whole]).into(),
-            change: Some(Change {
-                original: signed.whole,
-                copy: copy.into(),
+            certificate: der::encode_element(
+                SEQUENCE,
+                &[&rewritten, algorithm.encoded, signature.encoded],
+            )
+            .into(),
+            signed_part: Some(SignedPart {
+                original: signed.encoded,
+                rewritten: rewritten.into(),
             }),
         })
     }
@@ -126,35 +135,37 @@ impl<'a> StandIn<'a> {
 
 /// The signed part of a stand-in, given the fields of the original. `None` if nothing has to
 /// change.
-fn copy(fields: &[Element<'_>], role: Role) -> Option<Vec<u8>> {
-    let mut parts: Vec<&[u8]> = fields.iter().map(|field| field.whole).collect();
-    if role == Role::Leaf && fields.len() == VERSION_1_FIELDS && fields[0].tag == INTEGER {
+fn rewrite_signed_part(fields: &[Element<'_>], role: ChainRole) -> Option<Vec<u8>> {
+    let mut parts: Vec<&[u8]> = fields.iter().map(|field| field.encoded).collect();
+    if role == ChainRole::Leaf && fields.len() == VERSION_1_FIELDS && fields[0].tag == INTEGER {
         parts.insert(0, VERSION_3);
-        return Some(der::element(SEQUENCE, &parts));
+        return Some(der::encode_element(SEQUENCE, &parts));
     }
-    let all = der::fields(
-        fields
-            .last()
-            .filter(|last| last.tag == EXTENSIONS)?
-            .contents,
-    )?;
-    let kept = all.iter().map(|extension| extension.whole);
+
+    let extensions_field = fields.last().filter(|last| last.tag == EXTENSIONS_TAG)?;
+    let original_extensions = der::parse_sequence(extensions_field.contents)?;
+    let kept = original_extensions
+        .iter()
+        .map(|extension| extension.encoded);
     let kept: Vec<&[u8]> = kept
-        .filter(|extension| !is_left_out(extension, role))
+        .filter(|extension| !should_omit_extension(extension, role))
         .collect();
-    if kept.len() == all.len() {
+    if kept.len() == original_extensions.len() {
         return None;
     }
-    let extensions = der::element(EXTENSIONS, &[&der::element(SEQUENCE, &kept)]);
+
+    let extensions = der::encode_element(EXTENSIONS_TAG, &[&der::encode_element(SEQUENCE, &kept)]);
     *parts.last_mut()? = &extensions;
-    Some(der::element(SEQUENCE, &parts))
+    Some(der::encode_element(SEQUENCE, &parts))
 }
 
 /// Whether an extension restricts nothing, and yet makes webpki refuse the certificate.
-fn is_left_out(extension: &[u8], role: Role) -> bool {
+fn should_omit_extension(extension: &[u8], role: ChainRole) -> bool {
     X509Extension::from_der(extension).is_ok_and(|(_, extension)| {
         match extension.parsed_extension() {
-            ParsedExtension::BasicConstraints(constraints) => constraints.ca && role == Role::Leaf,
+            ParsedExtension::BasicConstraints(constraints) => {
+                constraints.ca && role == ChainRole::Leaf
+            }
             ParsedExtension::ExtendedKeyUsage(usage) => usage.any,
             ParsedExtension::CertificatePolicies(_) => extension.critical,
             _ => false,
@@ -164,22 +175,25 @@ fn is_left_out(extension: &[u8], role: Role) -> bool {
 
 /// A signature algorithm that checks the signatures of stand-ins against their originals.
 #[derive(Debug)]
-pub(crate) struct OfOriginals<'a> {
+pub(crate) struct OriginalSignatureVerifier<'a> {
     /// The algorithm.
     pub(crate) algorithm: &'a dyn SignatureVerificationAlgorithm,
     /// The stand-ins of a chain, beginning with the leaf: the first match counts.
-    pub(crate) changes: &'a [&'a Change<'a>],
+    pub(crate) signed_parts: &'a [&'a SignedPart<'a>],
 }
 
-impl SignatureVerificationAlgorithm for OfOriginals<'_> {
+impl SignatureVerificationAlgorithm for OriginalSignatureVerifier<'_> {
     fn verify_signature(
         &self,
         key: &[u8],
         message: &[u8],
         signature: &[u8],
     ) -> Result<(), InvalidSignature> {
-        let change = self.changes.iter().find(|change| change.copy == message);
-        let signed = change.map_or(message, |change| change.original);
+        let part = self
+            .signed_parts
+            .iter()
+            .find(|part| part.rewritten == message);
+        let signed = part.map_or(message, |part| part.original);
         self.algorithm.verify_signature(key, signed, signature)
     }
 

@@ -13,7 +13,7 @@ use tokio::{
 };
 use tokio_rustls::client::TlsStream;
 
-use crate::error::{explain, is_tls};
+use crate::error::{explain, is_tls_error};
 
 /// Any connection. Protocols that use this type are compiled once and not for each kind of
 /// connection.
@@ -39,7 +39,8 @@ impl Connection for Stream {
     }
 }
 
-macro_rules! inner {
+/// Evaluates `$call` with `$inner` bound to the pinned stream of either variant.
+macro_rules! with_inner_stream {
     ($stream:expr, $inner:ident => $call:expr) => {
         match $stream.get_mut() {
             Stream::Plain(stream) => {
@@ -60,11 +61,11 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let read = ready!(inner!(self, inner => inner.poll_read(cx, buf)));
+        let read = ready!(with_inner_stream!(self, inner => inner.poll_read(cx, buf)));
         // A server that rejects our certificate says so after the handshake. HTTP/2 only passes on
         // the text of an error.
         Poll::Ready(read.map_err(|error| {
-            if is_tls(&error) {
+            if is_tls_error(&error) {
                 io::Error::new(error.kind(), explain(&error))
             } else {
                 error
@@ -79,7 +80,7 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        inner!(self, inner => inner.poll_write(cx, buf))
+        with_inner_stream!(self, inner => inner.poll_write(cx, buf))
     }
 
     fn poll_write_vectored(
@@ -87,7 +88,7 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        inner!(self, inner => inner.poll_write_vectored(cx, bufs))
+        with_inner_stream!(self, inner => inner.poll_write_vectored(cx, bufs))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -98,10 +99,10 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        inner!(self, inner => inner.poll_flush(cx))
+        with_inner_stream!(self, inner => inner.poll_flush(cx))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        inner!(self, inner => inner.poll_shutdown(cx))
+        with_inner_stream!(self, inner => inner.poll_shutdown(cx))
     }
 }

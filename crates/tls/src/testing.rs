@@ -48,7 +48,7 @@ impl Authority {
     /// If a file cannot be written.
     #[must_use]
     pub fn new(dir: &Path, name: &str) -> Authority {
-        Authority::marked(dir, name, IsCa::Ca(BasicConstraints::Unconstrained))
+        Authority::generate(dir, name, IsCa::Ca(BasicConstraints::Unconstrained))
     }
 
     /// An authority whose own certificate is not marked as that of a CA.
@@ -57,17 +57,18 @@ impl Authority {
     /// As [`Authority::new`].
     #[must_use]
     pub fn not_a_ca(dir: &Path, name: &str) -> Authority {
-        Authority::marked(dir, name, IsCa::NoCa)
+        Authority::generate(dir, name, IsCa::NoCa)
     }
 
     #[expect(clippy::unwrap_used)]
-    fn marked(dir: &Path, name: &str, is_ca: IsCa) -> Authority {
+    fn generate(dir: &Path, name: &str, is_ca: IsCa) -> Authority {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = is_ca;
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key).unwrap();
+
         let authority = Authority {
             dir: dir.to_owned(),
             name: name.to_owned(),
@@ -89,10 +90,10 @@ impl Authority {
     /// # Panics
     /// If a file cannot be written.
     #[expect(clippy::unwrap_used)]
-    pub fn issue(&self, name: &str, wanted: Wanted<'_>) -> Pair {
+    pub fn issue(&self, name: &str, spec: Wanted<'_>) -> Pair {
         let key = KeyPair::generate().unwrap();
-        let certificate = wanted.params().signed_by(&key, &self.issuer).unwrap();
-        write(&self.dir, name, &certificate, &key)
+        let certificate = spec.params().signed_by(&key, &self.issuer).unwrap();
+        write_pair(&self.dir, name, &certificate, &key)
     }
 
     /// Writes a revocation list with these certificates, and returns its path.
@@ -112,6 +113,7 @@ impl Authority {
                 invalidity_date: None,
             }
         });
+
         let list = CertificateRevocationListParams {
             this_update: now.into(),
             next_update: (now + Duration::from_secs(3600)).into(),
@@ -120,6 +122,7 @@ impl Authority {
             revoked_certs: revoked.collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
+
         let path = self.dir.join(format!("{}.crl", self.name));
         std::fs::write(&path, list.signed_by(&self.issuer).unwrap().pem().unwrap()).unwrap();
         path
@@ -132,15 +135,15 @@ impl Authority {
 /// # Panics
 /// If a file cannot be written.
 #[expect(clippy::unwrap_used)]
-pub fn self_signed(dir: &Path, name: &str, wanted: Wanted<'_>) -> Pair {
+pub fn self_signed(dir: &Path, name: &str, spec: Wanted<'_>) -> Pair {
     let key = KeyPair::generate().unwrap();
-    let mut params = wanted.params();
+    let mut params = spec.params();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    write(dir, name, &params.self_signed(&key).unwrap(), &key)
+    write_pair(dir, name, &params.self_signed(&key).unwrap(), &key)
 }
 
 #[expect(clippy::unwrap_used)]
-fn write(dir: &Path, name: &str, certificate: &Certificate, key: &KeyPair) -> Pair {
+fn write_pair(dir: &Path, name: &str, certificate: &Certificate, key: &KeyPair) -> Pair {
     let pair = Pair {
         cert: dir.join(format!("{name}.pem")),
         key: dir.join(format!("{name}-key.pem")),
@@ -168,6 +171,7 @@ impl Wanted<'_> {
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
+
         let day = Duration::from_secs(24 * 3600);
         let now = SystemTime::now();
         params.not_before = (now - 2 * day).into();

@@ -4,7 +4,8 @@
 //! webpki, the verifier of rustls, supports only the former. The latter are just as safe: listing a
 //! certificate in the file vouches for exactly this certificate, as the signature of a CA would.
 //! Only that signature is not required. Its validity period, purpose and host names are checked as
-//! usual, and the other side must prove that it has the private key (`proves_its_key`).
+//! usual, and the other side must prove that it has the private key
+//! (`handshake_signature_methods`).
 //!
 //! Conversely, a listed certificate that is not a CA cannot vouch for other certificates, as in
 //! etcd. webpki alone would treat it as a CA.
@@ -37,9 +38,10 @@ use x509_parser::{
 };
 
 use crate::{
-    PeerCertificate, RevocationFile, TlsError, files, stand_in::StandIn, validity::Validity, weak,
+    PeerCertificate, RevocationFile, TlsError, files, stand_in::StandIn, validity::Validity,
+    weak_key,
 };
-use chain::Chain;
+use chain::CertificateChain;
 
 tokio::task_local! {
     /// The name of the CA for which this task's handshake has failed. rustls' error has no room for
@@ -67,12 +69,13 @@ impl Allowed {
         self.common_names.is_empty() && self.hosts.is_empty()
     }
 
-    fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
-        let stand_in = StandIn::leaf(certificate).certificate;
+    fn check_names(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
+        let stand_in = StandIn::for_leaf(certificate).certificate;
         let parsed = ParsedCertificate::try_from(&stand_in)?;
-        let own = PeerCertificate::of(certificate).common_name;
+        let common_name = PeerCertificate::from_certificate(certificate).common_name;
+
         let is_allowed = self.is_everybody()
-            || self.common_names.iter().any(|name| **name == *own)
+            || self.common_names.iter().any(|name| **name == *common_name)
             || self
                 .hosts
                 .iter()
@@ -87,7 +90,7 @@ impl Allowed {
 
 /// The certificates of a trusted file.
 #[derive(Debug)]
-pub(crate) struct Trusted {
+pub(crate) struct TrustStore {
     /// All certificates in the file.
     certificates: Vec<CertificateDer<'static>>,
     /// The subjects of the certificates, which tell a client which of its certificates to present.
@@ -95,7 +98,7 @@ pub(crate) struct Trusted {
     /// The trusted certificates that may issue others.
     issuers: RootCertStore,
     /// The revocation lists.
-    revoked: Vec<CertRevocationList<'static>>,
+    revocation_lists: Vec<CertRevocationList<'static>>,
 }
 
 /// What a certificate is presented for.
@@ -105,25 +108,26 @@ enum Purpose {
     Client,
 }
 
-impl Trusted {
+impl TrustStore {
     /// Reads the certificates of a file.
     ///
     /// # Errors
     /// If it cannot be read, or one of them is invalid.
-    pub(crate) fn in_file(flag: &'static str, path: &Path) -> Result<Trusted, TlsError> {
-        let certificates = files::certificates(flag, path)?;
-        let all = anchors(&certificates).map_err(|error| TlsError::Content {
+    pub(crate) fn from_file(flag: &'static str, path: &Path) -> Result<TrustStore, TlsError> {
+        let certificates = files::load_certificates(flag, path)?;
+        let store = build_root_store(&certificates).map_err(|error| TlsError::Content {
             flag,
             path: path.to_owned(),
             what: format!("it contains an invalid certificate: {error}"),
         })?;
-        let issuers = certificates.iter().zip(&all.roots);
+
+        let issuers = certificates.iter().zip(&store.roots);
         let issuers = issuers.filter(|(certificate, _)| may_issue(certificate));
-        Ok(Trusted {
+        Ok(TrustStore {
             issuers: issuers.map(|(_, anchor)| anchor.clone()).collect(),
-            subjects: all.subjects(),
+            subjects: store.subjects(),
             certificates,
-            revoked: Vec::new(),
+            revocation_lists: Vec::new(),
         })
     }
 
@@ -131,37 +135,38 @@ impl Trusted {
     ///
     /// # Errors
     /// If there are none.
-    pub(crate) fn in_system(flag: &'static str) -> Result<Trusted, TlsError> {
-        let certificates = of_system()?;
+    pub(crate) fn from_system(flag: &'static str) -> Result<TrustStore, TlsError> {
+        let certificates = load_system_certificates()?;
         let mut issuers = RootCertStore::empty();
         let (added, _) = issuers.add_parsable_certificates(certificates.iter().cloned());
         if added == 0 {
             return Err(TlsError::NoSystemRoots(flag));
         }
-        Ok(Trusted {
+
+        Ok(TrustStore {
             subjects: issuers.subjects(),
             issuers,
             certificates,
-            revoked: Vec::new(),
+            revocation_lists: Vec::new(),
         })
     }
 
     pub(crate) fn validity(&self, flag: &'static str) -> Option<Validity> {
-        Validity::of_trusted(flag, &self.certificates)
+        Validity::from_trusted(flag, &self.certificates)
     }
 
     /// Reads the revocation lists, if there are any.
-    fn with_lists(mut self, allowed: &Allowed) -> Result<Trusted, TlsError> {
+    fn with_revocation_lists(mut self, allowed: &Allowed) -> Result<TrustStore, TlsError> {
         if let Some(file) = &allowed.revoked {
-            self.revoked = file.read(&self.certificates)?;
+            self.revocation_lists = file.read(&self.certificates)?;
         }
         Ok(self)
     }
 
     /// Checks everything about a certificate except its names.
-    fn check(
+    fn verify_chain(
         &self,
-        chain: Chain<'_>,
+        chain: CertificateChain<'_>,
         purpose: Purpose,
         now: UnixTime,
         provider: &CryptoProvider,
@@ -171,41 +176,53 @@ impl Trusted {
             Purpose::Client => KeyUsage::client_auth(),
         };
         let algorithms = provider.signature_verification_algorithms.all;
-        match chain.verify(&self.issuers.roots, &self.revoked, algorithms, usage, now) {
+
+        match chain.verify(
+            &self.issuers.roots,
+            &self.revocation_lists,
+            algorithms,
+            usage,
+            now,
+        ) {
             Ok(()) => Ok(()),
             Err(webpki::Error::CertRevoked) => Err(CertificateError::Revoked.into()),
             Err(_) if self.certificates.contains(chain.leaf) => {
-                check_itself(chain.leaf, now, purpose)
+                check_validity_and_purpose(chain.leaf, now, purpose)
             }
-            Err(webpki::Error::InvalidSignatureForPublicKey) => Err(self.bad_signature(chain)),
-            Err(error) => Err(chain::converted(error)),
+            Err(webpki::Error::InvalidSignatureForPublicKey) => {
+                Err(self.explain_bad_signature(chain))
+            }
+            Err(error) => Err(chain::to_rustls_error(error)),
         }
     }
 
     /// Finds out why a signature in a chain is not valid.
-    fn bad_signature(&self, chain: Chain<'_>) -> Error {
+    fn explain_bad_signature(&self, chain: CertificateChain<'_>) -> Error {
         let presented = std::iter::once(chain.leaf).chain(chain.intermediates);
-        let presented: Vec<_> = presented.filter_map(parsed).collect();
+        let presented: Vec<_> = presented.filter_map(parse_certificate).collect();
+
         // A self-signed certificate fails the signature check if a trusted one has the same name.
         // The real cause is an unknown issuer.
-        if parsed(chain.leaf).is_some_and(|leaf| leaf.subject().as_raw() == leaf.issuer().as_raw())
+        if parse_certificate(chain.leaf)
+            .is_some_and(|leaf| leaf.subject().as_raw() == leaf.issuer().as_raw())
         {
             return CertificateError::UnknownIssuer.into();
         }
+
         let candidates = chain
             .intermediates
             .iter()
             .chain(&self.certificates)
-            .filter_map(parsed);
+            .filter_map(parse_certificate);
         let weakness = candidates
             .filter(|ca| {
                 presented
                     .iter()
-                    .any(|own| own.issuer().as_raw() == ca.subject().as_raw())
+                    .any(|certificate| certificate.issuer().as_raw() == ca.subject().as_raw())
             })
-            .find_map(|ca| weak::public_key(ca.public_key()));
+            .find_map(|ca| weak_key::public_key_weakness(ca.public_key()));
         match weakness {
-            Some(weakness) => chain::because(&format!("its CA has {weakness}")),
+            Some(weakness) => chain::certificate_error(&format!("its CA has {weakness}")),
             None => CertificateError::BadSignature.into(),
         }
     }
@@ -213,31 +230,32 @@ impl Trusted {
 
 /// The certificates that the system trusts. The file in OpenSSL's variable is read like any other,
 /// and not by the library, which has no limit on its size.
-fn of_system() -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    const FILE: &str = "SSL_CERT_FILE";
-    let Some(file) = env::var_os(FILE) else {
+fn load_system_certificates() -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    const FILE_VARIABLE: &str = "SSL_CERT_FILE";
+    let Some(file) = env::var_os(FILE_VARIABLE) else {
         return Ok(rustls_native_certs::load_native_certs().certs);
     };
+
     let dirs = env::var_os("SSL_CERT_DIR").unwrap_or_default();
-    let mut all: Vec<_> = env::split_paths(&dirs)
+    let mut trusted: Vec<_> = env::split_paths(&dirs)
         .flat_map(|dir| rustls_native_certs::load_certs_from_paths(None, Some(&dir)).certs)
         .collect();
-    match files::certificates(FILE, Path::new(&file)) {
-        Ok(certificates) => all.extend(certificates),
-        Err(error) if all.is_empty() => return Err(error),
+    match files::load_certificates(FILE_VARIABLE, Path::new(&file)) {
+        Ok(certificates) => trusted.extend(certificates),
+        Err(error) if trusted.is_empty() => return Err(error),
         Err(error) => tracing::warn!(%error, "trusting only the CAs in SSL_CERT_DIR"),
     }
-    Ok(all)
+    Ok(trusted)
 }
 
-fn parsed<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+fn parse_certificate<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     X509Certificate::from_der(certificate)
         .ok()
         .map(|(_, parsed)| parsed)
 }
 
-fn issuer_of(certificate: &CertificateDer<'_>) -> Option<String> {
-    let parsed = parsed(certificate)?;
+fn issuer_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    let parsed = parse_certificate(certificate)?;
     let common_name = parsed.issuer().iter_common_name().last();
     let common_name = common_name.and_then(|name| name.as_str().ok());
     Some(common_name.map_or_else(|| parsed.issuer().to_string(), str::to_owned))
@@ -246,37 +264,44 @@ fn issuer_of(certificate: &CertificateDer<'_>) -> Option<String> {
 /// Whether two trusted files have a key in common. A certificate accepted by one may then also be
 /// accepted by the other.
 pub(crate) fn have_a_key_in_common(
-    one: (&'static str, &Path),
-    other: (&'static str, &Path),
+    flag: &'static str,
+    path: &Path,
+    other_flag: &'static str,
+    other_path: &Path,
 ) -> Result<bool, TlsError> {
-    let [one, other] = [one, other].map(|(flag, path)| {
-        let mut all = RootCertStore::empty();
-        all.add_parsable_certificates(files::certificates(flag, path)?);
-        Ok(all.roots)
-    });
-    let one = one?;
-    let other = other?;
-    let mut keys = one.iter().map(|anchor| &anchor.subject_public_key_info);
-    Ok(keys.any(|key| {
-        other
+    let store = load_root_store(flag, path);
+    let other_store = load_root_store(other_flag, other_path);
+    let roots = store?.roots;
+    let other_roots = other_store?.roots;
+
+    Ok(roots.iter().any(|root| {
+        other_roots
             .iter()
-            .any(|anchor| anchor.subject_public_key_info == *key)
+            .any(|other| other.subject_public_key_info == root.subject_public_key_info)
     }))
 }
 
-fn anchors(certificates: &[CertificateDer<'static>]) -> Result<RootCertStore, Error> {
-    let mut all = RootCertStore::empty();
+/// Reads the certificates of a file, and skips those that cannot be parsed.
+fn load_root_store(flag: &'static str, path: &Path) -> Result<RootCertStore, TlsError> {
+    let mut store = RootCertStore::empty();
+    store.add_parsable_certificates(files::load_certificates(flag, path)?);
+    Ok(store)
+}
+
+fn build_root_store(certificates: &[CertificateDer<'static>]) -> Result<RootCertStore, Error> {
+    let mut store = RootCertStore::empty();
     for certificate in certificates {
-        all.add(certificate.clone())?;
+        store.add(certificate.clone())?;
     }
-    Ok(all)
+    Ok(store)
 }
 
 /// Whether a certificate may issue others.
 fn may_issue(certificate: &CertificateDer<'_>) -> bool {
-    let Some(parsed) = parsed(certificate) else {
+    let Some(parsed) = parse_certificate(certificate) else {
         return false;
     };
+
     let may_sign = parsed
         .key_usage()
         .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()));
@@ -286,12 +311,13 @@ fn may_issue(certificate: &CertificateDer<'_>) -> bool {
 
 /// Checks the validity period and the purpose of a certificate. webpki does so only for
 /// certificates issued by a CA.
-fn check_itself(
+fn check_validity_and_purpose(
     certificate: &CertificateDer<'_>,
     now: UnixTime,
     purpose: Purpose,
 ) -> Result<(), Error> {
-    let parsed = parsed(certificate).ok_or(CertificateError::BadEncoding)?;
+    let parsed = parse_certificate(certificate).ok_or(CertificateError::BadEncoding)?;
+
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     let validity = parsed.validity();
     if now < validity.not_before.timestamp() {
@@ -300,6 +326,7 @@ fn check_itself(
     if now > validity.not_after.timestamp() {
         return Err(CertificateError::Expired.into());
     }
+
     let usage = parsed
         .extended_key_usage()
         .map_err(|_| CertificateError::BadEncoding)?;
@@ -315,16 +342,18 @@ fn check_itself(
 }
 
 /// Names the cause if the signature of a handshake was refused for the size of the key.
-fn unproven(certificate: &CertificateDer<'_>, error: Error) -> Error {
-    match parsed(certificate).and_then(|parsed| weak::public_key(parsed.public_key())) {
-        Some(weakness) => chain::because(&format!("it has {weakness}")),
+fn explain_signature_error(certificate: &CertificateDer<'_>, error: Error) -> Error {
+    match parse_certificate(certificate)
+        .and_then(|parsed| weak_key::public_key_weakness(parsed.public_key()))
+    {
+        Some(weakness) => chain::certificate_error(&format!("it has {weakness}")),
         None => error,
     }
 }
 
 /// Checks that the other side signed the handshake with the key of its certificate. There are no
 /// exceptions.
-macro_rules! proves_its_key {
+macro_rules! handshake_signature_methods {
     () => {
         fn verify_tls12_signature(
             &self,
@@ -333,9 +362,9 @@ macro_rules! proves_its_key {
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
             let algorithms = &self.provider.signature_verification_algorithms;
-            let stand_in = StandIn::leaf(certificate).certificate;
+            let stand_in = StandIn::for_leaf(certificate).certificate;
             verify_tls12_signature(message, &stand_in, signed, algorithms)
-                .map_err(|error| unproven(certificate, error))
+                .map_err(|error| explain_signature_error(certificate, error))
         }
 
         fn verify_tls13_signature(
@@ -345,9 +374,9 @@ macro_rules! proves_its_key {
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
             let algorithms = &self.provider.signature_verification_algorithms;
-            let stand_in = StandIn::leaf(certificate).certificate;
+            let stand_in = StandIn::for_leaf(certificate).certificate;
             verify_tls13_signature(message, &stand_in, signed, algorithms)
-                .map_err(|error| unproven(certificate, error))
+                .map_err(|error| explain_signature_error(certificate, error))
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -362,20 +391,20 @@ macro_rules! proves_its_key {
 #[derive(Debug)]
 pub(crate) struct ServerVerifier {
     /// `None` accepts any certificate.
-    trusted: Option<Trusted>,
+    trusted: Option<TrustStore>,
     allowed: Allowed,
     provider: Arc<CryptoProvider>,
 }
 
 impl ServerVerifier {
     pub(crate) fn new(
-        trusted: Option<Trusted>,
+        trusted: Option<TrustStore>,
         allowed: Allowed,
         provider: Arc<CryptoProvider>,
     ) -> Result<ServerVerifier, TlsError> {
         Ok(ServerVerifier {
             trusted: trusted
-                .map(|trusted| trusted.with_lists(&allowed))
+                .map(|trusted| trusted.with_revocation_lists(&allowed))
                 .transpose()?,
             allowed,
             provider,
@@ -395,40 +424,42 @@ impl ServerCertVerifier for ServerVerifier {
         let Some(trusted) = &self.trusted else {
             return Ok(ServerCertVerified::assertion());
         };
-        let chain = Chain {
+
+        let chain = CertificateChain {
             leaf,
             intermediates,
         };
-        let checked = trusted.check(chain, Purpose::Server, now, &self.provider);
-        if checked == Err(CertificateError::UnknownIssuer.into()) {
-            let _ = UNKNOWN_ISSUER.try_with(|name| name.replace(issuer_of(leaf)));
+        let result = trusted.verify_chain(chain, Purpose::Server, now, &self.provider);
+        if result == Err(CertificateError::UnknownIssuer.into()) {
+            let _ = UNKNOWN_ISSUER.try_with(|name| name.replace(issuer_name(leaf)));
         }
-        checked?;
-        let stand_in = StandIn::leaf(leaf).certificate;
+        result?;
+
+        let stand_in = StandIn::for_leaf(leaf).certificate;
         verify_server_name(&ParsedCertificate::try_from(&stand_in)?, host)?;
-        self.allowed.check(leaf)?;
+        self.allowed.check_names(leaf)?;
         Ok(ServerCertVerified::assertion())
     }
 
-    proves_its_key!();
+    handshake_signature_methods!();
 }
 
 /// Checks the certificates of clients. Every client must present one.
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
-    trusted: Trusted,
+    trusted: TrustStore,
     allowed: Allowed,
     provider: Arc<CryptoProvider>,
 }
 
 impl ClientVerifier {
     pub(crate) fn new(
-        trusted: Trusted,
+        trusted: TrustStore,
         allowed: Allowed,
         provider: Arc<CryptoProvider>,
     ) -> Result<ClientVerifier, TlsError> {
         Ok(ClientVerifier {
-            trusted: trusted.with_lists(&allowed)?,
+            trusted: trusted.with_revocation_lists(&allowed)?,
             allowed,
             provider,
         })
@@ -446,15 +477,15 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let chain = Chain {
+        let chain = CertificateChain {
             leaf,
             intermediates,
         };
         self.trusted
-            .check(chain, Purpose::Client, now, &self.provider)?;
-        self.allowed.check(leaf)?;
+            .verify_chain(chain, Purpose::Client, now, &self.provider)?;
+        self.allowed.check_names(leaf)?;
         Ok(ClientCertVerified::assertion())
     }
 
-    proves_its_key!();
+    handshake_signature_methods!();
 }

@@ -16,7 +16,7 @@ pub fn unix_now_s() -> i64 {
 
 /// How long before its expiry a certificate is overdue for renewal. Tools such as cert-manager
 /// renew it before the last quarter of its life.
-pub(crate) fn notice_s(not_before: i64, not_after: i64) -> i64 {
+pub(crate) fn renewal_notice_s(not_before: i64, not_after: i64) -> i64 {
     (not_after.saturating_sub(not_before) / 4).min(NOTICE_S_MAX)
 }
 
@@ -35,13 +35,12 @@ impl DateProblem {
     /// The problem at `now_s`, and the seconds between then and the date in question.
     #[must_use]
     pub fn find(not_before: i64, not_after: i64, now_s: i64) -> Option<(DateProblem, u64)> {
-        let notice_s = notice_s(not_before, not_after).max(NOTICE_S_MIN);
+        let notice_s = renewal_notice_s(not_before, not_after).max(NOTICE_S_MIN);
         match not_after.saturating_sub(now_s) {
             ..0 => Some((DateProblem::Expired, now_s.abs_diff(not_after))),
             _ if now_s < not_before => Some((DateProblem::NotYetValid, now_s.abs_diff(not_before))),
-            left_s => {
-                (left_s <= notice_s).then_some((DateProblem::Expiring, left_s.unsigned_abs()))
-            }
+            left_s if left_s <= notice_s => Some((DateProblem::Expiring, left_s.unsigned_abs())),
+            _ => None,
         }
     }
 
@@ -69,7 +68,7 @@ pub struct Validity {
 
 /// The files of one side of connections, as they were last loaded.
 #[derive(Debug, Clone, Default)]
-pub struct InUse {
+pub struct CertificateStatus {
     /// The validity periods of this side's own certificate and of the CAs that it trusts.
     pub validities: Vec<Validity>,
     /// Why the files that are on the disk now cannot be used.
@@ -77,21 +76,24 @@ pub struct InUse {
 }
 
 impl Validity {
-    /// A chain ends with the first of its certificates.
-    pub(crate) fn of_chain(flag: &'static str, chain: &[CertificateDer<'_>]) -> Option<Validity> {
-        each(flag, chain).min_by_key(|one| one.not_after)
+    /// The validity of the certificate that expires first.
+    pub(crate) fn from_chain(flag: &'static str, chain: &[CertificateDer<'_>]) -> Option<Validity> {
+        parse_validities(flag, chain).min_by_key(|validity| validity.not_after)
     }
 
-    /// While a CA is being replaced, the file has both.
-    pub(crate) fn of_trusted(
+    /// The validity of the CA that expires last: while a CA is being replaced, the file has both.
+    pub(crate) fn from_trusted(
         flag: &'static str,
         trusted: &[CertificateDer<'_>],
     ) -> Option<Validity> {
-        each(flag, trusted).max_by_key(|one| one.not_after)
+        parse_validities(flag, trusted).max_by_key(|validity| validity.not_after)
     }
 }
 
-fn each(flag: &'static str, certificates: &[CertificateDer<'_>]) -> impl Iterator<Item = Validity> {
+fn parse_validities(
+    flag: &'static str,
+    certificates: &[CertificateDer<'_>],
+) -> impl Iterator<Item = Validity> {
     certificates.iter().filter_map(move |certificate| {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         Some(Validity {

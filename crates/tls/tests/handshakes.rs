@@ -26,23 +26,23 @@ use tokio::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-const SERVER: Flags = Flags {
+const SERVER_FLAGS: Flags = Flags {
     cert: "--cert-file",
     key: "--key-file",
     ca: "--trusted-ca-file",
     client_auth: "--client-cert-auth",
 };
-const CLIENT: Flags = Flags {
+const CLIENT_FLAGS: Flags = Flags {
     cert: "--cert",
     key: "--key",
     ca: "--cacert",
     client_auth: "",
 };
 
-type Accepted = io::Result<Option<PeerCertificate>>;
+type AcceptResult = io::Result<Option<PeerCertificate>>;
 
 /// Accepts one connection and sends a greeting.
-async fn server(tls: ServerTls) -> (String, JoinHandle<Accepted>) {
+async fn spawn_server(tls: ServerTls) -> (String, JoinHandle<AcceptResult>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let accepted = tokio::spawn(async move {
@@ -62,7 +62,7 @@ fn server_files(pair: &Pair, trusted_ca: Option<PathBuf>) -> ServerFiles {
         trusted_ca,
         allowed: Allowed::default(),
         protocols: Protocols::default(),
-        flags: SERVER,
+        flags: SERVER_FLAGS,
     }
 }
 
@@ -73,12 +73,12 @@ fn client_files(ca: &Authority, pair: Option<&Pair>) -> ClientFiles {
         cert: pair.map(|pair| pair.cert.clone()),
         key: pair.map(|pair| pair.key.clone()),
         insecure_skip_verify: false,
-        flags: CLIENT,
+        flags: CLIENT_FLAGS,
     }
 }
 
 /// Connects a client. Returns the greeting or the error.
-async fn greeting(address: &str, files: ClientFiles) -> Result<String, String> {
+async fn fetch_greeting(address: &str, files: ClientFiles) -> Result<String, String> {
     let connector = Connector {
         tls: Some(ClientTls::load(files).unwrap()),
         alpn: Alpn::Http1,
@@ -89,26 +89,30 @@ async fn greeting(address: &str, files: ClientFiles) -> Result<String, String> {
         .connect(&url)
         .await
         .map_err(|error| error.to_string())?;
-    let (mut stream, first) = heard(stream);
+
+    let (mut stream, first_read) = heard(stream);
     let mut text = String::new();
     let read = stream.read_to_string(&mut text).await;
-    first.await.unwrap().map_err(|error| error.to_string())?;
+    first_read
+        .await
+        .unwrap()
+        .map_err(|error| error.to_string())?;
     read.map(|_| text).map_err(|error| error.to_string())
 }
 
-struct World {
+struct Fixture {
     dir: TempDir,
     ca: Authority,
     other_ca: Authority,
     server: Pair,
 }
 
-fn world() -> World {
+fn fixture() -> Fixture {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(dir.path(), "ca");
     let other_ca = Authority::new(dir.path(), "other-ca");
     let server = ca.issue("server", Wanted::default());
-    World {
+    Fixture {
         dir,
         ca,
         other_ca,
@@ -117,16 +121,20 @@ fn world() -> World {
 }
 
 #[tokio::test]
-async fn a_client_without_and_with_a_certificate() {
-    let World {
+async fn handshake_succeeds_with_and_without_a_client_certificate() {
+    let Fixture {
         dir: _dir,
         ca,
         server: pair,
         ..
-    } = world();
-    let (address, accepted) = server(ServerTls::load(server_files(&pair, None)).unwrap()).await;
+    } = fixture();
+
+    let (address, accepted) =
+        spawn_server(ServerTls::load(server_files(&pair, None)).unwrap()).await;
     assert_eq!(
-        greeting(&address, client_files(&ca, None)).await.unwrap(),
+        fetch_greeting(&address, client_files(&ca, None))
+            .await
+            .unwrap(),
         "hello"
     );
     assert_eq!(accepted.await.unwrap().unwrap(), None);
@@ -139,9 +147,9 @@ async fn a_client_without_and_with_a_certificate() {
         },
     );
     let (address, accepted) =
-        server(ServerTls::load(server_files(&pair, Some(ca.cert()))).unwrap()).await;
+        spawn_server(ServerTls::load(server_files(&pair, Some(ca.cert()))).unwrap()).await;
     assert_eq!(
-        greeting(&address, client_files(&ca, Some(&alice)))
+        fetch_greeting(&address, client_files(&ca, Some(&alice)))
             .await
             .unwrap(),
         "hello"
@@ -153,13 +161,13 @@ async fn a_client_without_and_with_a_certificate() {
 }
 
 #[tokio::test]
-async fn servers_that_are_not_who_they_should_be() {
-    let World {
+async fn invalid_server_certificates_are_rejected() {
+    let Fixture {
         dir: _dir,
         ca,
         other_ca,
         ..
-    } = world();
+    } = fixture();
     let expired = ca.issue(
         "expired",
         Wanted {
@@ -167,7 +175,7 @@ async fn servers_that_are_not_who_they_should_be() {
             ..Wanted::default()
         },
     );
-    let elsewhere = ca.issue(
+    let wrong_host = ca.issue(
         "elsewhere",
         Wanted {
             host: Some("db.example"),
@@ -175,13 +183,15 @@ async fn servers_that_are_not_who_they_should_be() {
         },
     );
     let foreign = other_ca.issue("foreign", Wanted::default());
+
     for (pair, expected) in [
         (&expired, "certificate has expired"),
-        (&elsewhere, "for another host"),
+        (&wrong_host, "for another host"),
         (&foreign, "not from a trusted CA"),
     ] {
-        let (address, accepted) = server(ServerTls::load(server_files(pair, None)).unwrap()).await;
-        let error = greeting(&address, client_files(&ca, None))
+        let (address, accepted) =
+            spawn_server(ServerTls::load(server_files(pair, None)).unwrap()).await;
+        let error = fetch_greeting(&address, client_files(&ca, None))
             .await
             .unwrap_err();
         assert!(
@@ -190,24 +200,25 @@ async fn servers_that_are_not_who_they_should_be() {
         );
         accepted.await.unwrap().unwrap_err();
 
-        let (address, accepted) = server(ServerTls::load(server_files(pair, None)).unwrap()).await;
+        let (address, accepted) =
+            spawn_server(ServerTls::load(server_files(pair, None)).unwrap()).await;
         let insecure = ClientFiles {
             insecure_skip_verify: true,
             ..client_files(&ca, None)
         };
-        assert_eq!(greeting(&address, insecure).await.unwrap(), "hello");
+        assert_eq!(fetch_greeting(&address, insecure).await.unwrap(), "hello");
         accepted.await.unwrap().unwrap();
     }
 }
 
 #[tokio::test]
-async fn clients_that_are_not_who_they_should_be() {
-    let World {
+async fn invalid_client_certificates_are_rejected() {
+    let Fixture {
         dir: _dir,
         ca,
         other_ca,
         server: pair,
-    } = world();
+    } = fixture();
     let expired = ca.issue(
         "expired",
         Wanted {
@@ -216,7 +227,8 @@ async fn clients_that_are_not_who_they_should_be() {
         },
     );
     let foreign = other_ca.issue("foreign", Wanted::default());
-    for (client, client_error, logged) in [
+
+    for (client, client_error, server_error) in [
         (
             None,
             "requires a client certificate",
@@ -234,46 +246,47 @@ async fn clients_that_are_not_who_they_should_be() {
         ),
     ] {
         let tls = ServerTls::load(server_files(&pair, Some(ca.cert()))).unwrap();
-        let (address, accepted) = server(tls).await;
-        let error = greeting(&address, client_files(&ca, client))
+        let (address, accepted) = spawn_server(tls).await;
+        let error = fetch_greeting(&address, client_files(&ca, client))
             .await
             .unwrap_err();
         assert!(error.contains(client_error), "{error}");
         let error = accepted.await.unwrap().unwrap_err().to_string();
-        assert!(error.contains(logged), "{error}");
+        assert!(error.contains(server_error), "{error}");
     }
 }
 
 /// A certificate that is listed in the trusted file needs no CA, but must pass all other checks.
 #[tokio::test]
-async fn a_certificate_that_is_trusted_itself() {
-    let World { dir, ca, .. } = world();
-    let make = |name, wanted| self_signed(dir.path(), name, wanted);
-    let good = make("good", Wanted::default());
-    let expired = make(
+async fn directly_trusted_certificate_needs_no_ca() {
+    let Fixture { dir, ca, .. } = fixture();
+    let make_self_signed = |name, spec| self_signed(dir.path(), name, spec);
+    let valid = make_self_signed("good", Wanted::default());
+    let expired = make_self_signed(
         "expired",
         Wanted {
             expired: true,
             ..Wanted::default()
         },
     );
-    let elsewhere = make(
+    let wrong_host = make_self_signed(
         "elsewhere",
         Wanted {
             host: Some("db.example"),
             ..Wanted::default()
         },
     );
-    let other = make("other", Wanted::default());
+    let other = make_self_signed("other", Wanted::default());
+
     for (server_pair, trusted, client_pair, expected) in [
-        (&good, &good, &good, Ok("hello")),
-        (&expired, &expired, &good, Err("certificate has expired")),
-        (&elsewhere, &elsewhere, &good, Err("for another host")),
-        (&other, &good, &good, Err("not from a trusted CA")),
-        (&good, &good, &expired, Err("our certificate has expired")),
+        (&valid, &valid, &valid, Ok("hello")),
+        (&expired, &expired, &valid, Err("certificate has expired")),
+        (&wrong_host, &wrong_host, &valid, Err("for another host")),
+        (&other, &valid, &valid, Err("not from a trusted CA")),
+        (&valid, &valid, &expired, Err("our certificate has expired")),
         (
-            &good,
-            &good,
+            &valid,
+            &valid,
             &other,
             Err("does not trust the CA of our certificate"),
         ),
@@ -281,20 +294,21 @@ async fn a_certificate_that_is_trusted_itself() {
         // The server trusts the expired certificate too, so only its date can be the reason for an
         // error.
         let both = dir.path().join("both.pem");
-        let texts = [&good, &expired].map(|pair| std::fs::read_to_string(&pair.cert).unwrap());
+        let texts = [&valid, &expired].map(|pair| std::fs::read_to_string(&pair.cert).unwrap());
         std::fs::write(&both, texts.concat()).unwrap();
         let tls = ServerTls::load(server_files(server_pair, Some(both))).unwrap();
-        let (address, accepted) = server(tls).await;
+        let (address, accepted) = spawn_server(tls).await;
+
         let files = ClientFiles {
             ca: Some(trusted.cert.clone()),
             ..client_files(&ca, Some(client_pair))
         };
-        let answer = greeting(&address, files).await;
+        let response = fetch_greeting(&address, files).await;
         match expected {
-            Ok(text) => assert_eq!(answer.as_deref(), Ok(text)),
+            Ok(text) => assert_eq!(response.as_deref(), Ok(text)),
             Err(part) => assert!(
-                answer.as_ref().is_err_and(|error| error.contains(part)),
-                "{part}: {answer:?}"
+                response.as_ref().is_err_and(|error| error.contains(part)),
+                "{part}: {response:?}"
             ),
         }
         assert_eq!(accepted.await.unwrap().is_ok(), expected.is_ok());
@@ -305,26 +319,28 @@ async fn a_certificate_that_is_trusted_itself() {
 /// could impersonate anyone.
 #[tokio::test]
 async fn a_trusted_certificate_that_is_not_a_ca_cannot_issue_others() {
-    let World {
+    let Fixture {
         dir,
         ca,
         server: pair,
         ..
-    } = world();
+    } = fixture();
     let issued = Authority::not_a_ca(dir.path(), "leaf").issue("issued", Wanted::default());
     let leaf = dir.path().join("leaf.pem");
+
     let client = ClientFiles {
         ca: Some(leaf.clone()),
         ..client_files(&ca, None)
     };
-    let (address, accepted) = server(ServerTls::load(server_files(&issued, None)).unwrap()).await;
-    let error = greeting(&address, client).await.unwrap_err();
+    let (address, accepted) =
+        spawn_server(ServerTls::load(server_files(&issued, None)).unwrap()).await;
+    let error = fetch_greeting(&address, client).await.unwrap_err();
     assert!(error.contains("not from a trusted CA"), "{error}");
     accepted.await.unwrap().unwrap_err();
 
     let (address, accepted) =
-        server(ServerTls::load(server_files(&pair, Some(leaf))).unwrap()).await;
-    let error = greeting(&address, client_files(&ca, Some(&issued)))
+        spawn_server(ServerTls::load(server_files(&pair, Some(leaf))).unwrap()).await;
+    let error = fetch_greeting(&address, client_files(&ca, Some(&issued)))
         .await
         .unwrap_err();
     assert!(
@@ -336,30 +352,35 @@ async fn a_trusted_certificate_that_is_not_a_ca_cannot_issue_others() {
 
 /// Certificates are public, so anyone can copy one.
 #[tokio::test]
-async fn a_trusted_certificate_is_of_no_use_without_its_key() {
-    let World {
+async fn trusted_certificate_is_rejected_without_its_key() {
+    let Fixture {
         dir,
         ca,
         server: pair,
         ..
-    } = world();
+    } = fixture();
     let trusted = self_signed(dir.path(), "trusted", Wanted::default());
-    let thief = self_signed(dir.path(), "thief", Wanted::default());
+    let attacker = self_signed(dir.path(), "thief", Wanted::default());
     let provider = Arc::new(default_provider());
-    let key = PrivateKeyDer::from_pem_file(&thief.key).unwrap();
+    let key = PrivateKeyDer::from_pem_file(&attacker.key).unwrap();
     let key = provider.key_provider.load_private_key(key).unwrap();
-    let copy = vec![CertificateDer::from_pem_file(&trusted.cert).unwrap()];
-    let copy = Arc::new(SingleCertAndKey::from(CertifiedKey::new(copy, key)));
-    let trusting = ClientFiles {
+    let stolen_certificate = vec![CertificateDer::from_pem_file(&trusted.cert).unwrap()];
+    let stolen_certificate = Arc::new(SingleCertAndKey::from(CertifiedKey::new(
+        stolen_certificate,
+        key,
+    )));
+    let trusting_client = ClientFiles {
         ca: Some(trusted.cert.clone()),
         ..client_files(&ca, None)
     };
+
     for version in [&TLS12, &TLS13] {
+        // A server presents the stolen certificate.
         let config = ServerConfig::builder_with_provider(provider.clone());
         let config = config.with_protocol_versions(&[version]).unwrap();
         let config = config
             .with_no_client_auth()
-            .with_cert_resolver(copy.clone());
+            .with_cert_resolver(stolen_certificate.clone());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let accepting = tokio::spawn(async move {
@@ -369,12 +390,15 @@ async fn a_trusted_certificate_is_of_no_use_without_its_key() {
                 .await
                 .is_ok()
         });
-        let error = greeting(&address, trusting.clone()).await.unwrap_err();
+        let error = fetch_greeting(&address, trusting_client.clone())
+            .await
+            .unwrap_err();
         assert!(error.contains("BadSignature"), "{error}");
         assert!(!accepting.await.unwrap());
 
+        // A client presents it.
         let tls = ServerTls::load(server_files(&pair, Some(trusted.cert.clone()))).unwrap();
-        let (address, accepted) = server(tls).await;
+        let (address, accepted) = spawn_server(tls).await;
         let mut roots = RootCertStore::empty();
         roots
             .add(CertificateDer::from_pem_file(ca.cert()).unwrap())
@@ -383,7 +407,7 @@ async fn a_trusted_certificate_is_of_no_use_without_its_key() {
         let config = config.with_protocol_versions(&[version]).unwrap();
         let config = config
             .with_root_certificates(roots)
-            .with_client_cert_resolver(copy.clone());
+            .with_client_cert_resolver(stolen_certificate.clone());
         let stream = TcpStream::connect(&address).await.unwrap();
         let connector = TlsConnector::from(Arc::new(config));
         let _ = connector
@@ -397,18 +421,19 @@ async fn a_trusted_certificate_is_of_no_use_without_its_key() {
 /// A client that offers only other TLS versions or cipher suites is rejected.
 #[tokio::test]
 async fn only_chosen_versions_and_cipher_suites_are_accepted() {
-    let World {
+    let Fixture {
         dir: _dir,
         ca,
         server: pair,
         ..
-    } = world();
+    } = fixture();
     const AES: &str = "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384";
     const CHACHA: &str = "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305";
     let mut roots = RootCertStore::empty();
     roots
         .add(CertificateDer::from_pem_file(ca.cert()).unwrap())
         .unwrap();
+
     for (min, max, suite, client, expected) in [
         (Version::Tls12, Version::Tls13, None, &TLS12, true),
         (Version::Tls13, Version::Tls13, None, &TLS12, false),
@@ -423,25 +448,27 @@ async fn only_chosen_versions_and_cipher_suites_are_accepted() {
             protocols: Protocols { min, max, suites },
             ..server_files(&pair, None)
         };
-        let (address, accepted) = server(ServerTls::load(files).unwrap()).await;
+        let (address, accepted) = spawn_server(ServerTls::load(files).unwrap()).await;
+
         let mut provider = default_provider();
         let chacha = cipher_suite(CHACHA).unwrap().0;
         provider
             .cipher_suites
-            .retain(|own| own.version() == &TLS13 || own.suite() == chacha);
+            .retain(|candidate| candidate.version() == &TLS13 || candidate.suite() == chacha);
         let config = ClientConfig::builder_with_provider(provider.into());
         let config = config.with_protocol_versions(&[client]).unwrap();
         let config = config
             .with_root_certificates(roots.clone())
             .with_no_client_auth();
+
         let stream = TcpStream::connect(&address).await.unwrap();
         let connector = TlsConnector::from(Arc::new(config));
         let connected = connector
             .connect("localhost".try_into().unwrap(), stream)
             .await;
-        let found = (connected.is_ok(), accepted.await.unwrap().is_ok());
+        let actual = (connected.is_ok(), accepted.await.unwrap().is_ok());
         assert_eq!(
-            found,
+            actual,
             (expected, expected),
             "{min:?} to {max:?} with {suite:?}, client {client:?}"
         );
@@ -449,7 +476,7 @@ async fn only_chosen_versions_and_cipher_suites_are_accepted() {
 }
 
 #[test]
-fn cipher_suites_have_the_names_of_go() {
+fn cipher_suites_are_found_by_their_go_names() {
     let is_supported = |name| cipher_suite(name).map(|(_, is_supported)| is_supported);
     for name in [
         "TLS_AES_128_GCM_SHA256",
@@ -459,19 +486,20 @@ fn cipher_suites_have_the_names_of_go() {
     ] {
         assert_eq!(is_supported(name), Some(true), "{name}");
     }
+
     assert_eq!(is_supported("TLS_RSA_WITH_AES_128_CBC_SHA"), Some(false));
     assert_eq!(is_supported("AES"), None);
 }
 
 /// If clients and members share a CA, names distinguish them.
 #[tokio::test]
-async fn only_allowed_names_are_let_in() {
-    let World {
+async fn only_allowed_names_are_accepted() {
+    let Fixture {
         dir: _dir,
         ca,
         server: pair,
         ..
-    } = world();
+    } = fixture();
     let node = ca.issue(
         "node",
         Wanted {
@@ -480,72 +508,83 @@ async fn only_allowed_names_are_let_in() {
             ..Wanted::default()
         },
     );
-    let hosts = |host: &'static str| Allowed {
+    let allow_host = |host: &'static str| Allowed {
         hosts: vec![host.try_into().unwrap()],
         ..Allowed::default()
     };
-    let names = |name: &str| Allowed {
+    let allow_name = |name: &str| Allowed {
         common_names: vec!["other".to_owned(), name.to_owned()],
         ..Allowed::default()
     };
-    for (allowed, is_let_in) in [
-        (names("node"), true),
-        (names("Node"), false),
-        (hosts("node-1.example.com"), true),
-        (hosts("node-2.example.com"), false),
+
+    for (allowed, is_accepted) in [
+        (allow_name("node"), true),
+        (allow_name("Node"), false),
+        (allow_host("node-1.example.com"), true),
+        (allow_host("node-2.example.com"), false),
     ] {
         let files = ServerFiles {
             allowed,
             ..server_files(&pair, Some(ca.cert()))
         };
-        let (address, accepted) = server(ServerTls::load(files).unwrap()).await;
-        let answer = greeting(&address, client_files(&ca, Some(&node))).await;
+        let (address, accepted) = spawn_server(ServerTls::load(files).unwrap()).await;
+        let response = fetch_greeting(&address, client_files(&ca, Some(&node))).await;
         let accepted = accepted.await.unwrap();
-        assert_eq!((answer.is_ok(), accepted.is_ok()), (is_let_in, is_let_in));
-        if let (Err(client_error), Err(logged)) = (answer, accepted) {
+
+        assert_eq!(
+            (response.is_ok(), accepted.is_ok()),
+            (is_accepted, is_accepted)
+        );
+        if let (Err(client_error), Err(server_error)) = (response, accepted) {
             assert!(
                 client_error.contains("does not allow the names"),
                 "{client_error}"
             );
             assert!(
-                logged.to_string().contains("none of the allowed names"),
-                "{logged}"
+                server_error
+                    .to_string()
+                    .contains("none of the allowed names"),
+                "{server_error}"
             );
         }
     }
+
     // Clients check the names of servers in the same way.
-    let (address, _accepted) = server(ServerTls::load(server_files(&pair, None)).unwrap()).await;
+    let (address, _accepted) =
+        spawn_server(ServerTls::load(server_files(&pair, None)).unwrap()).await;
     let files = ClientFiles {
-        allowed: names("node"),
+        allowed: allow_name("node"),
         ..client_files(&ca, None)
     };
-    let error = greeting(&address, files).await.unwrap_err();
+    let error = fetch_greeting(&address, files).await.unwrap_err();
     assert!(error.contains("none of the allowed names"), "{error}");
 }
 
 #[tokio::test]
-async fn plain_http_and_tls_do_not_mix() {
-    let World {
+async fn plain_http_peer_is_rejected_with_a_reason() {
+    let Fixture {
         dir: _dir,
         ca,
         server: pair,
         ..
-    } = world();
-    let (address, accepted) = server(ServerTls::load(server_files(&pair, None)).unwrap()).await;
+    } = fixture();
+
+    let (address, accepted) =
+        spawn_server(ServerTls::load(server_files(&pair, None)).unwrap()).await;
     let mut plain = TcpStream::connect(&address).await.unwrap();
     plain.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-    let mut answer = String::new();
-    plain.read_to_string(&mut answer).await.unwrap();
+    let mut response = String::new();
+    plain.read_to_string(&mut response).await.unwrap();
     assert!(
-        answer.ends_with("Client sent an HTTP request to an HTTPS server.\n"),
-        "{answer}"
+        response.ends_with("Client sent an HTTP request to an HTTPS server.\n"),
+        "{response}"
     );
     let error = accepted.await.unwrap().unwrap_err().to_string();
     assert_eq!(error, "the client does not speak TLS");
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let answered = tokio::spawn(async move {
+    let plain_server = tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();
         stream
             .write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n")
@@ -554,54 +593,60 @@ async fn plain_http_and_tls_do_not_mix() {
         let mut rest = Vec::new();
         let _ = stream.read_to_end(&mut rest).await;
     });
-    let error = greeting(&address, client_files(&ca, None))
+    let error = fetch_greeting(&address, client_files(&ca, None))
         .await
         .unwrap_err();
     assert_eq!(error, "TLS: the other side does not speak TLS");
-    answered.await.unwrap();
+    plain_server.await.unwrap();
 }
 
 /// A new revocation list is noticed while the server runs. Clients check servers in the same way.
 #[tokio::test]
 async fn revoked_certificates_are_rejected() {
-    let World {
+    let Fixture {
         dir,
         ca,
         other_ca,
         server: pair,
-    } = world();
+    } = fixture();
     let [alice, bob] = ["alice", "bob"].map(|name| ca.issue(name, Wanted::default()));
     let list = ca.revoke(&[&alice]);
-    let revoked = |path: &PathBuf| Allowed {
+    let with_revocation_list = |path: &PathBuf| Allowed {
         revoked: Some(RevocationFile {
             flag: "--client-crl-file",
             path: path.clone(),
         }),
         ..Allowed::default()
     };
+
     // Bob's certificate is also trusted itself, which does not help once it is revoked.
     let trusted = dir.path().join("trusted.pem");
     let texts = [&ca.cert(), &bob.cert, &other_ca.cert()]
         .map(|path| std::fs::read_to_string(path).unwrap());
     std::fs::write(&trusted, texts.concat()).unwrap();
     let files = |list| ServerFiles {
-        allowed: revoked(list),
+        allowed: with_revocation_list(list),
         ..server_files(&pair, Some(trusted.clone()))
     };
     let tls = ServerTls::load(files(&list)).unwrap();
     let connect = async |client: &Pair| {
-        let (address, accepted) = server(tls.clone()).await;
-        let answer = greeting(&address, client_files(&ca, Some(client))).await;
-        (answer, accepted.await.unwrap())
+        let (address, accepted) = spawn_server(tls.clone()).await;
+        let response = fetch_greeting(&address, client_files(&ca, Some(client))).await;
+        (response, accepted.await.unwrap())
     };
-    let (client_error, logged) = connect(&alice).await;
+
+    let (client_error, server_error) = connect(&alice).await;
     let client_error = client_error.unwrap_err();
-    let logged = logged.unwrap_err().to_string();
+    let server_error = server_error.unwrap_err().to_string();
     assert!(
         client_error.contains("our certificate has been revoked"),
         "{client_error}"
     );
-    assert!(logged.contains("certificate has been revoked"), "{logged}");
+    assert!(
+        server_error.contains("certificate has been revoked"),
+        "{server_error}"
+    );
+
     assert_eq!(connect(&bob).await.0.unwrap(), "hello");
     let foreign = other_ca.issue("foreign", Wanted::default());
     assert_eq!(
@@ -611,26 +656,27 @@ async fn revoked_certificates_are_rejected() {
     );
 
     ca.revoke(&[&alice, &bob, &pair]);
-    let noticed = async {
+    let list_reloaded = async {
         while connect(&bob).await.0.is_ok() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), noticed)
+    tokio::time::timeout(Duration::from_secs(60), list_reloaded)
         .await
         .unwrap();
-    let careful = ClientFiles {
-        allowed: revoked(&list),
+
+    let checking_client = ClientFiles {
+        allowed: with_revocation_list(&list),
         ..client_files(&ca, Some(&foreign))
     };
-    let (address, _accepted) = server(tls.clone()).await;
-    let error = greeting(&address, careful).await.unwrap_err();
+    let (address, _accepted) = spawn_server(tls.clone()).await;
+    let error = fetch_greeting(&address, checking_client).await.unwrap_err();
     assert!(error.contains("certificate has been revoked"), "{error}");
 
-    let stranger = Authority::new(dir.path(), "stranger").revoke(&[]);
+    let untrusted_list = Authority::new(dir.path(), "stranger").revoke(&[]);
     for (list, expected) in [
         (
-            &stranger,
+            &untrusted_list,
             "none of the trusted CAs has signed the revocation list of",
         ),
         (&ca.cert(), "no PEM revocation list found"),
@@ -642,42 +688,44 @@ async fn revoked_certificates_are_rejected() {
 
 #[tokio::test]
 async fn a_revocation_list_does_not_lock_out_another_ca_of_the_same_name() {
-    let (old, new) = (world(), world());
+    let old = fixture();
+    let new = fixture();
     let trusted = old.dir.path().join("both.pem");
-    let texts = [&old, &new].map(|world| std::fs::read(world.ca.cert()).unwrap());
+    let texts = [&old, &new].map(|fixture| std::fs::read(fixture.ca.cert()).unwrap());
     std::fs::write(&trusted, texts.concat()).unwrap();
 
-    let lost = old.ca.issue("lost", Wanted::default());
+    let revoked = old.ca.issue("lost", Wanted::default());
     let mut files = server_files(&old.server, Some(trusted));
     files.allowed.revoked = Some(RevocationFile {
         flag: "--client-crl-file",
-        path: old.ca.revoke(&[&lost]),
+        path: old.ca.revoke(&[&revoked]),
     });
     let tls = ServerTls::load(files).unwrap();
 
     for (client, expected) in [
         (&old.server, "hello"),
         (&new.server, "hello"),
-        (&lost, "revoked"),
+        (&revoked, "revoked"),
     ] {
-        let (address, _accepted) = server(tls.clone()).await;
-        let (Ok(text) | Err(text)) = greeting(&address, client_files(&old.ca, Some(client))).await;
+        let (address, _accepted) = spawn_server(tls.clone()).await;
+        let (Ok(text) | Err(text)) =
+            fetch_greeting(&address, client_files(&old.ca, Some(client))).await;
         assert!(text.contains(expected), "{text}");
     }
 }
 
 #[tokio::test]
 async fn sessions_are_resumed_only_without_client_certificates() {
-    let world = world();
+    let fixture = fixture();
     for (trusted, second) in [
         (None, HandshakeKind::Resumed),
-        (Some(world.ca.cert()), HandshakeKind::Full),
+        (Some(fixture.ca.cert()), HandshakeKind::Full),
     ] {
-        let tls = ServerTls::load(server_files(&world.server, trusted)).unwrap();
-        let client = ClientTls::load(client_files(&world.ca, Some(&world.server))).unwrap();
+        let tls = ServerTls::load(server_files(&fixture.server, trusted)).unwrap();
+        let client = ClientTls::load(client_files(&fixture.ca, Some(&fixture.server))).unwrap();
 
         for expected in [HandshakeKind::Full, second] {
-            let (address, _accepted) = server(tls.clone()).await;
+            let (address, _accepted) = spawn_server(tls.clone()).await;
             let socket = TcpStream::connect(address).await.unwrap();
             let mut stream = client
                 .connect(socket, "localhost", Alpn::Http1)
@@ -692,13 +740,13 @@ async fn sessions_are_resumed_only_without_client_certificates() {
 /// Renewed files are used once both the certificate and the key are there. One of them alone does
 /// no harm.
 #[tokio::test]
-async fn renewed_files_are_read_again() {
-    let World {
+async fn renewed_files_are_reloaded() {
+    let Fixture {
         dir,
         ca,
         server: pair,
         ..
-    } = world();
+    } = fixture();
     let client_tls = client_files(&ca, None);
     ca.issue(
         "server",
@@ -708,94 +756,103 @@ async fn renewed_files_are_read_again() {
         },
     );
     let tls = ServerTls::load(server_files(&pair, None)).unwrap();
+
     let renewed = ca.issue("renewed", Wanted::default());
     std::fs::copy(&renewed.cert, dir.path().join("server.pem")).unwrap();
-    let refused = async |expected: &str| {
-        let (address, accepted) = server(tls.clone()).await;
-        let answer = greeting(&address, client_tls.clone()).await;
+    let fails_with = async |expected: &str| {
+        let (address, accepted) = spawn_server(tls.clone()).await;
+        let response = fetch_greeting(&address, client_tls.clone()).await;
         let _ = accepted.await.unwrap();
-        answer.err().is_some_and(|error| error.contains(expected))
+        response.err().is_some_and(|error| error.contains(expected))
     };
-    assert!(refused("expired").await, "the key is still the old one");
+    assert!(fails_with("expired").await, "the key is still the old one");
+
     std::fs::copy(&renewed.key, dir.path().join("server-key.pem")).unwrap();
     let renewal = async {
-        while refused("expired").await {
+        while fails_with("expired").await {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
     tokio::time::timeout(Duration::from_secs(60), renewal)
         .await
         .unwrap();
-    let (address, _accepted) = server(tls.clone()).await;
-    assert_eq!(greeting(&address, client_tls).await.unwrap(), "hello");
+
+    let (address, _accepted) = spawn_server(tls.clone()).await;
+    assert_eq!(fetch_greeting(&address, client_tls).await.unwrap(), "hello");
 }
 
 #[test]
 fn errors_name_the_flag_and_the_file() {
-    let World {
+    let Fixture {
         dir,
         ca,
         server: pair,
         ..
-    } = world();
+    } = fixture();
     let other = ca.issue("other", Wanted::default());
     let garbage = dir.path().join("garbage");
     std::fs::write(&garbage, "no certificate").unwrap();
     let missing = dir.path().join("missing");
-    let error_of = |cert: &PathBuf, key: &PathBuf, ca: Option<&PathBuf>| {
-        let files = ServerFiles::of_flags(SERVER, Some(cert), Some(key), ca, false)
+
+    let load_error = |cert: &PathBuf, key: &PathBuf, ca: Option<&PathBuf>| {
+        let files = ServerFiles::of_flags(SERVER_FLAGS, Some(cert), Some(key), ca, false)
             .unwrap()
             .unwrap();
         ServerTls::load(files).err().unwrap().to_string()
     };
-    let shown = |path: &PathBuf| path.display().to_string();
+    let display = |path: &PathBuf| path.display().to_string();
     let Pair { cert, key } = &pair;
+
     assert_eq!(
-        error_of(&missing, key, None),
+        load_error(&missing, key, None),
         format!(
             "--cert-file {}: No such file or directory (os error 2)",
-            shown(&missing)
+            display(&missing)
         )
     );
     assert_eq!(
-        error_of(&garbage, key, None),
-        format!("--cert-file {}: no PEM certificate found", shown(&garbage))
+        load_error(&garbage, key, None),
+        format!(
+            "--cert-file {}: no PEM certificate found",
+            display(&garbage)
+        )
     );
     assert_eq!(
-        error_of(cert, &garbage, None),
-        format!("--key-file {}: no PEM key found", shown(&garbage))
+        load_error(cert, &garbage, None),
+        format!("--key-file {}: no PEM key found", display(&garbage))
     );
     assert_eq!(
-        error_of(cert, &other.key, None),
+        load_error(cert, &other.key, None),
         format!(
             "--key-file {} is not the key of --cert-file {}",
-            shown(&other.key),
-            shown(cert)
+            display(&other.key),
+            display(cert)
         )
     );
     assert_eq!(
-        error_of(cert, key, Some(&garbage)),
+        load_error(cert, key, Some(&garbage)),
         format!(
             "--trusted-ca-file {}: no PEM certificate found",
-            shown(&garbage)
+            display(&garbage)
         )
     );
-    let of_flags = |cert, key, ca, auth| {
-        ServerFiles::of_flags(SERVER, cert, key, ca, auth)
+
+    let flags_error = |cert, key, ca, auth| {
+        ServerFiles::of_flags(SERVER_FLAGS, cert, key, ca, auth)
             .err()
             .unwrap()
             .to_string()
     };
     assert_eq!(
-        of_flags(Some(cert), None, None, false),
+        flags_error(Some(cert), None, None, false),
         "--cert-file needs --key-file"
     );
     assert_eq!(
-        of_flags(None, Some(key), None, false),
+        flags_error(None, Some(key), None, false),
         "--key-file needs --cert-file"
     );
     assert_eq!(
-        of_flags(Some(cert), Some(key), None, true),
+        flags_error(Some(cert), Some(key), None, true),
         "--client-cert-auth needs --trusted-ca-file, the trusted CAs of clients"
     );
 }

@@ -20,15 +20,15 @@ use std::{
 };
 
 type Entry = [u8; 300];
-const EMPTY: Entry = [0; size_of::<Entry>()];
+const EMPTY_ENTRY: Entry = [0; size_of::<Entry>()];
 /// The log wraps around after this many entries.
 const ENTRIES_MAX: u64 = 16_384;
 
 fn main() -> io::Result<()> {
     match env::args().nth(1).unwrap_or_default().as_str() {
-        "leader" => lead(),
-        "first" => follow(0),
-        "second" => follow(1),
+        "leader" => run_leader(),
+        "first" => run_follower(0),
+        "second" => run_follower(1),
         seconds => {
             let seconds = seconds
                 .parse()
@@ -40,24 +40,27 @@ fn main() -> io::Result<()> {
 }
 
 fn measure(duration: Duration) -> io::Result<()> {
-    let (mut link, far) = connection()?;
-    let mut leader = start("leader", far.try_clone()?, far)?;
+    let (mut link, remote) = socket_pair()?;
+    let mut leader = spawn_node("leader", remote.try_clone()?, remote)?;
     let mut write = || {
-        link.write_all(&EMPTY)
+        link.write_all(&EMPTY_ENTRY)
             .and_then(|()| link.read_exact(&mut [0]))
     };
+
     // The first write is not timed, because it waits until the logs exist.
     write()?;
-    let began = Instant::now();
+
+    let started = Instant::now();
     let mut writes = 0_u32;
-    while began.elapsed() < duration {
+    while started.elapsed() < duration {
         write()?;
         writes += 1;
     }
-    let rate = f64::from(writes) / began.elapsed().as_secs_f64();
+    let rate = f64::from(writes) / started.elapsed().as_secs_f64();
+
     drop(link);
-    wait(&mut leader)?;
-    let cpu_us = cpu_us_of_children()? / f64::from(writes);
+    wait_for_exit(&mut leader)?;
+    let cpu_us = children_cpu_us()? / f64::from(writes);
     writeln!(
         io::stdout(),
         r#"{{"ops_per_s": {rate}, "cpu_us": {cpu_us}}}"#
@@ -65,55 +68,62 @@ fn measure(duration: Duration) -> io::Result<()> {
 }
 
 /// Both followers confirm over one connection, so that a single read waits for either.
-fn lead() -> io::Result<()> {
-    let (mut confirmations, confirming) = connection()?;
+fn run_leader() -> io::Result<()> {
+    let (mut confirmations, follower_output) = socket_pair()?;
     let mut links = Vec::new();
     let mut followers = Vec::new();
     for role in ["first", "second"] {
-        let (near, far) = connection()?;
-        followers.push(start(role, far, confirming.try_clone()?)?);
-        links.push(near);
+        let (local, remote) = socket_pair()?;
+        followers.push(spawn_node(role, remote, follower_output.try_clone()?)?);
+        links.push(local);
     }
-    drop(confirming);
+    drop(follower_output);
+
     let mut log = Log::create()?;
-    let mut stored = [0, 0];
+    let mut confirmed_counts = [0, 0];
     serve(0, |entry| {
         links
             .iter_mut()
             .try_for_each(|link| link.write_all(entry))?;
-        log.store(entry)?;
-        while stored.iter().all(|count| *count < log.entries) {
+        log.append_and_sync(entry)?;
+
+        // Wait until either follower has stored the entry.
+        while confirmed_counts.iter().all(|count| *count < log.entries) {
             let mut senders = [0; 64];
             match confirmations.read(&mut senders)? {
                 0 => return Err(io::Error::other("the followers have ended")),
-                count => senders[..count]
-                    .iter()
-                    .for_each(|sender| stored[usize::from(*sender)] += 1),
+                count => {
+                    for sender in &senders[..count] {
+                        confirmed_counts[usize::from(*sender)] += 1;
+                    }
+                }
             }
         }
         Ok(())
     })?;
+
     drop(links);
-    followers.iter_mut().try_for_each(wait)
+    followers.iter_mut().try_for_each(wait_for_exit)
 }
 
-fn follow(number: u8) -> io::Result<()> {
+fn run_follower(follower_id: u8) -> io::Result<()> {
     let mut log = Log::create()?;
-    serve(number, |entry| log.store(entry))
+    serve(follower_id, |entry| log.append_and_sync(entry))
 }
 
-/// Handles the entries on standard input, and writes `answer` to standard output after each.
-fn serve(answer: u8, mut handle: impl FnMut(&Entry) -> io::Result<()>) -> io::Result<()> {
+/// Handles the entries on standard input, and writes `response` to standard output after each.
+fn serve(response: u8, mut handle: impl FnMut(&Entry) -> io::Result<()>) -> io::Result<()> {
     let mut input = File::from(io::stdin().as_fd().try_clone_to_owned()?);
     let mut output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
-    let mut entry = EMPTY;
+    let mut entry = EMPTY_ENTRY;
+
     loop {
         match input.read_exact(&mut entry) {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
             read => read?,
         }
         handle(&entry)?;
-        output.write_all(&[answer])?;
+        output.write_all(&[response])?;
     }
 }
 
@@ -129,15 +139,16 @@ impl Log {
         let name = format!("floor-{}", process::id());
         let mut file = File::create_new(&name)?;
         fs::remove_file(name)?;
+
         let page = [0; 4096];
-        for _ in 0..(ENTRIES_MAX * EMPTY.len() as u64).div_ceil(page.len() as u64) {
+        for _ in 0..(ENTRIES_MAX * EMPTY_ENTRY.len() as u64).div_ceil(page.len() as u64) {
             file.write_all(&page)?;
         }
         file.sync_all()?;
         Ok(Log { file, entries: 0 })
     }
 
-    fn store(&mut self, entry: &Entry) -> io::Result<()> {
+    fn append_and_sync(&mut self, entry: &Entry) -> io::Result<()> {
         let offset = self.entries % ENTRIES_MAX * entry.len() as u64;
         self.file.write_all_at(entry, offset)?;
         self.entries += 1;
@@ -145,16 +156,16 @@ impl Log {
     }
 }
 
-fn connection() -> io::Result<(TcpStream, TcpStream)> {
+fn socket_pair() -> io::Result<(TcpStream, TcpStream)> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
-    let near = TcpStream::connect(listener.local_addr()?)?;
-    let (far, _) = listener.accept()?;
-    near.set_nodelay(true)?;
-    far.set_nodelay(true)?;
-    Ok((near, far))
+    let local = TcpStream::connect(listener.local_addr()?)?;
+    let (remote, _) = listener.accept()?;
+    local.set_nodelay(true)?;
+    remote.set_nodelay(true)?;
+    Ok((local, remote))
 }
 
-fn start(role: &str, input: TcpStream, output: TcpStream) -> io::Result<Child> {
+fn spawn_node(role: &str, input: TcpStream, output: TcpStream) -> io::Result<Child> {
     Command::new(env::current_exe()?)
         .arg(role)
         .stdin(OwnedFd::from(input))
@@ -162,7 +173,7 @@ fn start(role: &str, input: TcpStream, output: TcpStream) -> io::Result<Child> {
         .spawn()
 }
 
-fn wait(child: &mut Child) -> io::Result<()> {
+fn wait_for_exit(child: &mut Child) -> io::Result<()> {
     match child.wait()? {
         status if status.success() => Ok(()),
         status => Err(io::Error::other(format!("a node has ended with {status}"))),
@@ -170,7 +181,7 @@ fn wait(child: &mut Child) -> io::Result<()> {
 }
 
 /// The fields `cutime` and `cstime` of Linux, which counts in hundredths of a second.
-fn cpu_us_of_children() -> io::Result<f64> {
+fn children_cpu_us() -> io::Result<f64> {
     let status = fs::read_to_string("/proc/self/stat")?;
     let fields = status
         .rsplit(')')

@@ -37,6 +37,7 @@ impl TailCache {
                 "the cache has no gaps"
             );
         }
+
         self.payload_bytes += entry.payload.len();
         self.entries.push_back(entry);
     }
@@ -71,13 +72,13 @@ impl TailCache {
         }
     }
 
-    /// Drops the oldest entries until the limit is met, but only those that are `on_disk`.
-    pub(crate) fn evict(&mut self, on_disk: impl Fn(u64) -> bool) {
+    /// Drops the oldest entries until the limit is met, but only those that are on disk.
+    pub(crate) fn evict(&mut self, is_on_disk: impl Fn(u64) -> bool) {
         while self.payload_bytes > self.limit_bytes
             && self
                 .entries
                 .front()
-                .is_some_and(|front| on_disk(front.position.index))
+                .is_some_and(|front| is_on_disk(front.position.index))
         {
             self.pop_front();
         }
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
     use crate::types::Position;
 
-    fn filled() -> TailCache {
+    fn filled_cache() -> TailCache {
         let mut cache = TailCache::new(20);
         for index in 5..10 {
             cache.push(Entry {
@@ -106,13 +107,15 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_on_disk_is_evicted() {
-        let mut cache = filled();
+    fn evict_keeps_entries_that_are_not_on_disk() {
+        let mut cache = filled_cache();
+
         cache.evict(|index| index < 6);
         assert_eq!(
             (cache.payload_bytes(), cache.get(5), cache.get(6).is_some()),
             (40, None, true)
         );
+
         cache.evict(|_| true);
         assert_eq!(
             (cache.payload_bytes(), cache.get(7), cache.get(8).is_some()),
@@ -121,14 +124,16 @@ mod tests {
     }
 
     #[test]
-    fn both_ends_can_be_cut() {
-        let mut cache = filled();
+    fn truncate_and_purge_remove_entries() {
+        let mut cache = filled_cache();
+
         cache.truncate_after(Some(8));
         cache.purge(6);
         assert_eq!(
             (cache.payload_bytes(), cache.get(6), cache.get(9)),
             (20, None, None)
         );
+
         cache.truncate_after(None);
         assert_eq!((cache.payload_bytes(), cache.get(7)), (0, None));
     }

@@ -6,12 +6,12 @@
 
 use crc32c::crc32c;
 
+use crate::bit_flip::{self, CRC32C, flip};
 use crate::format::{
     HEADER_BLOCK_BYTES, MAGIC, MAX_STATE_BYTES, RECORD_HEADER_BYTES, SegmentHeader, checksum,
     encoded_bytes, u32_at,
 };
 use crate::scan::ScannedRecord;
-use crate::wrong_bit::{self, CRC32C, flip};
 
 /// Records above this size are entries.
 pub(crate) const SHORT_RECORD_BYTES: u32 = RECORD_HEADER_BYTES + MAX_STATE_BYTES as u32;
@@ -25,11 +25,12 @@ pub(crate) fn correct_record(bytes: &mut [u8], seed: u32, offset: u32) -> Option
     let end = bytes.len().min(SHORT_RECORD_BYTES as usize);
     let bytes = &mut bytes[..end];
     let length = u32_at(bytes.get(..8)?, 4).min(SHORT_RECORD_BYTES);
-    let located = bytes
+    let flipped_bit = bytes
         .get(..encoded_bytes(length) as usize)
-        .and_then(|record| locate(record, checksum(seed, offset, &record[4..])));
+        .and_then(|record| locate_flipped_bit(record, checksum(seed, offset, &record[4..])));
+
     // With a wrong length, the checksum was computed from other bytes.
-    try_bits(bytes, LENGTH_BITS.chain(located), |bytes| {
+    flip_until_valid(bytes, LENGTH_BITS.chain(flipped_bit), |bytes| {
         ScannedRecord::parse(bytes, seed, offset).is_some()
     })
 }
@@ -38,27 +39,33 @@ pub(crate) fn correct_record(bytes: &mut [u8], seed: u32, offset: u32) -> Option
 pub(crate) fn correct_header(segment: &mut [u8]) -> Option<usize> {
     let block = segment.get_mut(..HEADER_BLOCK_BYTES as usize)?;
     let magic_bits = 8 * MAGIC.len();
-    let checked = &block[MAGIC.len()..];
-    let located = locate(checked, crc32c(&checked[4..])).map(|bit| magic_bits + bit);
-    try_bits(block, (0..magic_bits).chain(located), |block| {
+    let checksummed = &block[MAGIC.len()..];
+    let flipped_bit =
+        locate_flipped_bit(checksummed, crc32c(&checksummed[4..])).map(|bit| magic_bits + bit);
+
+    flip_until_valid(block, (0..magic_bits).chain(flipped_bit), |block| {
         SegmentHeader::decode(block).is_ok_and(|header| header.encode() == block)
     })
 }
 
 /// The flipped bit that explains why the checksum in the first four `bytes` differs from
 /// `computed`, the checksum of the rest.
-fn locate(bytes: &[u8], computed: u32) -> Option<usize> {
+fn locate_flipped_bit(bytes: &[u8], computed: u32) -> Option<usize> {
     let syndrome = u32_at(bytes, 0) ^ computed;
     if syndrome == 0 {
         return None;
     }
     if syndrome.is_power_of_two() {
+        // The flipped bit is in the checksum itself.
         return Some(syndrome.trailing_zeros() as usize);
     }
-    wrong_bit::find(CRC32C, syndrome, bytes.len() - 4).map(|bit| 32 + bit)
+
+    bit_flip::find(CRC32C, syndrome, bytes.len() - 4).map(|bit| 32 + bit)
 }
 
-fn try_bits(
+/// Flips each of `bits` in turn, and keeps the first flip that makes `bytes` valid. Returns which
+/// byte has changed.
+fn flip_until_valid(
     bytes: &mut [u8],
     bits: impl Iterator<Item = usize>,
     is_valid: impl Fn(&[u8]) -> bool,

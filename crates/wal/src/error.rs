@@ -69,10 +69,13 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// For `map_err`: an I/O error of the operation `what`.
-    pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> OpenError {
-        let what = what.into();
-        move |source| OpenError::Io { what, source }
+    /// For `map_err`: an I/O error of this operation.
+    pub(crate) fn io(operation: impl Into<String>) -> impl FnOnce(io::Error) -> OpenError {
+        let operation = operation.into();
+        move |source| OpenError::Io {
+            what: operation,
+            source,
+        }
     }
 
     /// Damage in `segment` at `offset`.
@@ -96,7 +99,7 @@ pub(crate) enum WriteError {
 
 impl WriteError {
     /// For a write, an allocation, or a directory operation: a full disk is not fatal.
-    pub(crate) fn of_write(error: io::Error) -> WriteError {
+    pub(crate) fn from_write(error: io::Error) -> WriteError {
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => WriteError::Full(error),
             _ => WriteError::Fatal(error),
@@ -105,42 +108,42 @@ impl WriteError {
 
     /// For a sync: always fatal, because the kernel may have dropped the pages and report success
     /// for the next sync.
-    pub(crate) fn of_sync(error: io::Error) -> WriteError {
+    pub(crate) fn from_sync(error: io::Error) -> WriteError {
         WriteError::Fatal(error)
     }
 }
 
 /// The error after which a log accepts no more writes. Every callback gets a copy.
 #[derive(Debug, Clone)]
-pub(crate) struct Failure {
+pub(crate) struct LogFailure {
     kind: io::ErrorKind,
-    text: String,
+    message: String,
 }
 
-impl Failure {
+impl LogFailure {
     /// From the error that caused it.
-    pub(crate) fn new(error: &io::Error) -> Failure {
-        Failure {
+    pub(crate) fn new(error: &io::Error) -> LogFailure {
+        LogFailure {
             kind: error.kind(),
-            text: format!("the log failed and no longer accepts writes: {error}"),
+            message: format!("the log failed and no longer accepts writes: {error}"),
         }
     }
 
     /// From a text.
-    pub(crate) fn text(kind: io::ErrorKind, text: &str) -> Failure {
-        Failure {
+    pub(crate) fn from_message(kind: io::ErrorKind, message: &str) -> LogFailure {
+        LogFailure {
             kind,
-            text: text.to_string(),
+            message: message.to_string(),
         }
     }
 
     /// A copy for a callback.
-    pub(crate) fn to_io(&self) -> io::Error {
-        io::Error::new(self.kind, self.text.clone())
+    pub(crate) fn to_io_error(&self) -> io::Error {
+        io::Error::new(self.kind, self.message.clone())
     }
 
     /// The message.
     pub(crate) fn as_str(&self) -> &str {
-        &self.text
+        &self.message
     }
 }

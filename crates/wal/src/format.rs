@@ -5,11 +5,13 @@
 //! the rest is left from the file's earlier use. All numbers are little-endian. A record:
 //!
 //! ```text
-//! 0   crc      u32  CRC32C over log id, segment number, own offset, and everything from `length` to the padding
+//! 0   crc      u32  CRC32C over log id, segment number, own offset, and everything from `length`
+//!                   to the padding
 //! 4   length   u32  payload bytes
 //! 8   kind     u8
-//! 9   mark     3 constant bytes, which are cheap to search for after damage
-//! 12  durable  u32  everything in this segment before this offset was durable when the record was written
+//! 9   magic    3 constant bytes, which are cheap to search for after damage
+//! 12  durable  u32  everything in this segment before this offset was durable when the record was
+//!                   written
 //! 16  sequence u64  number of the record in the log, without gaps
 //! 24  payload, zero-padded to a multiple of eight
 //! ```
@@ -45,12 +47,12 @@ pub(crate) const SEGMENT_MAX: u32 = u32::MAX - 1;
 
 /// The first bytes of a segment.
 pub(crate) const MAGIC: [u8; 8] = *b"QrtWal\r\n";
-const MARK: [u8; 3] = *b"qWr";
+const RECORD_MAGIC: [u8; 3] = *b"qWr";
 
 /// The kind of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Kind {
+pub(crate) enum RecordKind {
     Entry = 1,
     Vote = 2,
     Committed = 3,
@@ -60,15 +62,15 @@ pub(crate) enum Kind {
     Durable = 6,
 }
 
-impl Kind {
-    fn from_byte(byte: u8) -> Option<Kind> {
+impl RecordKind {
+    fn from_byte(byte: u8) -> Option<RecordKind> {
         Some(match byte {
-            1 => Kind::Entry,
-            2 => Kind::Vote,
-            3 => Kind::Committed,
-            4 => Kind::Truncate,
-            5 => Kind::Purge,
-            6 => Kind::Durable,
+            1 => RecordKind::Entry,
+            2 => RecordKind::Vote,
+            3 => RecordKind::Committed,
+            4 => RecordKind::Truncate,
+            5 => RecordKind::Purge,
+            6 => RecordKind::Durable,
             _ => return None,
         })
     }
@@ -99,7 +101,7 @@ pub(crate) fn segment_seed(log_id: u64, segment: u32) -> u32 {
 pub(crate) struct RecordHeader {
     pub(crate) crc: u32,
     pub(crate) payload_bytes: u32,
-    pub(crate) kind: Kind,
+    pub(crate) kind: RecordKind,
     pub(crate) durable: u32,
     pub(crate) sequence: u64,
 }
@@ -109,10 +111,11 @@ impl RecordHeader {
     pub(crate) fn parse(
         bytes: &[u8; RECORD_HEADER_BYTES as usize],
     ) -> Result<RecordHeader, &'static str> {
-        if bytes[9..12] != MARK {
+        if bytes[9..12] != RECORD_MAGIC {
             return Err("no record starts here");
         }
-        let kind = Kind::from_byte(bytes[8]).ok_or("unknown record kind")?;
+
+        let kind = RecordKind::from_byte(bytes[8]).ok_or("unknown record kind")?;
         Ok(RecordHeader {
             crc: u32_at(bytes, 0),
             payload_bytes: u32_at(bytes, 4),
@@ -125,15 +128,15 @@ impl RecordHeader {
 
 /// Whether a part of a payload looks like the start of a record. Clients choose these bytes, and
 /// could give them the checksum and sequence number of a later segment.
-pub(crate) fn imitates_record(payload: &[u8]) -> bool {
+pub(crate) fn contains_fake_record(payload: &[u8]) -> bool {
     let (words, _) = payload.as_chunks::<8>();
     words
         .iter()
-        .any(|word| word[1..4] == MARK && Kind::from_byte(word[0]).is_some())
+        .any(|word| word[1..4] == RECORD_MAGIC && RecordKind::from_byte(word[0]).is_some())
 }
 
 /// Verifies the checksum of a whole record (fixed part, payload, padding) at `offset`.
-pub(crate) fn checksum_ok(seed: u32, offset: u32, record: &[u8]) -> bool {
+pub(crate) fn is_checksum_valid(seed: u32, offset: u32, record: &[u8]) -> bool {
     record.len() >= RECORD_HEADER_BYTES as usize
         && u32_at(record, 0) == checksum(seed, offset, &record[4..])
 }
@@ -145,7 +148,7 @@ pub(crate) fn checksum(seed: u32, offset: u32, rest: &[u8]) -> u32 {
 
 /// Where a record is written, and its position in the log.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Placement {
+pub(crate) struct RecordPlacement {
     pub(crate) seed: u32,
     pub(crate) offset: u32,
     pub(crate) durable: u32,
@@ -153,19 +156,27 @@ pub(crate) struct Placement {
 }
 
 /// Appends a record to `buffer`. Its payload is the concatenation of `parts`.
-pub(crate) fn encode(buffer: &mut Vec<u8>, placement: Placement, kind: Kind, parts: &[&[u8]]) {
+pub(crate) fn encode_record(
+    buffer: &mut Vec<u8>,
+    placement: RecordPlacement,
+    kind: RecordKind,
+    parts: &[&[u8]],
+) {
     let start = buffer.len();
     let payload_bytes: usize = parts.iter().map(|part| part.len()).sum();
+
     buffer.extend_from_slice(&[0; 4]);
     buffer.extend_from_slice(&(payload_bytes as u32).to_le_bytes());
     buffer.push(kind as u8);
-    buffer.extend_from_slice(&MARK);
+    buffer.extend_from_slice(&RECORD_MAGIC);
     buffer.extend_from_slice(&placement.durable.to_le_bytes());
     buffer.extend_from_slice(&placement.sequence.to_le_bytes());
+
     for part in parts {
         buffer.extend_from_slice(part);
     }
     buffer.resize(start + encoded_bytes(payload_bytes as u32) as usize, 0);
+
     let crc = checksum(placement.seed, placement.offset, &buffer[start + 4..]);
     buffer[start..start + 4].copy_from_slice(&crc.to_le_bytes());
 }
@@ -232,6 +243,7 @@ impl SegmentHeader {
         for number in [self.segment, self.segment_bytes, self.previous_end] {
             block.extend_from_slice(&number.to_le_bytes());
         }
+
         block.extend_from_slice(&self.state.next_sequence.to_le_bytes());
         for position in [self.state.last, self.state.purged] {
             block.push(u8::from(position.is_some()));
@@ -244,11 +256,13 @@ impl SegmentHeader {
             block.extend_from_slice(bytes);
         }
         block.push(u8::from(self.is_recycled));
+
         assert!(
             block.len() <= HEADER_BLOCK_BYTES as usize,
             "vote and committed mark are bounded"
         );
         block.resize(HEADER_BLOCK_BYTES as usize, 0);
+
         let crc = crc32c(&block[12..]);
         block[8..12].copy_from_slice(&crc.to_le_bytes());
         block
@@ -266,33 +280,37 @@ impl SegmentHeader {
                 "the checksum of the segment's header is wrong",
             ));
         }
+
         match u32_at(block, 12) {
             FORMAT_VERSION => {}
             version if version > FORMAT_VERSION => return Err(HeaderError::NewerVersion(version)),
             _ => return Err(HeaderError::Damaged("unknown segment format")),
         }
-        Cursor(&block[16..]).header().ok_or(HeaderError::Damaged(
-            "the segment's header cannot be decoded",
-        ))
+
+        HeaderReader(&block[16..])
+            .read_header()
+            .ok_or(HeaderError::Damaged(
+                "the segment's header cannot be decoded",
+            ))
     }
 }
 
 /// Reads the fields of a header block one after another.
-struct Cursor<'a>(&'a [u8]);
+struct HeaderReader<'a>(&'a [u8]);
 
-impl Cursor<'_> {
-    fn header(&mut self) -> Option<SegmentHeader> {
+impl HeaderReader<'_> {
+    fn read_header(&mut self) -> Option<SegmentHeader> {
         Some(SegmentHeader {
-            log_id: self.u64()?,
-            segment: self.u32()?,
-            segment_bytes: self.u32()?,
-            previous_end: self.u32()?,
+            log_id: self.read_u64()?,
+            segment: self.read_u32()?,
+            segment_bytes: self.read_u32()?,
+            previous_end: self.read_u32()?,
             state: LogState {
-                next_sequence: self.u64()?,
-                last: self.position()?,
-                purged: self.position()?,
-                vote: self.bytes()?,
-                committed: self.bytes()?,
+                next_sequence: self.read_u64()?,
+                last: self.read_optional_position()?,
+                purged: self.read_optional_position()?,
+                vote: self.read_optional_bytes()?,
+                committed: self.read_optional_bytes()?,
             },
             is_recycled: self.take(1)?[0] == 1,
         })
@@ -304,28 +322,28 @@ impl Cursor<'_> {
         Some(head)
     }
 
-    fn u32(&mut self) -> Option<u32> {
+    fn read_u32(&mut self) -> Option<u32> {
         Some(u32_at(self.take(4)?, 0))
     }
 
-    fn u64(&mut self) -> Option<u64> {
+    fn read_u64(&mut self) -> Option<u64> {
         Some(u64_at(self.take(8)?, 0))
     }
 
-    fn position(&mut self) -> Option<Option<Position>> {
-        let present = self.take(1)?[0] == 1;
+    fn read_optional_position(&mut self) -> Option<Option<Position>> {
+        let is_present = self.take(1)?[0] == 1;
         let position = decode_position(self.take(16)?)?;
-        Some(present.then_some(position))
+        Some(is_present.then_some(position))
     }
 
-    fn bytes(&mut self) -> Option<Option<Bytes>> {
-        let present = self.take(1)?[0] == 1;
-        let count = self.u32()? as usize;
+    fn read_optional_bytes(&mut self) -> Option<Option<Bytes>> {
+        let is_present = self.take(1)?[0] == 1;
+        let count = self.read_u32()? as usize;
         if count > MAX_STATE_BYTES {
             return None;
         }
         let bytes = Bytes::copy_from_slice(self.take(count)?);
-        Some(present.then_some(bytes))
+        Some(is_present.then_some(bytes))
     }
 }
 
@@ -345,7 +363,7 @@ fn u64_at(bytes: &[u8], offset: usize) -> u64 {
 
 /// Sets the correct checksum in a header block.
 #[cfg(any(test, feature = "fuzzing"))]
-pub(crate) fn seal_header(block: &mut [u8]) {
+pub(crate) fn set_header_checksum(block: &mut [u8]) {
     let crc = crc32c(&block[12..]);
     block[8..12].copy_from_slice(&crc.to_le_bytes());
 }
@@ -360,7 +378,7 @@ pub(crate) fn payload_bytes(bytes: &[u8]) -> Option<u32> {
 
 /// Sets the correct checksum in a whole record.
 #[cfg(any(test, feature = "fuzzing"))]
-pub(crate) fn seal_record(seed: u32, offset: u32, record: &mut [u8]) {
+pub(crate) fn set_record_checksum(seed: u32, offset: u32, record: &mut [u8]) {
     let crc = checksum(seed, offset, &record[4..]);
     record[..4].copy_from_slice(&crc.to_le_bytes());
 }
@@ -369,7 +387,7 @@ pub(crate) fn seal_record(seed: u32, offset: u32, record: &mut [u8]) {
 mod tests {
     use super::*;
 
-    fn header() -> SegmentHeader {
+    fn sample_header() -> SegmentHeader {
         SegmentHeader {
             log_id: 7,
             segment: 3,
@@ -387,9 +405,10 @@ mod tests {
     }
 
     #[test]
-    fn a_header_comes_back_and_every_flip_in_it_is_seen() {
-        let block = header().encode();
-        assert_eq!(SegmentHeader::decode(&block), Ok(header()));
+    fn header_round_trips_and_bit_flips_are_detected() {
+        let block = sample_header().encode();
+        assert_eq!(SegmentHeader::decode(&block), Ok(sample_header()));
+
         for byte in 0..block.len() {
             let mut flipped = block.clone();
             flipped[byte] ^= 1 << (byte % 8);
@@ -404,11 +423,12 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_version_is_named() {
-        let mut block = header().encode();
+    fn newer_format_version_is_reported() {
+        let mut block = sample_header().encode();
         block[12..16].copy_from_slice(&2u32.to_le_bytes());
         let crc = crc32c(&block[12..]);
         block[8..12].copy_from_slice(&crc.to_le_bytes());
+
         assert_eq!(
             SegmentHeader::decode(&block),
             Err(HeaderError::NewerVersion(2))
@@ -417,40 +437,45 @@ mod tests {
 
     #[test]
     fn the_largest_vote_and_committed_mark_fit() {
-        let mut header = header();
+        let mut header = sample_header();
         header.state.vote = Some(vec![1; crate::MAX_STATE_BYTES].into());
         header.state.committed = Some(vec![2; crate::MAX_STATE_BYTES].into());
         assert_eq!(SegmentHeader::decode(&header.encode()), Ok(header));
     }
 
     #[test]
-    fn a_record_counts_only_in_its_place() {
-        let placement = Placement {
+    fn record_checksum_covers_location_and_every_bit() {
+        let placement = RecordPlacement {
             seed: segment_seed(7, 3),
             offset: 4096,
             durable: 4096,
             sequence: 1,
         };
         let mut record = Vec::new();
-        encode(&mut record, placement, Kind::Vote, &[b"ab", b"c"]);
+        encode_record(&mut record, placement, RecordKind::Vote, &[b"ab", b"c"]);
+
         assert_eq!(record.len() as u32, encoded_bytes(3));
-        assert!(checksum_ok(placement.seed, 4096, &record));
+        assert!(is_checksum_valid(placement.seed, 4096, &record));
         assert!(
-            !checksum_ok(placement.seed, 4104, &record),
+            !is_checksum_valid(placement.seed, 4104, &record),
             "another offset"
         );
         assert!(
-            !checksum_ok(segment_seed(7, 4), 4096, &record),
+            !is_checksum_valid(segment_seed(7, 4), 4096, &record),
             "another segment"
         );
         assert!(
-            !checksum_ok(segment_seed(8, 3), 4096, &record),
+            !is_checksum_valid(segment_seed(8, 3), 4096, &record),
             "another log"
         );
+
         for bit in 0..record.len() * 8 {
             let mut flipped = record.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(!checksum_ok(placement.seed, 4096, &flipped), "bit {bit}");
+            assert!(
+                !is_checksum_valid(placement.seed, 4096, &flipped),
+                "bit {bit}"
+            );
         }
     }
 }

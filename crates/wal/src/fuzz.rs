@@ -10,7 +10,7 @@ use crate::format::{
 };
 use crate::names::file_name;
 use crate::sim::SimDisk;
-use crate::writer::OUT_OF_NUMBERS;
+use crate::writer::NUMBERS_EXHAUSTED_MESSAGE;
 use crate::{Disk, Drive, Driven, Entry, Options, Position, Wal};
 
 const LOG_ID: u64 = 7;
@@ -18,11 +18,11 @@ const SEGMENT_BYTES: usize = 12 << 10;
 /// Largest size of a file, whatever its header says.
 const FILE_BYTES_MAX: usize = 64 << 10;
 /// How much of a header block an input contains; the rest is zeros.
-const HEAD_BYTES: usize = 128;
+const HEADER_PREFIX_BYTES: usize = 128;
 
 /// Offsets of the segment's number and size in a header block.
-const SEGMENT_AT: usize = 24;
-const SEGMENT_BYTES_AT: usize = 28;
+const SEGMENT_NUMBER_OFFSET: usize = 24;
+const SEGMENT_SIZE_OFFSET: usize = 28;
 
 fn options() -> Options {
     Options {
@@ -44,31 +44,33 @@ fn options() -> Options {
 /// # Panics
 /// If a log can be opened, but not read, opened again, or appended to.
 pub fn segments(input: &[u8]) {
-    check(&disk_of(input, false));
-    check(&disk_of(input, true));
+    check_recovery(&disk_from_input(input, false));
+    check_recovery(&disk_from_input(input, true));
 }
 
-/// A disk with the segments of an input. With `is_sealed`, their checksums are corrected.
-fn disk_of(input: &[u8], is_sealed: bool) -> SimDisk {
+/// A disk with the segments of an input. With `should_fix_checksums`, their checksums are
+/// corrected.
+fn disk_from_input(input: &[u8], should_fix_checksums: bool) -> SimDisk {
     let disk = SimDisk::new();
-    let mut next = None;
-    for piece in split(input) {
-        let mut file = unfold(piece);
-        let number = next.unwrap_or_else(|| number_at(&file, SEGMENT_AT));
-        if is_sealed {
-            seal(&mut file);
+    let mut next_number = None;
+    for piece in split_segments(input) {
+        let mut file = expand_to_segment(piece);
+        let number = next_number.unwrap_or_else(|| read_u32_or_one(&file, SEGMENT_NUMBER_OFFSET));
+        if should_fix_checksums {
+            fix_checksums(&mut file);
         }
-        write(&disk, &file_name(number), &file);
-        next = Some(number.wrapping_add(1));
+        write_file(&disk, &file_name(number), &file);
+        next_number = Some(number.wrapping_add(1));
     }
     disk
 }
 
 /// Converts the log on a disk to an input.
-fn input_of(disk: &SimDisk) -> Vec<u8> {
+fn input_from_disk(disk: &SimDisk) -> Vec<u8> {
     let mut names = disk.list().expect("a simulated disk lists its files");
     names.retain(|name| name.ends_with(".wal"));
     names.sort();
+
     let mut input = Vec::new();
     for name in names {
         let file = disk.contents(&name).expect("the file was listed");
@@ -76,9 +78,9 @@ fn input_of(disk: &SimDisk) -> Vec<u8> {
             .iter()
             .rposition(|byte| *byte != 0)
             .map_or(0, |last| last + 1);
-        let records = (HEADER_BLOCK_BYTES as usize).min(end);
-        input.extend_from_slice(&file[..HEAD_BYTES]);
-        input.extend_from_slice(&file[records..end]);
+        let records_start = (HEADER_BLOCK_BYTES as usize).min(end);
+        input.extend_from_slice(&file[..HEADER_PREFIX_BYTES]);
+        input.extend_from_slice(&file[records_start..end]);
     }
     input
 }
@@ -89,8 +91,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
         position: Position::new(term, index),
         payload: vec![b'e'; bytes].into(),
     };
-    type Step = fn(&Wal, &dyn Fn(u64, u64, usize) -> Entry);
-    let logs: [Step; 5] = [
+
+    type Workload = fn(&Wal, &dyn Fn(u64, u64, usize) -> Entry);
+    let workloads: [Workload; 5] = [
         |_, _| {},
         |wal, entry| {
             wal.save_vote(Bytes::from_static(b"vote"), |_| {});
@@ -125,22 +128,25 @@ pub fn seeds() -> Vec<Vec<u8>> {
             }
         },
     ];
-    let log = |step: &Step| {
+
+    let mut inputs = Vec::new();
+    for workload in workloads {
         let disk = SimDisk::new();
         let (wal, _) = Wal::open(disk.mount(), options()).expect("an empty disk");
-        step(&wal, &entry);
+        workload(&wal, &entry);
         while wal.drive() == Driven::Worked {}
         wal.close();
-        input_of(&disk)
-    };
-    logs.iter().map(log).collect()
+        inputs.push(input_from_disk(&disk));
+    }
+    inputs
 }
 
 /// Splits an input wherever a header block begins.
-fn split(input: &[u8]) -> Vec<&[u8]> {
+fn split_segments(input: &[u8]) -> Vec<&[u8]> {
     let magic = &format::MAGIC;
-    let starts = (1..input.len()).filter(|at| input[*at..].starts_with(magic));
+    let starts = (1..input.len()).filter(|offset| input[*offset..].starts_with(magic));
     let ends: Vec<usize> = starts.chain([input.len()]).collect();
+
     let mut start = 0;
     ends.into_iter()
         .map(|end| {
@@ -152,59 +158,63 @@ fn split(input: &[u8]) -> Vec<&[u8]> {
 }
 
 /// Converts a piece of an input to a segment file.
-fn unfold(piece: &[u8]) -> Vec<u8> {
-    let Some((head, records)) = piece.split_at_checked(HEAD_BYTES) else {
+fn expand_to_segment(piece: &[u8]) -> Vec<u8> {
+    let Some((head, records)) = piece.split_at_checked(HEADER_PREFIX_BYTES) else {
         return piece.to_vec();
     };
+
     let mut file = head.to_vec();
     file.resize(HEADER_BLOCK_BYTES as usize, 0);
     file.extend_from_slice(records);
-    let size = number_at(&file, SEGMENT_BYTES_AT) as usize;
+
+    let size = read_u32_or_one(&file, SEGMENT_SIZE_OFFSET) as usize;
     if file.len() < size {
         file.resize(size.min(FILE_BYTES_MAX), 0);
     }
     file
 }
 
-fn number_at(file: &[u8], at: usize) -> u32 {
-    let bytes = file.get(at..).and_then(<[u8]>::first_chunk);
+fn read_u32_or_one(file: &[u8], offset: usize) -> u32 {
+    let bytes = file.get(offset..).and_then(<[u8]>::first_chunk);
     bytes.map_or(1, |bytes| u32::from_le_bytes(*bytes))
 }
 
 /// Corrects the checksums of the header and all records, so that they do not reveal changes.
-fn seal(file: &mut [u8]) {
+fn fix_checksums(file: &mut [u8]) {
     let start = HEADER_BLOCK_BYTES as usize;
     if file.len() < start {
         return;
     }
-    format::seal_header(&mut file[..start]);
-    let seed = segment_seed(LOG_ID, number_at(file, SEGMENT_AT));
-    let mut at = start;
-    while let Some(payload_bytes) = format::payload_bytes(&file[at..]) {
-        let Some(end) = at
+    format::set_header_checksum(&mut file[..start]);
+
+    let seed = segment_seed(LOG_ID, read_u32_or_one(file, SEGMENT_NUMBER_OFFSET));
+    let mut offset = start;
+    while let Some(payload_bytes) = format::payload_bytes(&file[offset..]) {
+        let Some(end) = offset
             .checked_add(RECORD_HEADER_BYTES as usize + payload_bytes as usize)
             .filter(|end| *end <= file.len())
         else {
             break;
         };
-        let end = (at + encoded_bytes(payload_bytes) as usize).clamp(end, file.len());
-        format::seal_record(seed, at as u32, &mut file[at..end]);
-        at = end;
+        let end = (offset + encoded_bytes(payload_bytes) as usize).clamp(end, file.len());
+        format::set_record_checksum(seed, offset as u32, &mut file[offset..end]);
+        offset = end;
     }
 }
 
-fn write(disk: &SimDisk, name: &str, contents: &[u8]) {
-    let done = disk.create(name).and_then(|file| {
+fn write_file(disk: &SimDisk, name: &str, contents: &[u8]) {
+    let result = disk.create(name).and_then(|file| {
         file.write_all_at(contents, 0)?;
         file.sync_data()
     });
-    done.and_then(|()| disk.sync_dir())
+    result
+        .and_then(|()| disk.sync_dir())
         .expect("a simulated disk takes any file");
 }
 
 /// Everything that can be read from a log.
 #[derive(Debug, PartialEq)]
-struct Seen {
+struct LogContents {
     entries: Vec<Entry>,
     last: Option<Position>,
     purged: Option<Position>,
@@ -212,19 +222,20 @@ struct Seen {
     committed: Option<Bytes>,
 }
 
-fn see(wal: &Wal) -> Seen {
+fn read_contents(wal: &Wal) -> LogContents {
     let mut entries: Vec<Entry> = Vec::new();
     loop {
         let next = entries.last().map_or(0, |last| last.position.index + 1);
-        let more = wal
+        let batch = wal
             .read(next..u64::MAX, 3000)
             .expect("what was recovered is whole");
-        if more.is_empty() {
+        if batch.is_empty() {
             break;
         }
-        entries.extend(more);
+        entries.extend(batch);
     }
-    Seen {
+
+    LogContents {
         entries,
         last: wal.last(),
         purged: wal.purged(),
@@ -233,7 +244,7 @@ fn see(wal: &Wal) -> Seen {
     }
 }
 
-fn check(disk: &SimDisk) {
+fn check_recovery(disk: &SimDisk) {
     let open = || Wal::open(disk.mount(), options());
     let (wal, _) = match open() {
         Ok(opened) => opened,
@@ -242,50 +253,60 @@ fn check(disk: &SimDisk) {
             return;
         }
     };
-    let seen = see(&wal);
+    let contents = read_contents(&wal);
     wal.close();
+
     let (wal, recovery) = open().expect("a log that opened opens again");
     assert_eq!(recovery.torn, None, "what was torn is repaired");
-    assert_eq!(see(&wal), seen);
+    assert_eq!(read_contents(&wal), contents);
+
     // The last entry has the largest index, so nothing can be appended.
-    if seen.last.is_some_and(|last| last.index == NUMBER_MAX) {
+    if contents.last.is_some_and(|last| last.index == NUMBER_MAX) {
         return;
     }
+
     let position = Position::new(
-        seen.last.map_or(1, |last| last.term),
-        seen.last.map_or(0, |last| last.index + 1),
+        contents.last.map_or(1, |last| last.term),
+        contents.last.map_or(0, |last| last.index + 1),
     );
     let entry = Entry {
         position,
         payload: Bytes::from_static(b"more"),
     };
+
     let (sender, results) = mpsc::channel();
-    let tell = || {
+    let new_callback = || {
         let sender = sender.clone();
         move |result: io::Result<()>| sender.send(result).expect("the results are read below")
     };
-    wal.append(vec![entry.clone()], tell());
-    wal.save_vote(Bytes::from_static(b"mine"), tell());
+    wal.append(vec![entry.clone()], new_callback());
+    wal.save_vote(Bytes::from_static(b"mine"), new_callback());
     while wal.drive() == Driven::Worked {}
     wal.close();
+
     let (wal, _) = open().expect("a log that was written to opens");
-    let again = see(&wal);
+    let reopened = read_contents(&wal);
     let results: Vec<io::Result<()>> = results.try_iter().collect();
     assert_eq!(results.len(), 2, "every request is answered");
     if let Some(error) = results.into_iter().find_map(Result::err) {
-        assert!(error.to_string().contains(OUT_OF_NUMBERS), "{error}");
+        assert!(
+            error.to_string().contains(NUMBERS_EXHAUSTED_MESSAGE),
+            "{error}"
+        );
         return;
     }
-    assert_eq!(again.entries.last(), Some(&entry));
-    assert_eq!(again.entries.len(), seen.entries.len() + 1);
-    assert_eq!(again.vote, Some(Bytes::from_static(b"mine")));
+
+    assert_eq!(reopened.entries.last(), Some(&entry));
+    assert_eq!(reopened.entries.len(), contents.entries.len() + 1);
+    assert_eq!(reopened.vote, Some(Bytes::from_static(b"mine")));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::{Kind, SegmentHeader};
+    use crate::format::{RecordKind, SegmentHeader};
 
+    /// Runs the fuzz target as a property test.
     #[test]
     fn twin() {
         quorate_fuzzing::twin("wal", seeds(), segments);
@@ -294,7 +315,7 @@ mod tests {
     #[test]
     fn a_seed_ends_in_a_recycled_segment() {
         let is_recycled = |input: &Vec<u8>| {
-            let file = unfold(split(input).pop().unwrap());
+            let file = expand_to_segment(split_segments(input).pop().unwrap());
             let header = SegmentHeader::decode(&file[..HEADER_BLOCK_BYTES as usize]);
             header.unwrap().is_recycled && file[SEGMENT_BYTES - 4096..].contains(&b'e')
         };
@@ -302,22 +323,22 @@ mod tests {
     }
 
     /// A log of one segment with these records.
-    fn log(header: &SegmentHeader, records: &[(Kind, &[u8])]) -> Vec<u8> {
-        let mut input = header.encode()[..HEAD_BYTES].to_vec();
+    fn single_segment_input(header: &SegmentHeader, records: &[(RecordKind, &[u8])]) -> Vec<u8> {
+        let mut input = header.encode()[..HEADER_PREFIX_BYTES].to_vec();
         for (sequence, (kind, payload)) in (header.state.next_sequence..=u64::MAX).zip(records) {
-            let placement = format::Placement {
+            let placement = format::RecordPlacement {
                 seed: 0,
                 offset: 0,
                 durable: HEADER_BLOCK_BYTES,
                 sequence,
             };
-            format::encode(&mut input, placement, *kind, &[payload]);
+            format::encode_record(&mut input, placement, *kind, &[payload]);
         }
         input
     }
 
     #[test]
-    fn what_no_log_can_hold_is_refused() {
+    fn out_of_range_values_are_rejected() {
         let header = SegmentHeader {
             log_id: LOG_ID,
             segment: 1,
@@ -326,8 +347,8 @@ mod tests {
             state: format::LogState::default(),
             is_recycled: false,
         };
-        let refused = |header: &SegmentHeader, records: &[(Kind, &[u8])]| {
-            let disk = disk_of(&log(header, records), true);
+        let rejection_reason = |header: &SegmentHeader, records: &[(RecordKind, &[u8])]| {
+            let disk = disk_from_input(&single_segment_input(header, records), true);
             let text = Wal::open(disk.mount(), options())
                 .map(|_| ())
                 .unwrap_err()
@@ -335,50 +356,61 @@ mod tests {
             let reason = text.split([':', ';']).nth(2).unwrap_or_default();
             reason.trim().to_owned()
         };
-        let last = format::encode_position(Position::new(1, NUMBER_MAX + 1));
+
+        let out_of_range = format::encode_position(Position::new(1, NUMBER_MAX + 1));
         let first = format::encode_position(Position::new(1, 1));
         assert_eq!(
-            refused(&header, &[(Kind::Entry, &last)]),
+            rejection_reason(&header, &[(RecordKind::Entry, &out_of_range)]),
             "an entry without a position"
         );
         assert_eq!(
-            refused(&header, &[(Kind::Purge, &last)]),
+            rejection_reason(&header, &[(RecordKind::Purge, &out_of_range)]),
             "a purge without a position"
         );
-        for half in [&last[..], &first[..9]] {
+        for invalid_position in [&out_of_range[..], &first[..9]] {
             assert_eq!(
-                refused(&header, &[(Kind::Entry, &first), (Kind::Truncate, half)]),
+                rejection_reason(
+                    &header,
+                    &[
+                        (RecordKind::Entry, &first),
+                        (RecordKind::Truncate, invalid_position)
+                    ]
+                ),
                 "a truncation without a position"
             );
         }
-        for kind in [Kind::Vote, Kind::Committed] {
+
+        for kind in [RecordKind::Vote, RecordKind::Committed] {
             assert_eq!(
-                refused(&header, &[(kind, &[1; crate::MAX_STATE_BYTES + 1])]),
+                rejection_reason(&header, &[(kind, &[1; crate::MAX_STATE_BYTES + 1])]),
                 "a vote or a committed mark that is too long"
             );
         }
-        let mut numbered = header.clone();
-        numbered.state.next_sequence = NUMBER_MAX + 1;
+
+        let mut invalid_sequence = header.clone();
+        invalid_sequence.state.next_sequence = NUMBER_MAX + 1;
         assert_eq!(
-            refused(&numbered, &[]),
+            rejection_reason(&invalid_sequence, &[]),
             "the segment's header has an impossible number"
         );
+
         for segment_bytes in [0, crate::MAX_SEGMENT_BYTES as u32 + HEADER_BLOCK_BYTES] {
-            let sized = SegmentHeader {
+            let invalid_size = SegmentHeader {
                 segment_bytes,
                 ..header.clone()
             };
             assert_eq!(
-                refused(&sized, &[]),
+                rejection_reason(&invalid_size, &[]),
                 "the segment's header has an impossible size"
             );
         }
-        let newest = SegmentHeader {
+
+        let invalid_number = SegmentHeader {
             segment: u32::MAX,
             ..header
         };
         assert_eq!(
-            refused(&newest, &[]),
+            rejection_reason(&invalid_number, &[]),
             "the segment's header has an impossible number"
         );
     }

@@ -12,23 +12,23 @@ use parking_lot::Mutex;
 
 /// Maximum number of incidents kept. Older ones are dropped. A program without a node never takes
 /// any.
-const KEPT_MAX: usize = 64;
+const INCIDENTS_MAX: usize = 64;
 
 static INCIDENTS: Mutex<VecDeque<(PathBuf, String)>> = Mutex::new(VecDeque::new());
 
 /// Logs and records a file error that is not fatal to the caller.
-pub fn warn(path: &Path, what: String) {
-    tracing::warn!(path = %path.display(), "{what}");
-    note(path, what);
+pub fn warn(path: &Path, message: String) {
+    tracing::warn!(path = %path.display(), "{message}");
+    record(path, message);
 }
 
-/// Notes an error that the caller passes on. Whoever gets it may only try again.
-pub fn note(path: &Path, what: String) {
+/// Records an error that the caller passes on. Whoever gets it may only try again.
+pub fn record(path: &Path, message: String) {
     let mut incidents = INCIDENTS.lock();
-    if incidents.len() == KEPT_MAX {
+    if incidents.len() == INCIDENTS_MAX {
         incidents.pop_front();
     }
-    incidents.push_back((path.to_owned(), what));
+    incidents.push_back((path.to_owned(), message));
 }
 
 /// Records the error of an operation, unless it can also occur on a healthy disk. A full disk is
@@ -36,26 +36,26 @@ pub fn note(path: &Path, what: String) {
 ///
 /// # Errors
 /// Returns the error of `result` unchanged.
-pub fn noted<T>(path: &Path, verb: &str, result: io::Result<T>) -> io::Result<T> {
+pub fn record_if_failed<T>(path: &Path, verb: &str, result: io::Result<T>) -> io::Result<T> {
     use ErrorKind::{AlreadyExists, NotFound, QuotaExceeded, StorageFull, UnexpectedEof};
     result.inspect_err(|error| match error.kind() {
         NotFound | AlreadyExists | UnexpectedEof | StorageFull | QuotaExceeded => {}
-        _ => note(path, format!("cannot {verb} it: {error}")),
+        _ => record(path, format!("cannot {verb} it: {error}")),
     })
 }
 
 /// Like [`Path::exists`], which takes any error for "no".
 pub fn exists(path: &Path) -> bool {
-    noted(path, "examine", path.try_exists()).unwrap_or(false)
+    record_if_failed(path, "examine", path.try_exists()).unwrap_or(false)
 }
 
 /// Takes the incidents below a directory, and describes the latest.
-pub fn take(dir: &Path) -> Option<String> {
+pub fn take_latest(dir: &Path) -> Option<String> {
     let mut latest = None;
-    INCIDENTS.lock().retain(|(path, what)| {
+    INCIDENTS.lock().retain(|(path, message)| {
         let is_below = path.starts_with(dir);
         if is_below {
-            latest = Some(format!("{}: {what}", path.display()));
+            latest = Some(format!("{}: {message}", path.display()));
         }
         !is_below
     });
@@ -68,21 +68,21 @@ mod tests {
     use crate::{Disk, RealDisk};
 
     #[test]
-    fn an_error_goes_once_to_the_owner_of_the_file() {
+    fn incident_is_reported_once_for_its_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let [own, other] = ["n1", "n10"].map(|name| dir.path().join(name));
-        let disk = RealDisk::new(&other).unwrap();
+        let [healthy_dir, failing_dir] = ["n1", "n10"].map(|name| dir.path().join(name));
+        let disk = RealDisk::new(&failing_dir).unwrap();
         assert!(disk.open("missing").is_err());
-        assert_eq!(take(&other), None);
+        assert_eq!(take_latest(&failing_dir), None);
 
-        std::fs::create_dir(other.join("spare")).unwrap();
+        std::fs::create_dir(failing_dir.join("spare")).unwrap();
         disk.remove("spare").unwrap_err();
-        assert_eq!(take(&own), None);
+        assert_eq!(take_latest(&healthy_dir), None);
         assert!(
-            take(&other)
+            take_latest(&failing_dir)
                 .unwrap()
                 .contains("n10/spare: cannot remove it: ")
         );
-        assert_eq!(take(&other), None);
+        assert_eq!(take_latest(&failing_dir), None);
     }
 }

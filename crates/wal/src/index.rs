@@ -18,16 +18,16 @@ pub(crate) enum Durability {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Slot {
+struct EntrySlot {
     term: u64,
     durability: Durability,
 }
 
 /// Why an operation does not fit the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Misfit {
+pub(crate) enum IndexError {
     /// The next entry must have this index.
-    NotNext { expected: u64 },
+    NotConsecutive { expected: u64 },
     /// A purge up to here would leave a gap before the first entry.
     PurgeLeavesGap { first: u64 },
 }
@@ -37,8 +37,8 @@ pub(crate) enum Misfit {
 pub(crate) struct LogIndex {
     purged: Option<Position>,
     /// Index of the first slot; meaningless if there is none.
-    first: u64,
-    slots: VecDeque<Slot>,
+    first_index: u64,
+    slots: VecDeque<EntrySlot>,
 }
 
 impl LogIndex {
@@ -58,7 +58,7 @@ impl LogIndex {
     /// The last entry, or the last purged position if there is no entry.
     pub(crate) fn last(&self) -> Option<Position> {
         match self.slots.back() {
-            Some(slot) => Some(Position::new(slot.term, self.end() - 1)),
+            Some(slot) => Some(Position::new(slot.term, self.end_index() - 1)),
             None => self.purged,
         }
     }
@@ -68,7 +68,7 @@ impl LogIndex {
         if self.slots.is_empty() {
             0..0
         } else {
-            self.first..self.end()
+            self.first_index..self.end_index()
         }
     }
 
@@ -77,8 +77,8 @@ impl LogIndex {
         self.slots.len()
     }
 
-    fn end(&self) -> u64 {
-        self.first + self.slots.len() as u64
+    fn end_index(&self) -> u64 {
+        self.first_index + self.slots.len() as u64
     }
 
     /// The index that the next entry must have; `None` for a log without a history, which accepts
@@ -96,14 +96,14 @@ impl LogIndex {
     }
 
     /// Index of the last entry that is followed by at least this many bytes of payload on disk.
-    pub(crate) fn last_before(&self, bytes: u64) -> Option<u64> {
-        let mut behind = 0;
-        for (at, slot) in self.slots.iter().enumerate().rev() {
-            if behind >= bytes {
-                return Some(self.first + at as u64);
+    pub(crate) fn last_followed_by(&self, bytes: u64) -> Option<u64> {
+        let mut following_bytes = 0;
+        for (offset, slot) in self.slots.iter().enumerate().rev() {
+            if following_bytes >= bytes {
+                return Some(self.first_index + offset as u64);
             }
             if let Durability::OnDisk(location) = slot.durability {
-                behind += u64::from(location.payload_bytes);
+                following_bytes += u64::from(location.payload_bytes);
             }
         }
         None
@@ -114,9 +114,9 @@ impl LogIndex {
         self.slot(index).map(|slot| slot.durability)
     }
 
-    fn slot(&self, index: u64) -> Option<&Slot> {
-        let at = index.checked_sub(self.first)?;
-        self.slots.get(usize::try_from(at).ok()?)
+    fn slot(&self, index: u64) -> Option<&EntrySlot> {
+        let offset = index.checked_sub(self.first_index)?;
+        self.slots.get(usize::try_from(offset).ok()?)
     }
 
     /// Adds an entry at the end.
@@ -124,17 +124,17 @@ impl LogIndex {
         &mut self,
         position: Position,
         durability: Durability,
-    ) -> Result<(), Misfit> {
-        match self.next_index() {
-            Some(expected) if expected != position.index => {
-                return Err(Misfit::NotNext { expected });
-            }
-            _ => {}
+    ) -> Result<(), IndexError> {
+        if let Some(expected) = self.next_index()
+            && expected != position.index
+        {
+            return Err(IndexError::NotConsecutive { expected });
         }
+
         if self.slots.is_empty() {
-            self.first = position.index;
+            self.first_index = position.index;
         }
-        self.slots.push_back(Slot {
+        self.slots.push_back(EntrySlot {
             term: position.term,
             durability,
         });
@@ -143,50 +143,55 @@ impl LogIndex {
 
     /// Removes entries above `last`. Returns whether there were any.
     pub(crate) fn truncate_after(&mut self, last: Option<u64>) -> bool {
-        let keep = match last {
+        let kept_count = match last {
             None => 0,
-            Some(last) => last.saturating_add(1).saturating_sub(self.first),
+            Some(last) => last.saturating_add(1).saturating_sub(self.first_index),
         };
-        let before = self.slots.len();
+
+        let previous_len = self.slots.len();
         self.slots
-            .truncate(usize::try_from(keep).unwrap_or(usize::MAX));
-        self.slots.len() < before
+            .truncate(usize::try_from(kept_count).unwrap_or(usize::MAX));
+        self.slots.len() < previous_len
     }
 
     /// Whether `purge` would change anything.
-    pub(crate) fn would_purge(&self, upto: Position) -> Result<bool, Misfit> {
+    pub(crate) fn would_purge(&self, upto: Position) -> Result<bool, IndexError> {
         if self.purged.is_some_and(|purged| purged.index >= upto.index) {
             return Ok(false);
         }
-        if !self.slots.is_empty() && upto.index + 1 < self.first {
-            return Err(Misfit::PurgeLeavesGap { first: self.first });
+        if !self.slots.is_empty() && upto.index + 1 < self.first_index {
+            return Err(IndexError::PurgeLeavesGap {
+                first: self.first_index,
+            });
         }
         Ok(true)
     }
 
     /// Removes entries up to `upto`, which can be beyond the last one.
-    pub(crate) fn purge(&mut self, upto: Position) -> Result<bool, Misfit> {
+    pub(crate) fn purge(&mut self, upto: Position) -> Result<bool, IndexError> {
         if !self.would_purge(upto)? {
             return Ok(false);
         }
-        let drop = (upto.index + 1)
-            .saturating_sub(self.first)
+
+        let purged_count = (upto.index + 1)
+            .saturating_sub(self.first_index)
             .min(self.slots.len() as u64);
-        self.slots.drain(..drop as usize);
-        self.first += drop;
+        self.slots.drain(..purged_count as usize);
+        self.first_index += purged_count;
         self.purged = Some(upto);
         Ok(true)
     }
 
     /// Records that a pending entry is on disk, unless it has been removed or replaced.
     pub(crate) fn mark_durable(&mut self, index: u64, ticket: u64, location: Location) {
-        let Some(at) = index
-            .checked_sub(self.first)
-            .and_then(|at| usize::try_from(at).ok())
+        let Some(offset) = index
+            .checked_sub(self.first_index)
+            .and_then(|offset| usize::try_from(offset).ok())
         else {
             return;
         };
-        if let Some(slot) = self.slots.get_mut(at)
+
+        if let Some(slot) = self.slots.get_mut(offset)
             && slot.durability == (Durability::Pending { ticket })
         {
             slot.durability = Durability::OnDisk(location);
@@ -195,9 +200,9 @@ impl LogIndex {
 
     /// For replay only: replaces the last purged position.
     pub(crate) fn force_purged(&mut self, purged: Option<Position>) {
-        let follows = purged.is_some_and(|purged| purged.index + 1 == self.first);
+        let is_contiguous = purged.is_some_and(|purged| purged.index + 1 == self.first_index);
         assert!(
-            self.slots.is_empty() || follows,
+            self.slots.is_empty() || is_contiguous,
             "a forced purge ends where the entries start"
         );
         self.purged = purged;
@@ -208,7 +213,7 @@ impl LogIndex {
 mod tests {
     use super::*;
 
-    fn filled(range: std::ops::Range<u64>) -> LogIndex {
+    fn filled_index(range: std::ops::Range<u64>) -> LogIndex {
         let mut index = LogIndex::default();
         for i in range {
             index
@@ -220,19 +225,21 @@ mod tests {
 
     #[test]
     fn a_slot_takes_24_bytes() {
-        assert_eq!(size_of::<Slot>(), 24);
+        assert_eq!(size_of::<EntrySlot>(), 24);
     }
 
     #[test]
     fn the_first_entry_may_have_any_index_and_then_there_are_no_gaps() {
-        let mut index = filled(2..5);
+        let mut index = filled_index(2..5);
         assert_eq!(index.range(), 2..5);
+
         let gap = index.append(Position::new(1, 6), Durability::Pending { ticket: 0 });
-        assert_eq!(gap, Err(Misfit::NotNext { expected: 5 }));
+        assert_eq!(gap, Err(IndexError::NotConsecutive { expected: 5 }));
         assert_eq!(
             index.purge(Position::new(1, 0)),
-            Err(Misfit::PurgeLeavesGap { first: 2 })
+            Err(IndexError::PurgeLeavesGap { first: 2 })
         );
+
         assert_eq!(index.purge(Position::new(1, 1)), Ok(true));
         assert_eq!(
             (index.range(), index.purged()),
@@ -242,7 +249,7 @@ mod tests {
 
     #[test]
     fn purging_beyond_the_end_moves_the_end() {
-        let mut index = filled(0..5);
+        let mut index = filled_index(0..5);
         assert_eq!(index.purge(Position::new(2, 20)), Ok(true));
         assert_eq!((index.len(), index.last()), (0, Some(Position::new(2, 20))));
         assert_eq!(index.purge(Position::new(2, 7)), Ok(false));
@@ -251,8 +258,8 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_behind_an_entry_are_those_on_disk() {
-        let mut index = filled(5..10);
+    fn last_followed_by_counts_only_bytes_on_disk() {
+        let mut index = filled_index(5..10);
         for i in 5..9 {
             let location = Location {
                 segment: 1,
@@ -261,6 +268,7 @@ mod tests {
             };
             index.mark_durable(i, i, location);
         }
+
         for (bytes, last) in [
             (0, Some(9)),
             (1, Some(7)),
@@ -269,15 +277,16 @@ mod tests {
             (300, Some(5)),
             (301, None),
         ] {
-            assert_eq!(index.last_before(bytes), last, "{bytes}");
+            assert_eq!(index.last_followed_by(bytes), last, "{bytes}");
         }
-        assert_eq!(LogIndex::default().last_before(0), None);
+        assert_eq!(LogIndex::default().last_followed_by(0), None);
     }
 
     #[test]
     fn truncating_below_the_purge_empties_the_log() {
-        let mut index = filled(0..5);
+        let mut index = filled_index(0..5);
         index.purge(Position::new(1, 2)).unwrap();
+
         assert!(index.truncate_after(Some(1)));
         assert_eq!(
             (index.last(), index.next_index()),
@@ -287,8 +296,8 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_was_replaced_is_not_settled_by_its_predecessor() {
-        let mut index = filled(0..2);
+    fn stale_ticket_does_not_mark_a_replaced_entry_durable() {
+        let mut index = filled_index(0..2);
         index.truncate_after(Some(0));
         index
             .append(Position::new(2, 1), Durability::Pending { ticket: 9 })
@@ -298,8 +307,10 @@ mod tests {
             offset: 4096,
             payload_bytes: 1,
         };
+
         index.mark_durable(1, 1, location);
         assert_eq!(index.durability(1), Some(Durability::Pending { ticket: 9 }));
+
         index.mark_durable(1, 9, location);
         assert_eq!(index.durability(1), Some(Durability::OnDisk(location)));
     }

@@ -45,6 +45,8 @@
 #[macro_use]
 mod planted;
 
+mod bit_flip;
+mod blocking;
 mod cache;
 mod correction;
 mod disk;
@@ -55,10 +57,10 @@ pub mod fuzz;
 mod incidents;
 mod index;
 mod names;
-mod newest;
+mod newest_segment;
 mod options;
 mod read;
-mod real;
+mod real_disk;
 mod recovery;
 mod replay;
 mod salvage;
@@ -68,11 +70,9 @@ mod shared;
 pub mod sim;
 mod state;
 mod types;
-mod waiting;
 mod wal;
 mod watermark;
 mod writer;
-mod wrong_bit;
 
 pub use disk::{Disk, DiskFile};
 pub use error::OpenError;
@@ -80,7 +80,7 @@ pub use format::MAX_STATE_BYTES;
 pub use options::{
     Drive, MAX_SEGMENT_BYTES, Options, Recovery, RequestObserver, Stats, SyncObserver, Torn,
 };
-pub use real::RealDisk;
+pub use real_disk::RealDisk;
 pub use types::{Entry, Position};
 pub use wal::Wal;
 pub use writer::Driven;
@@ -88,19 +88,19 @@ pub use writer::Driven;
 /// For the other crates of Quorate. Not public: it can change in any release.
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::newest::NotingNewest;
-    pub use crate::salvage::repair::{Loss, Rewrite};
-    pub use crate::salvage::{Salvaged, log_id, salvage, salvage_of};
-    pub use crate::waiting::{Wait, wait_through};
+    pub use crate::blocking::{BlockingHook, set_blocking_hook};
+    pub use crate::newest_segment::NewestSegmentTracker;
+    pub use crate::salvage::repair::{RewriteError, RewritePlan};
+    pub use crate::salvage::{SalvagedLog, log_id, salvage, salvage_with_id};
     pub use crate::wal::open_with_watermark;
 
     /// Errors of real files, for the status of a node.
     pub mod incidents {
-        pub use crate::incidents::{exists, note, noted, take, warn};
+        pub use crate::incidents::{exists, record, record_if_failed, take_latest, warn};
     }
 
     /// Locates a single flipped bit from a CRC.
-    pub mod wrong_bit {
-        pub use crate::wrong_bit::{CRC32, CRC32C, find, flip};
+    pub mod bit_flip {
+        pub use crate::bit_flip::{CRC32, CRC32C, find, flip};
     }
 }

@@ -24,6 +24,7 @@ mod tests {
     fn names_sort_as_numbers_and_others_are_ignored() {
         assert!(file_name(9) < file_name(10));
         assert_eq!(parse_name(&file_name(u32::MAX)), Some(u32::MAX));
+
         for name in [
             "1.wal",
             "0000000001",

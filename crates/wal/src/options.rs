@@ -96,7 +96,7 @@ impl fmt::Debug for Options {
 }
 
 impl Options {
-    /// Segment size as stored on disk. `check` has limited it to 32 bits.
+    /// Segment size as stored on disk. `validate` has limited it to 32 bits.
     pub(crate) fn segment_size(&self) -> u32 {
         self.segment_bytes as u32
     }
@@ -110,27 +110,30 @@ impl Options {
     }
 
     /// Rejects invalid options.
-    pub(crate) fn check(&self) -> Result<(), OpenError> {
-        let refuse = |text: String| Err(OpenError::Options(text));
-        let sizes = MIN_SEGMENT_BYTES..=MAX_SEGMENT_BYTES;
-        if !sizes.contains(&self.segment_bytes) || !self.segment_bytes.is_multiple_of(4096) {
-            return refuse(format!(
+    pub(crate) fn validate(&self) -> Result<(), OpenError> {
+        let reject = |message: String| Err(OpenError::Options(message));
+
+        let valid_sizes = MIN_SEGMENT_BYTES..=MAX_SEGMENT_BYTES;
+        if !valid_sizes.contains(&self.segment_bytes) || !self.segment_bytes.is_multiple_of(4096) {
+            return reject(format!(
                 "segment_bytes is {}, must be a multiple of 4096 from {MIN_SEGMENT_BYTES} to {MAX_SEGMENT_BYTES}",
                 self.segment_bytes
             ));
         }
+
         let overhead = HEADER_BLOCK_BYTES + encoded_bytes(entry_payload_bytes(0));
         if self.max_record_bytes as u64 > MAX_SEGMENT_BYTES - u64::from(overhead) {
-            return refuse(format!(
+            return reject(format!(
                 "an entry of max_record_bytes ({}) does not fit into a segment of {MAX_SEGMENT_BYTES} bytes",
                 self.max_record_bytes
             ));
         }
+
         if self.batch_bytes == 0 {
-            return refuse("batch_bytes must not be 0".to_string());
+            return reject("batch_bytes must not be 0".to_string());
         }
         if self.queue_bytes <= self.max_record_bytes {
-            return refuse(format!(
+            return reject(format!(
                 "queue_bytes ({}) must exceed max_record_bytes ({})",
                 self.queue_bytes, self.max_record_bytes
             ));

@@ -3,14 +3,16 @@
 /// Injects a bug if it is enabled, see `quorate_planted::when`. Without the feature `planted`, this
 /// does nothing.
 macro_rules! planted {
-    ($($mistake:tt)*) => {
+    ($($bug:tt)*) => {
         #[cfg(feature = "planted")]
-        quorate_planted::when!($($mistake)*);
+        quorate_planted::when!($($bug)*);
     };
 }
 
+/// Whether all of these records are votes.
 #[cfg(feature = "planted")]
 pub(crate) fn are_votes(records: &[crate::types::Record]) -> bool {
-    let mut records = records.iter();
-    records.all(|record| matches!(record, crate::types::Record::Vote(_)))
+    records
+        .iter()
+        .all(|record| matches!(record, crate::types::Record::Vote(_)))
 }

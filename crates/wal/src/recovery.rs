@@ -18,8 +18,8 @@
 //! `watermark` is damaged too. That leaves one kind of damage unnoticed: the loss of batches that
 //! no mark and no watermark covers any more. They are removed like a torn write, and reported as
 //! [`Torn`] unless they have become zeros. Deletion of a segment is noticed, that of the newest
-//! with the help of `newest`. Damaged entries are never served: every record is verified again when
-//! it is read.
+//! with the help of `newest_segment`. Damaged entries are never served: every record is verified
+//! again when it is read.
 //!
 //! These recovery rules also hold for a recycled segment, whose old records fail their checksums.
 //! Parts of a torn write may lie anywhere among them, so all of them are overwritten with zeros
@@ -38,15 +38,15 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::{OpenError, WriteError};
 use crate::format::{
     FORMAT_VERSION, HEADER_BLOCK_BYTES, HeaderError, LogState, NUMBER_MAX, SEGMENT_MAX,
-    SegmentHeader, encoded_bytes, imitates_record, segment_seed,
+    SegmentHeader, contains_fake_record, encoded_bytes, segment_seed,
 };
 use crate::index::LogIndex;
 use crate::names::{SPARE_NAMES, file_name, parse_name};
-use crate::newest::noted;
+use crate::newest_segment::find_newest_marker;
 use crate::options::{MAX_SEGMENT_BYTES, Options, Recovery, Torn};
-use crate::replay::Replay;
-use crate::scan::Scanner;
-use crate::segment::{Segment, Spares, remove_segment, remove_spare};
+use crate::replay::LogReplay;
+use crate::scan::SegmentScanner;
+use crate::segment::{Segment, SparePool, remove_segment, remove_spare};
 use crate::watermark::{self, Watermark};
 
 /// How much is rewritten or overwritten with zeros at once.
@@ -54,61 +54,56 @@ const REPAIR_BLOCK_BYTES: u32 = 1 << 20;
 
 /// The end of the last segment.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct End {
+pub(crate) struct LogEnd {
     /// Where the next record goes.
     pub(crate) written: u32,
     /// Everything before this is durable.
     pub(crate) durable: u32,
     /// Whether the last record is a durability mark, so that no other is needed.
-    pub(crate) marked: bool,
+    pub(crate) has_durability_mark: bool,
 }
 
 /// The recovered log.
-pub(crate) struct Recovered {
+pub(crate) struct RecoveredLog {
     pub(crate) index: LogIndex,
     pub(crate) state: LogState,
     /// Oldest first; the last one is active. Never empty.
     pub(crate) segments: VecDeque<Segment>,
-    pub(crate) end: End,
+    pub(crate) end: LogEnd,
     pub(crate) report: Recovery,
 }
 
 /// Opens the log on `disk`, or creates one if the options allow it.
-pub(crate) fn recover(disk: &dyn Disk, options: &Options) -> Result<Recovered, OpenError> {
+pub(crate) fn recover(disk: &dyn Disk, options: &Options) -> Result<RecoveredLog, OpenError> {
     let started = Instant::now();
     let names = disk
         .list()
         .map_err(OpenError::io("listing the directory"))?;
     let numbers = segment_numbers(&names)?;
+
     let mut recovered = match numbers.first() {
         None if !options.create => return Err(OpenError::Missing),
         None => {
-            let watermark = names.iter().find(|name| *name == watermark::FILE);
-            for note in noted(&names)
-                .map(|(_, note)| note)
-                .into_iter()
-                .chain(watermark)
-            {
-                let removed = disk.remove(note);
-                removed.map_err(OpenError::io("removing what is left of an earlier log"))?;
-            }
-            create(disk, options)?
+            remove_stale_markers(disk, &names)?;
+            create_log(disk, options)?
         }
         Some(_) => {
             let watermark = Watermark::read(disk, &names, options.log_id);
-            let recovered = read(disk, options, &numbers, watermark)?;
+            let recovered = read_log(disk, options, &numbers, watermark)?;
             // The process may have ended before the name of the last segment was durable.
             disk.sync_dir()
                 .map_err(OpenError::io("syncing the directory"))?;
             recovered
         }
     };
+
     for name in names
         .iter()
         .filter(|name| SPARE_NAMES.contains(&name.as_str()))
     {
         remove_spare(disk, name).map_err(OpenError::io("removing a spare segment"))?;
     }
+
     let purged = recovered.state.purged.map(|position| position.index);
     while is_oldest_purged(&recovered.segments, purged) {
         remove_segment(disk, recovered.segments[0].number)
@@ -116,20 +111,35 @@ pub(crate) fn recover(disk: &dyn Disk, options: &Options) -> Result<Recovered, O
         recovered.segments.pop_front();
         recovered.report.removed_segments += 1;
     }
+
     recovered.report.entries = recovered.index.len() as u64;
     recovered.report.duration = started.elapsed();
     Ok(recovered)
 }
 
+/// Removes the marker of the newest segment and the watermark that an earlier log has left.
+fn remove_stale_markers(disk: &dyn Disk, names: &[String]) -> Result<(), OpenError> {
+    let newest_marker = find_newest_marker(names).map(|(_, name)| name);
+    let watermark = names.iter().find(|name| *name == watermark::FILE_NAME);
+    for name in newest_marker.into_iter().chain(watermark) {
+        disk.remove(name)
+            .map_err(OpenError::io("removing what is left of an earlier log"))?;
+    }
+    Ok(())
+}
+
+/// The numbers of the segments in ascending order. Fails if a segment is missing.
 fn segment_numbers(names: &[String]) -> Result<Vec<u32>, OpenError> {
     let mut numbers: Vec<u32> = names.iter().filter_map(|name| parse_name(name)).collect();
     numbers.sort_unstable();
+
     for pair in numbers.windows(2) {
         if pair[0] + 1 != pair[1] {
             return Err(OpenError::damaged(pair[0] + 1, 0, "the segment is missing"));
         }
     }
-    match (numbers.last(), noted(names)) {
+
+    match (numbers.last(), find_newest_marker(names)) {
         (Some(last), Some((newest, _))) if *last < newest => {
             Err(OpenError::damaged(newest, 0, "the segment is missing"))
         }
@@ -138,7 +148,7 @@ fn segment_numbers(names: &[String]) -> Result<Vec<u32>, OpenError> {
 }
 
 /// Creates the first segment.
-fn create(disk: &dyn Disk, options: &Options) -> Result<Recovered, OpenError> {
+fn create_log(disk: &dyn Disk, options: &Options) -> Result<RecoveredLog, OpenError> {
     let header = SegmentHeader {
         log_id: options.log_id,
         segment: 1,
@@ -147,22 +157,23 @@ fn create(disk: &dyn Disk, options: &Options) -> Result<Recovered, OpenError> {
         state: LogState::default(),
         is_recycled: false,
     };
-    let failed = |error| match error {
+
+    let mut spares = SparePool::new(header.segment_bytes);
+    let first = spares.activate(disk, header).map_err(|error| match error {
         WriteError::Full(source) | WriteError::Fatal(source) => OpenError::Io {
             what: "creating the first segment".to_string(),
             source,
         },
-    };
-    let mut spares = Spares::new(header.segment_bytes);
-    let first = spares.activate(disk, header).map_err(failed)?;
-    Ok(Recovered {
+    })?;
+
+    Ok(RecoveredLog {
         index: LogIndex::default(),
         state: LogState::default(),
         segments: VecDeque::from([first]),
-        end: End {
+        end: LogEnd {
             written: HEADER_BLOCK_BYTES,
             durable: HEADER_BLOCK_BYTES,
-            marked: false,
+            has_durability_mark: false,
         },
         report: Recovery {
             created: true,
@@ -173,67 +184,73 @@ fn create(disk: &dyn Disk, options: &Options) -> Result<Recovered, OpenError> {
 }
 
 /// Reads the segments with these numbers, which are consecutive.
-fn read(
+fn read_log(
     disk: &dyn Disk,
     options: &Options,
     numbers: &[u32],
     watermark: Option<Watermark>,
-) -> Result<Recovered, OpenError> {
+) -> Result<RecoveredLog, OpenError> {
     let mut opened = Vec::with_capacity(numbers.len());
     for number in numbers {
         opened.push(open_segment(disk, options, *number)?);
     }
-    let mut replay = Replay::starting_at(&opened[0].1.state);
+
+    let mut replay = LogReplay::starting_at(&opened[0].1.state);
     let mut segments = VecDeque::with_capacity(opened.len());
     let mut tail = None;
-    for (at, (file, header)) in opened.iter().enumerate() {
-        if at > 0 && !replay.continues_as(&header.state) {
+    for (i, (file, header)) in opened.iter().enumerate() {
+        if i > 0 && !replay.matches_header(&header.state) {
             let reason = "the segment does not continue the one before it";
             return Err(OpenError::damaged(header.segment, 0, reason));
         }
-        let known_end = opened.get(at + 1).map(|(_, next)| next.previous_end);
-        let walk = walk(file.as_ref(), header, known_end, &mut replay)?;
-        tail = Some(walk.tail);
+
+        let known_end = opened.get(i + 1).map(|(_, next)| next.previous_end);
+        let summary = replay_segment(file.as_ref(), header, known_end, &mut replay)?;
+        tail = Some(summary.tail);
         segments.push_back(Segment {
             number: header.segment,
             file: Arc::clone(file),
             bytes: header.segment_bytes,
-            max_index: walk.max_index,
-            has_imitation: walk.has_imitation,
+            max_index: summary.max_index,
+            has_fake_record: summary.has_fake_record,
             is_recycled: header.is_recycled,
         });
     }
-    let (last, header) = &opened[opened.len() - 1];
+
+    let (last_file, header) = &opened[opened.len() - 1];
     let tail = tail.unwrap_or_default();
     if watermark.is_some_and(|watermark| watermark.is_after(header.segment, tail.end)) {
         return Err(OpenError::damaged(
             header.segment,
             tail.end.into(),
-            watermark::LOST_END,
+            watermark::LOST_END_MESSAGE,
         ));
     }
+
     let mut report = Recovery {
         segments: segments.len(),
-        records: replay.records(),
+        records: replay.record_count(),
         ..Recovery::default()
     };
     if tail.is_torn {
         report.torn = Some(Torn {
             segment: file_name(header.segment),
             offset: u64::from(tail.end),
-            bytes: u64::from(tail.behind_end - tail.end),
+            bytes: u64::from(tail.nonzero_end - tail.end),
         });
     }
+
     let (index, state) = replay
         .finish()
         .map_err(|error| OpenError::damaged(numbers[0], 0, error.to_string()))?;
-    repair(last.as_ref(), tail).map_err(OpenError::io("repairing the end of the log"))?;
-    let end = End {
+    repair_tail(last_file.as_ref(), tail).map_err(OpenError::io("repairing the end of the log"))?;
+
+    let end = LogEnd {
         written: tail.end,
         durable: tail.end,
-        marked: tail.marked,
+        has_durability_mark: tail.has_durability_mark,
     };
-    Ok(Recovered {
+    Ok(RecoveredLog {
         index,
         state,
         segments,
@@ -242,6 +259,7 @@ fn read(
     })
 }
 
+/// Opens a segment, and validates its header.
 fn open_segment(
     disk: &dyn Disk,
     options: &Options,
@@ -249,6 +267,7 @@ fn open_segment(
 ) -> Result<(Arc<dyn DiskFile>, SegmentHeader), OpenError> {
     let name = file_name(number);
     let damaged = |reason: &str| OpenError::damaged(number, 0, reason);
+
     let file = disk
         .open(&name)
         .map_err(OpenError::io(format!("opening {name}")))?;
@@ -262,6 +281,7 @@ fn open_segment(
             "the file is shorter than a segment's header",
         ));
     }
+
     let mut block = vec![0; HEADER_BLOCK_BYTES as usize];
     file.read_exact_at(&mut block, 0)
         .map_err(OpenError::io(format!("reading {name}")))?;
@@ -273,6 +293,7 @@ fn open_segment(
             supported: FORMAT_VERSION,
         },
     })?;
+
     if header.log_id != options.log_id {
         return Err(OpenError::OtherLog {
             segment: name,
@@ -286,15 +307,17 @@ fn open_segment(
             header.segment
         )));
     }
+
     if number > SEGMENT_MAX || header.state.next_sequence > NUMBER_MAX {
         return Err(damaged("the segment's header has an impossible number"));
     }
-    let possible = HEADER_BLOCK_BYTES..=MAX_SEGMENT_BYTES as u32;
-    if !possible.contains(&header.segment_bytes)
+    let valid_sizes = HEADER_BLOCK_BYTES..=MAX_SEGMENT_BYTES as u32;
+    if !valid_sizes.contains(&header.segment_bytes)
         || !header.segment_bytes.is_multiple_of(HEADER_BLOCK_BYTES)
     {
         return Err(damaged("the segment's header has an impossible size"));
     }
+
     if size < u64::from(header.segment_bytes) {
         let reason = format!(
             "the file ends here, but must have {} bytes",
@@ -307,92 +330,100 @@ fn open_segment(
 
 /// The end of a segment, as found on disk.
 #[derive(Debug, Clone, Copy, Default)]
-struct Tail {
+struct SegmentTail {
     /// End of the last whole record.
     end: u32,
     /// Offset up to which the segment was durable, according to the last record.
     durable: u32,
     /// End of the last byte after `end` that is not zero.
-    behind_end: u32,
+    nonzero_end: u32,
     /// Whether something was written after `end`, since the file became this segment.
     is_torn: bool,
-    marked: bool,
+    has_durability_mark: bool,
 }
 
-struct Walk {
-    tail: Tail,
+/// The result of replaying one segment.
+struct SegmentSummary {
+    tail: SegmentTail,
     max_index: Option<u64>,
-    has_imitation: bool,
+    /// Whether a payload contains bytes that look like a record header.
+    has_fake_record: bool,
 }
 
 /// Replays one segment. `known_end` is the end of its records, if there is a segment after it.
-fn walk(
+fn replay_segment(
     file: &dyn DiskFile,
     header: &SegmentHeader,
     known_end: Option<u32>,
-    replay: &mut Replay,
-) -> Result<Walk, OpenError> {
+    replay: &mut LogReplay,
+) -> Result<SegmentSummary, OpenError> {
     let seed = segment_seed(header.log_id, header.segment);
-    let reading = || OpenError::io(format!("reading {}", file_name(header.segment)));
+    let read_error = || OpenError::io(format!("reading {}", file_name(header.segment)));
     let damaged =
         |offset: u32, reason: &str| OpenError::damaged(header.segment, u64::from(offset), reason);
-    let mut scanner = Scanner::new(file, seed, header.segment_bytes);
+
+    let mut scanner = SegmentScanner::new(file, seed, header.segment_bytes);
     let start = HEADER_BLOCK_BYTES;
-    let mut tail = Tail {
+    let mut tail = SegmentTail {
         end: start,
         durable: start,
-        behind_end: start,
+        nonzero_end: start,
         is_torn: false,
-        marked: false,
+        has_durability_mark: false,
     };
     let mut max_index = None;
-    let mut has_imitation = false;
+    let mut has_fake_record = false;
+
     while known_end != Some(tail.end) {
-        let found = match scanner.record(tail.end).map_err(reading())? {
-            Ok(found) => found,
+        let record = match scanner.read_record(tail.end).map_err(read_error())? {
+            Ok(record) => record,
             Err(reason) if known_end.is_some() => return Err(damaged(tail.end, reason)),
             Err(reason) => {
-                let behind = scanner
-                    .behind(tail.end, replay.next_sequence())
-                    .map_err(reading())?;
-                if let Some(proof_offset) = behind.proof_offset {
+                // The end of the last segment: distinguish damage from a torn write.
+                let trailing = scanner
+                    .scan_trailing(tail.end, replay.next_sequence())
+                    .map_err(read_error())?;
+                if let Some(proof_offset) = trailing.proof_offset {
                     let reason = format!(
                         "{reason}, but according to the record at byte {proof_offset} it was durable"
                     );
                     return Err(damaged(tail.end, &reason));
                 }
-                tail.behind_end = behind.nonzero_end;
+
+                tail.nonzero_end = trailing.nonzero_end;
                 tail.is_torn = if header.is_recycled {
-                    behind.has_records || !behind.begins_with_zeros
+                    trailing.has_records || !trailing.begins_with_zeros
                 } else {
-                    behind.nonzero_end > tail.end
+                    trailing.nonzero_end > tail.end
                 };
                 break;
             }
         };
-        if found.durable < tail.durable || found.durable > tail.end {
+        if record.durable < tail.durable || record.durable > tail.end {
             return Err(damaged(tail.end, "a record contradicts the ones before it"));
         }
-        tail.durable = found.durable;
-        tail.marked = found.kind == crate::format::Kind::Durable;
-        let payload_bytes = found.payload.len() as u32;
-        let entry = replay
-            .apply(header.segment, tail.end, &found)
+
+        tail.durable = record.durable;
+        tail.has_durability_mark = record.kind == crate::format::RecordKind::Durable;
+        let payload_bytes = record.payload.len() as u32;
+        let entry_index = replay
+            .apply(header.segment, tail.end, &record)
             .map_err(|error| damaged(tail.end, &error.to_string()))?;
-        max_index = max_index.max(entry);
-        has_imitation |= imitates_record(found.payload);
+        max_index = max_index.max(entry_index);
+        has_fake_record |= contains_fake_record(record.payload);
         tail.end += encoded_bytes(payload_bytes);
     }
-    Ok(Walk {
+
+    Ok(SegmentSummary {
         tail,
         max_index,
-        has_imitation,
+        has_fake_record,
     })
 }
 
 /// Rewrites and syncs the records that may not be durable yet, and overwrites what follows them
 /// with zeros.
-fn repair(file: &dyn DiskFile, tail: Tail) -> std::io::Result<()> {
+fn repair_tail(file: &dyn DiskFile, tail: SegmentTail) -> std::io::Result<()> {
     let mut block = Vec::new();
     let mut offset = tail.durable;
     while offset < tail.end {
@@ -402,13 +433,15 @@ fn repair(file: &dyn DiskFile, tail: Tail) -> std::io::Result<()> {
         file.write_all_at(&block, u64::from(offset))?;
         offset += count;
     }
-    let zeros = vec![0; REPAIR_BLOCK_BYTES.min(tail.behind_end - tail.end) as usize];
+
+    let zeros = vec![0; REPAIR_BLOCK_BYTES.min(tail.nonzero_end - tail.end) as usize];
     let mut offset = tail.end;
-    while offset < tail.behind_end {
-        let count = (zeros.len() as u32).min(tail.behind_end - offset);
+    while offset < tail.nonzero_end {
+        let count = (zeros.len() as u32).min(tail.nonzero_end - offset);
         file.write_all_at(&zeros[..count as usize], u64::from(offset))?;
         offset += count;
     }
+
     file.sync_data()?;
     file.evict_from(u64::from(tail.end));
     Ok(())

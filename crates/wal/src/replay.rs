@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 
-use crate::format::{Kind, LogState, MAX_STATE_BYTES, decode_position};
-use crate::index::{Durability, LogIndex, Misfit};
+use crate::format::{LogState, MAX_STATE_BYTES, RecordKind, decode_position};
+use crate::index::{Durability, IndexError, LogIndex};
 use crate::scan::ScannedRecord;
 use crate::types::{Location, Position};
 
@@ -25,10 +25,10 @@ pub(crate) enum ReplayError {
     StateTooLong,
     /// An entry is missing before this one.
     #[error("found entry {position}, expected index {expected}")]
-    NotNext { position: Position, expected: u64 },
+    NotConsecutive { position: Position, expected: u64 },
     /// The entry conflicts with a purge.
     #[error("entry {0} conflicts with a purge")]
-    Misplaced(Position),
+    ConflictsWithPurge(Position),
     /// Entries after the purged ones would be missing.
     #[error("a purge up to {0} leaves a gap")]
     PurgeLeavesGap(Position),
@@ -38,27 +38,27 @@ pub(crate) enum ReplayError {
 }
 
 /// A log that is being replayed.
-pub(crate) struct Replay {
+pub(crate) struct LogReplay {
     /// `index.purged` is the start of the first segment, as long as that is beyond `state.purged`.
     index: LogIndex,
     /// State according to the records, except for `last`, which is not updated.
     state: LogState,
-    records: u64,
+    record_count: u64,
 }
 
-impl Replay {
+impl LogReplay {
     /// Starts with the state in the header of the oldest segment.
-    pub(crate) fn starting_at(state: &LogState) -> Replay {
-        Replay {
+    pub(crate) fn starting_at(state: &LogState) -> LogReplay {
+        LogReplay {
             index: LogIndex::starting_after(state.last),
             state: state.clone(),
-            records: 0,
+            record_count: 0,
         }
     }
 
     /// Records replayed.
-    pub(crate) fn records(&self) -> u64 {
-        self.records
+    pub(crate) fn record_count(&self) -> u64 {
+        self.record_count
     }
 
     /// The sequence number that the next record must have.
@@ -67,12 +67,12 @@ impl Replay {
     }
 
     /// Whether the next segment, with this state in its header, continues the records before it.
-    pub(crate) fn continues_as(&self, header: &LogState) -> bool {
-        let reached = LogState {
+    pub(crate) fn matches_header(&self, header: &LogState) -> bool {
+        let current = LogState {
             last: self.index.last(),
             ..self.state.clone()
         };
-        reached == *header
+        current == *header
     }
 
     /// Replays one record; returns the index if it is an entry. An error says why it does not fit.
@@ -80,47 +80,59 @@ impl Replay {
         &mut self,
         segment: u32,
         offset: u32,
-        found: &ScannedRecord<'_>,
+        record: &ScannedRecord<'_>,
     ) -> Result<Option<u64>, ReplayError> {
-        if found.sequence != self.state.next_sequence {
+        if record.sequence != self.state.next_sequence {
             return Err(ReplayError::OutOfSequence {
-                found: found.sequence,
+                found: record.sequence,
                 expected: self.state.next_sequence,
             });
         }
+
         self.state.next_sequence += 1;
-        self.records += 1;
-        match found.kind {
-            Kind::Entry => return self.entry(segment, offset, found.payload).map(Some),
-            Kind::Vote => self.state.vote = Some(state(found.payload)?),
-            Kind::Committed => self.state.committed = Some(state(found.payload)?),
-            Kind::Truncate if found.payload.is_empty() => self.truncate(None),
-            Kind::Truncate => {
-                let last = position(found.payload, "a truncation")?;
+        self.record_count += 1;
+
+        match record.kind {
+            RecordKind::Entry => {
+                return self.append_entry(segment, offset, record.payload).map(Some);
+            }
+            RecordKind::Vote => self.state.vote = Some(parse_state(record.payload)?),
+            RecordKind::Committed => self.state.committed = Some(parse_state(record.payload)?),
+            RecordKind::Truncate if record.payload.is_empty() => self.truncate(None),
+            RecordKind::Truncate => {
+                let last = parse_position(record.payload, "a truncation")?;
                 self.truncate(Some(last));
             }
-            Kind::Purge => {
-                let upto = position(found.payload, "a purge")?;
+            RecordKind::Purge => {
+                let upto = parse_position(record.payload, "a purge")?;
                 self.purge(upto)?;
             }
-            Kind::Durable => {}
+            RecordKind::Durable => {}
         }
         Ok(None)
     }
 
-    fn entry(&mut self, segment: u32, offset: u32, payload: &[u8]) -> Result<u64, ReplayError> {
-        let position = position(payload, "an entry")?;
+    fn append_entry(
+        &mut self,
+        segment: u32,
+        offset: u32,
+        payload: &[u8],
+    ) -> Result<u64, ReplayError> {
+        let position = parse_position(payload, "an entry")?;
         let payload_bytes = payload.len() as u32 - crate::format::ENTRY_PREFIX_BYTES;
         let durability = Durability::OnDisk(Location {
             segment,
             offset,
             payload_bytes,
         });
+
         self.index
             .append(position, durability)
-            .map_err(|misfit| match misfit {
-                Misfit::NotNext { expected } => ReplayError::NotNext { position, expected },
-                Misfit::PurgeLeavesGap { .. } => ReplayError::Misplaced(position),
+            .map_err(|error| match error {
+                IndexError::NotConsecutive { expected } => {
+                    ReplayError::NotConsecutive { position, expected }
+                }
+                IndexError::PurgeLeavesGap { .. } => ReplayError::ConflictsWithPurge(position),
             })?;
         Ok(position.index)
     }
@@ -158,18 +170,19 @@ impl Replay {
         if index_of(start) != index_of(purged) {
             return Err(ReplayError::SegmentsMissing { upto: start });
         }
+
         let last = self.index.last();
         Ok((self.index, LogState { last, ..self.state }))
     }
 }
 
-/// The position at the start of a payload. `what` names the record in the error.
-fn position(payload: &[u8], what: &'static str) -> Result<Position, ReplayError> {
-    decode_position(payload).ok_or(ReplayError::NoPosition(what))
+/// The position at the start of a payload. `record_name` names the record in the error.
+fn parse_position(payload: &[u8], record_name: &'static str) -> Result<Position, ReplayError> {
+    decode_position(payload).ok_or(ReplayError::NoPosition(record_name))
 }
 
 /// A vote or a committed mark, which must fit into the header of the next segment.
-fn state(payload: &[u8]) -> Result<Bytes, ReplayError> {
+fn parse_state(payload: &[u8]) -> Result<Bytes, ReplayError> {
     if payload.len() > MAX_STATE_BYTES {
         return Err(ReplayError::StateTooLong);
     }

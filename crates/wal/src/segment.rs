@@ -27,28 +27,29 @@ pub(crate) struct Segment {
     pub(crate) max_index: Option<u64>,
     /// See [`SegmentHeader::is_recycled`].
     pub(crate) is_recycled: bool,
-    /// Whether a payload in it [imitates a record](crate::format::imitates_record). Left over in a
-    /// recycled segment, that could pass for the proof of a lost write, and the log would not open.
-    pub(crate) has_imitation: bool,
+    /// Whether a payload in it [imitates a record](crate::format::contains_fake_record). Left over
+    /// in a recycled segment, that could pass for the proof of a lost write, and the log would not
+    /// open.
+    pub(crate) has_fake_record: bool,
 }
 
-struct Spare {
+struct SpareFile {
     file: Arc<dyn DiskFile>,
     bytes: u32,
     is_recycled: bool,
 }
 
 /// The files that are ready to become segments.
-pub(crate) struct Spares {
+pub(crate) struct SparePool {
     segment_bytes: u32,
     /// In the order of [`SPARE_NAMES`]. The last one is used first.
-    ready: Vec<Spare>,
+    ready: Vec<SpareFile>,
 }
 
-impl Spares {
-    /// None yet, for segments of this size.
-    pub(crate) fn new(segment_bytes: u32) -> Spares {
-        Spares {
+impl SparePool {
+    /// An empty pool for segments of this size.
+    pub(crate) fn new(segment_bytes: u32) -> SparePool {
+        SparePool {
             segment_bytes,
             ready: Vec::new(),
         }
@@ -59,24 +60,31 @@ impl Spares {
     }
 
     /// Creates and allocates a spare of this size, unless the next one is large enough.
-    pub(crate) fn provide(&mut self, disk: &dyn Disk, bytes: u32) -> Result<(), WriteError> {
+    pub(crate) fn ensure_available(
+        &mut self,
+        disk: &dyn Disk,
+        bytes: u32,
+    ) -> Result<(), WriteError> {
         if self.ready.last().is_some_and(|spare| spare.bytes >= bytes) {
             return Ok(());
         }
-        self.release(disk).map_err(WriteError::of_write)?;
+
+        self.remove_recycled(disk).map_err(WriteError::from_write)?;
         // A new spare can only be the first one, and is replaced here.
         self.ready.clear();
         let name = SPARE_NAMES[0];
-        remove_spare(disk, name).map_err(WriteError::of_write)?;
-        let file = disk.create(name).map_err(WriteError::of_write)?;
+        remove_spare(disk, name).map_err(WriteError::from_write)?;
+
+        let file = disk.create(name).map_err(WriteError::from_write)?;
         if let Err(error) = file.allocate(u64::from(bytes)) {
             // A partly allocated file would occupy the last free blocks of a full disk.
             if let Err(error) = remove_spare(disk, name) {
                 tracing::warn!(%error, "cannot remove the log's spare segment");
             }
-            return Err(WriteError::of_write(error));
+            return Err(WriteError::from_write(error));
         }
-        self.ready.push(Spare {
+
+        self.ready.push(SpareFile {
             file,
             bytes,
             is_recycled: false,
@@ -85,24 +93,27 @@ impl Spares {
     }
 
     /// Keeps a purged segment as a spare. Deletes it instead if there are enough, if it has another
-    /// size or an imitation, or if a reader still holds it and must find its entries there.
+    /// size or a fake record, or if a reader still holds it and must find its entries there.
     pub(crate) fn recycle(&mut self, disk: &dyn Disk, segment: &Segment) -> io::Result<()> {
-        let is_fit = segment.bytes == self.segment_bytes
-            && !segment.has_imitation
+        let is_reusable = segment.bytes == self.segment_bytes
+            && !segment.has_fake_record
             && Arc::strong_count(&segment.file) == 1;
-        let Some(name) = SPARE_NAMES.get(self.ready.len()).filter(|_| is_fit) else {
+        if !is_reusable || self.ready.len() >= SPARE_NAMES.len() {
             return remove_segment(disk, segment.number);
-        };
+        }
+
+        let name = SPARE_NAMES[self.ready.len()];
         let renamed = disk.rename(&file_name(segment.number), name);
-        match renamed.map_err(WriteError::of_write) {
+        match renamed.map_err(WriteError::from_write) {
             Ok(()) => {}
             Err(WriteError::Full(_)) => return remove_segment(disk, segment.number),
             Err(WriteError::Fatal(error)) => return Err(error),
         }
         // Otherwise a crash could bring back the old name with the new header.
         disk.sync_dir()?;
+
         segment.file.evict_from(0);
-        self.ready.push(Spare {
+        self.ready.push(SpareFile {
             file: Arc::clone(&segment.file),
             bytes: segment.bytes,
             is_recycled: true,
@@ -111,7 +122,7 @@ impl Spares {
     }
 
     /// Deletes the recycled spares, to free their space.
-    pub(crate) fn release(&mut self, disk: &dyn Disk) -> io::Result<()> {
+    pub(crate) fn remove_recycled(&mut self, disk: &dyn Disk) -> io::Result<()> {
         while self.ready.pop_if(|spare| spare.is_recycled).is_some() {
             remove_spare(disk, SPARE_NAMES[self.ready.len()])?;
         }
@@ -126,30 +137,34 @@ impl Spares {
         disk: &dyn Disk,
         mut header: SegmentHeader,
     ) -> Result<Segment, WriteError> {
-        self.provide(disk, header.segment_bytes)?;
+        self.ensure_available(disk, header.segment_bytes)?;
         let last = self.ready.len() - 1;
-        let Spare {
+        let SpareFile {
             file,
             bytes,
             is_recycled,
         } = &self.ready[last];
         header.segment_bytes = *bytes;
         header.is_recycled = *is_recycled;
-        let mut start = header.encode();
+
+        let mut header_bytes = header.encode();
         if header.is_recycled {
-            start.resize(zeros_end(HEADER_BLOCK_BYTES) as usize, 0);
+            header_bytes.resize(zeros_end(HEADER_BLOCK_BYTES) as usize, 0);
         }
-        file.write_all_at(&start, 0).map_err(WriteError::of_write)?;
-        file.sync_data().map_err(WriteError::of_sync)?;
+        file.write_all_at(&header_bytes, 0)
+            .map_err(WriteError::from_write)?;
+        file.sync_data().map_err(WriteError::from_sync)?;
+
         disk.rename(SPARE_NAMES[last], &file_name(header.segment))
-            .map_err(WriteError::of_write)?;
-        disk.sync_dir().map_err(WriteError::of_sync)?;
+            .map_err(WriteError::from_write)?;
+        disk.sync_dir().map_err(WriteError::from_sync)?;
+
         Ok(Segment {
             number: header.segment,
             file: self.ready.remove(last).file,
             bytes: header.segment_bytes,
             max_index: None,
-            has_imitation: false,
+            has_fake_record: false,
             is_recycled: header.is_recycled,
         })
     }

@@ -7,15 +7,15 @@ use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::error::Failure;
+use crate::error::LogFailure;
 use crate::options::Options;
-use crate::state::State;
+use crate::state::SharedState;
 use crate::writer::{Driven, Writer};
 
 /// State shared by callers and the writer.
 pub(crate) struct SharedLog {
-    pub(crate) state: Mutex<State>,
-    pub(crate) wake: Condvar,
+    pub(crate) state: Mutex<SharedState>,
+    pub(crate) wakeup: Condvar,
     /// Held while driving the log.
     pub(crate) writer: Mutex<Writer>,
     pub(crate) options: Options,
@@ -24,35 +24,42 @@ pub(crate) struct SharedLog {
 impl SharedLog {
     /// Runs the log's thread.
     fn run(&self) {
-        let _alarm = Alarm(self);
+        let _panic_guard = PanicGuard(self);
         loop {
-            let (driven, upkeep_due) = {
+            let (outcome, maintenance_due_at) = {
                 let mut writer = self.writer.lock();
-                (writer.step(&self.state, false), writer.upkeep_due())
+                (writer.step(&self.state, false), writer.maintenance_due_at())
             };
+
             let mut state = self.state.lock();
-            match (driven, upkeep_due) {
+            match (outcome, maintenance_due_at) {
                 (Driven::Worked, _) => {}
                 (Driven::Idle, Some(due)) => {
                     while !state.has_work()
-                        && !state.closing
-                        && !self.wake.wait_until(&mut state, due).timed_out()
-                    {}
+                        && !state.is_closing
+                        && !self.wakeup.wait_until(&mut state, due).timed_out()
+                    {
+                    }
                 }
                 (Driven::Idle | Driven::Failed, _) => {
-                    while !state.has_work() && !state.closing {
-                        self.wake.wait(&mut state);
+                    while !state.has_work() && !state.is_closing {
+                        self.wakeup.wait(&mut state);
                     }
                 }
                 (Driven::Full, _) => {
-                    let until = Instant::now() + self.options.full_retry;
-                    while !state.closing && !self.wake.wait_until(&mut state, until).timed_out() {}
+                    let retry_at = Instant::now() + self.options.full_retry;
+                    while !state.is_closing
+                        && !self.wakeup.wait_until(&mut state, retry_at).timed_out()
+                    {
+                    }
                 }
             }
-            if state.closing {
+
+            if state.is_closing {
                 break;
             }
         }
+
         self.drain();
     }
 
@@ -67,40 +74,42 @@ impl SharedLog {
                     let text = "the log was closed while the disk was full";
                     self.state
                         .lock()
-                        .fail(Failure::text(io::ErrorKind::StorageFull, text));
-                    writer.abandon(&self.state);
+                        .fail(LogFailure::from_message(io::ErrorKind::StorageFull, text));
+                    writer.fail_pending_requests(&self.state);
                     return;
                 }
                 Driven::Idle => break,
             }
         }
-        if let Err(error) = writer.seal() {
+
+        if let Err(error) = writer.close() {
             writer.fail(&self.state, &error);
         }
     }
 }
 
 /// Notifies all waiting callers if the writer's thread panics.
-struct Alarm<'a>(&'a SharedLog);
+struct PanicGuard<'a>(&'a SharedLog);
 
-impl Drop for Alarm<'_> {
+impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
         if thread::panicking() {
-            let failure = Failure::text(io::ErrorKind::Other, "the log's thread panicked");
-            let dones = {
+            let failure =
+                LogFailure::from_message(io::ErrorKind::Other, "the log's thread panicked");
+            let callbacks = {
                 let mut state = self.0.state.lock();
                 state.fail(failure.clone());
-                state.abandon()
+                state.drain_callbacks()
             };
-            for done in dones {
-                done(Err(failure.to_io()));
+            for callback in callbacks {
+                callback(Err(failure.to_io_error()));
             }
         }
     }
 }
 
 /// Starts the log's thread.
-pub(crate) fn spawn(shared: &Arc<SharedLog>) -> io::Result<JoinHandle<()>> {
+pub(crate) fn spawn_writer(shared: &Arc<SharedLog>) -> io::Result<JoinHandle<()>> {
     let shared = Arc::clone(shared);
     thread::Builder::new()
         .name("wal".to_string())

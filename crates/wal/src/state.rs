@@ -12,27 +12,34 @@ use bytes::Bytes;
 
 use crate::cache::TailCache;
 use crate::disk::DiskFile;
-use crate::error::Failure;
+use crate::error::LogFailure;
 use crate::index::{Durability, LogIndex};
-use crate::types::{Done, Location, Record};
+use crate::types::{Callback, Location, Record};
 
 /// Bytes that a record counts in the queue in addition to its payload.
 const RECORD_OVERHEAD_BYTES: usize = 64;
 
 /// A request in the queue.
-struct Request {
+struct QueuedRequest {
     records: Vec<Record>,
     bytes: usize,
     /// `None` for a committed mark, which is written with the next request.
-    done: Option<Done>,
+    callback: Option<Callback>,
 }
 
 /// Records that the writer makes durable with one sync.
 #[derive(Default)]
 pub(crate) struct Batch {
     pub(crate) records: Vec<Record>,
-    pub(crate) dones: Vec<Done>,
+    pub(crate) callbacks: Vec<Callback>,
     pub(crate) bytes: usize,
+}
+
+/// An entry of a batch, and where it was written.
+pub(crate) struct WrittenEntry {
+    pub(crate) index: u64,
+    pub(crate) ticket: u64,
+    pub(crate) location: Location,
 }
 
 /// Statistics that the writer updates.
@@ -44,11 +51,12 @@ pub(crate) struct Counters {
     pub(crate) batches: u64,
     pub(crate) syncs: u64,
     pub(crate) last_sync: Duration,
+    /// Whether the disk is too full to allocate the next segment.
     pub(crate) no_room_ahead: bool,
 }
 
 /// The log as callers see it.
-pub(crate) struct State {
+pub(crate) struct SharedState {
     pub(crate) index: LogIndex,
     pub(crate) cache: TailCache,
     pub(crate) vote: Option<Bytes>,
@@ -56,35 +64,35 @@ pub(crate) struct State {
     /// Open segments by number, for readers.
     pub(crate) files: BTreeMap<u32, Arc<dyn DiskFile>>,
     pub(crate) counters: Counters,
-    pub(crate) closing: bool,
+    pub(crate) is_closing: bool,
     pub(crate) stalled_since: Option<Instant>,
-    failure: Option<Failure>,
-    queue: VecDeque<Request>,
+    failure: Option<LogFailure>,
+    queue: VecDeque<QueuedRequest>,
     queued_bytes: usize,
     /// Bytes made durable since the log was opened.
     pub(crate) written_bytes: u64,
     /// Number of queued requests with a callback.
-    waiting: usize,
+    pending_callbacks: usize,
     next_ticket: u64,
 }
 
-impl State {
+impl SharedState {
     /// With an empty queue.
-    pub(crate) fn new(index: LogIndex, cache: TailCache) -> State {
-        State {
+    pub(crate) fn new(index: LogIndex, cache: TailCache) -> SharedState {
+        SharedState {
             index,
             cache,
             vote: None,
             committed: None,
             files: BTreeMap::new(),
             counters: Counters::default(),
-            closing: false,
+            is_closing: false,
             stalled_since: None,
             failure: None,
             queue: VecDeque::new(),
             queued_bytes: 0,
             written_bytes: 0,
-            waiting: 0,
+            pending_callbacks: 0,
             next_ticket: 1,
         }
     }
@@ -95,22 +103,22 @@ impl State {
     }
 
     /// Why the log no longer accepts writes.
-    pub(crate) fn failure(&self) -> Option<&Failure> {
+    pub(crate) fn failure(&self) -> Option<&LogFailure> {
         self.failure.as_ref()
     }
 
     /// Makes the log reject all further writes. Only the first failure is kept.
-    pub(crate) fn fail(&mut self, failure: Failure) {
+    pub(crate) fn fail(&mut self, failure: LogFailure) {
         self.failure.get_or_insert(failure);
     }
 
     /// Checks whether a request with this many payload bytes can be accepted.
     pub(crate) fn admit(&self, bytes: usize, limit: usize) -> io::Result<()> {
         if let Some(failure) = &self.failure {
-            return Err(failure.to_io());
+            return Err(failure.to_io_error());
         }
-        if self.closing {
-            return Err(closed());
+        if self.is_closing {
+            return Err(closed_error());
         }
         if self.queued_bytes + bytes > limit {
             let text = format!(
@@ -123,47 +131,58 @@ impl State {
     }
 
     /// Creates a ticket, which identifies an entry that is not yet on disk.
-    pub(crate) fn ticket(&mut self) -> u64 {
+    pub(crate) fn issue_ticket(&mut self) -> u64 {
         self.next_ticket += 1;
         self.next_ticket
     }
 
     /// Adds a request that was admitted.
-    pub(crate) fn enqueue(&mut self, records: Vec<Record>, done: Option<Done>) {
-        let bytes = records.iter().map(queue_cost).sum();
-        if done.is_none() && self.queue.back().is_some_and(|back| back.done.is_none()) {
+    pub(crate) fn enqueue(&mut self, records: Vec<Record>, callback: Option<Callback>) {
+        let bytes = records.iter().map(queue_cost_bytes).sum();
+        if callback.is_none()
+            && self
+                .queue
+                .back()
+                .is_some_and(|back| back.callback.is_none())
+        {
             // A newer committed mark replaces one that is still queued.
             let replaced = self.queue.pop_back();
             self.queued_bytes -= replaced.map_or(0, |request| request.bytes);
         }
-        self.waiting += usize::from(done.is_some());
+
+        if callback.is_some() {
+            self.pending_callbacks += 1;
+        }
         self.queued_bytes += bytes;
-        self.queue.push_back(Request {
+        self.queue.push_back(QueuedRequest {
             records,
             bytes,
-            done,
+            callback,
         });
     }
 
     /// Whether a queued request has a callback.
     pub(crate) fn has_work(&self) -> bool {
-        self.waiting > 0
+        self.pending_callbacks > 0
     }
 
-    /// Takes the next batch: whole requests until `limit` bytes are reached. With `all`, also if
-    /// only a committed mark is queued.
-    pub(crate) fn take_batch(&mut self, limit: usize, all: bool) -> Option<Batch> {
-        if self.waiting == 0 && (self.queue.is_empty() || !all) {
+    /// Takes the next batch: whole requests until `limit` bytes are reached. With `is_draining`,
+    /// also if only a committed mark is queued.
+    pub(crate) fn take_batch(&mut self, limit: usize, is_draining: bool) -> Option<Batch> {
+        if self.pending_callbacks == 0 && (self.queue.is_empty() || !is_draining) {
             return None;
         }
+
         let mut batch = Batch::default();
         let mut committed = None;
         while batch.bytes < limit
             && let Some(request) = self.queue.pop_front()
         {
-            self.waiting -= usize::from(request.done.is_some());
+            if request.callback.is_some() {
+                self.pending_callbacks -= 1;
+            }
             batch.bytes += request.bytes;
-            batch.dones.extend(request.done);
+            batch.callbacks.extend(request.callback);
             for record in request.records {
                 match record {
                     // Only the newest counts. It is written last, after everything that it may
@@ -173,16 +192,19 @@ impl State {
                 }
             }
         }
+
         batch.records.extend(committed);
         Some(batch)
     }
 
     /// Records that a batch is durable: its entries can be read from disk, and its bytes have left
     /// the queue.
-    pub(crate) fn mark_durable(&mut self, placed: &[(u64, u64, Location)], bytes: usize) {
-        for (index, ticket, location) in placed {
-            self.index.mark_durable(*index, *ticket, *location);
+    pub(crate) fn mark_durable(&mut self, entries: &[WrittenEntry], bytes: usize) {
+        for entry in entries {
+            self.index
+                .mark_durable(entry.index, entry.ticket, entry.location);
         }
+
         self.queued_bytes -= bytes;
         self.written_bytes += bytes as u64;
         self.evict();
@@ -191,28 +213,29 @@ impl State {
     /// Shrinks the cache to its limit.
     pub(crate) fn evict(&mut self) {
         let index = &self.index;
-        self.cache
-            .evict(|at| matches!(index.durability(at), Some(Durability::OnDisk(_))));
+        self.cache.evict(|entry_index| {
+            matches!(index.durability(entry_index), Some(Durability::OnDisk(_)))
+        });
     }
 
     /// Empties the queue and returns its callbacks in order.
-    pub(crate) fn abandon(&mut self) -> Vec<Done> {
-        self.waiting = 0;
-        let mut dones = Vec::new();
+    pub(crate) fn drain_callbacks(&mut self) -> Vec<Callback> {
+        self.pending_callbacks = 0;
+        let mut callbacks = Vec::new();
         for request in self.queue.drain(..) {
             self.queued_bytes -= request.bytes;
-            dones.extend(request.done);
+            callbacks.extend(request.callback);
         }
-        dones
+        callbacks
     }
 }
 
 /// The error of all requests after `close`.
-pub(crate) fn closed() -> io::Error {
+pub(crate) fn closed_error() -> io::Error {
     io::Error::new(io::ErrorKind::NotConnected, "the log is closed")
 }
 
-fn queue_cost(record: &Record) -> usize {
+fn queue_cost_bytes(record: &Record) -> usize {
     RECORD_OVERHEAD_BYTES
         + match record {
             Record::Entry { entry, .. } => entry.payload.len(),

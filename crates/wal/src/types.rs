@@ -37,7 +37,7 @@ pub struct Entry {
 }
 
 /// Called once a request is durable or has failed.
-pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub(crate) type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// A record that the writer appends.
 #[derive(Debug)]

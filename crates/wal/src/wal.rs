@@ -14,14 +14,14 @@ use crate::disk::Disk;
 use crate::error::OpenError;
 use crate::format::MAX_STATE_BYTES;
 use crate::format::NUMBER_MAX;
-use crate::index::{Durability, Misfit};
+use crate::index::{Durability, IndexError};
 use crate::options::{Drive, Options, Recovery, Stats};
-use crate::read::Plan;
+use crate::read::ReadPlan;
 use crate::recovery::recover;
-use crate::shared::{SharedLog, spawn};
-use crate::state::State;
-use crate::types::{Done, Entry, Position, Record};
-use crate::watermark::Keeper;
+use crate::shared::{SharedLog, spawn_writer};
+use crate::state::SharedState;
+use crate::types::{Callback, Entry, Position, Record};
+use crate::watermark::WatermarkWriter;
 use crate::writer::{Driven, Writer};
 
 /// The log of a node. Clones share it; dropping the last one closes it.
@@ -42,10 +42,10 @@ use crate::writer::{Driven, Writer};
 /// that it was writing are dropped without being called, and all other requests get an error.
 #[derive(Clone)]
 pub struct Wal {
-    inner: Arc<Inner>,
+    inner: Arc<WalInner>,
 }
 
-struct Inner {
+struct WalInner {
     shared: Arc<SharedLog>,
     thread: Mutex<Option<JoinHandle<()>>>,
     thread_id: Option<ThreadId>,
@@ -61,8 +61,8 @@ pub fn open_with_watermark(
     options: Options,
     interval: Duration,
 ) -> Result<(Wal, Recovery), OpenError> {
-    let keeper = Keeper::new(options.log_id, interval);
-    Wal::open_with(disk, options, Some(keeper))
+    let watermark = WatermarkWriter::new(options.log_id, interval);
+    Wal::open_with(disk, options, Some(watermark))
 }
 
 impl Wal {
@@ -77,11 +77,12 @@ impl Wal {
     fn open_with(
         disk: Arc<dyn Disk>,
         options: Options,
-        watermark: Option<Keeper>,
+        watermark: Option<WatermarkWriter>,
     ) -> Result<(Wal, Recovery), OpenError> {
-        options.check()?;
+        options.validate()?;
         let recovered = recover(disk.as_ref(), &options)?;
-        let mut state = State::new(recovered.index, TailCache::new(options.cache_bytes));
+
+        let mut state = SharedState::new(recovered.index, TailCache::new(options.cache_bytes));
         state.vote = recovered.state.vote.clone();
         state.committed = recovered.state.committed.clone();
         for segment in &recovered.segments {
@@ -91,6 +92,7 @@ impl Wal {
             state.counters.disk_bytes += u64::from(segment.bytes);
         }
         state.counters.segments = recovered.segments.len();
+
         let mut writer = Writer::new(
             disk,
             &options,
@@ -100,22 +102,24 @@ impl Wal {
         );
         writer.watermark = watermark;
         writer
-            .mark()
+            .write_durability_mark()
             .map_err(OpenError::io("writing the first mark"))?;
+
         let shared = Arc::new(SharedLog {
             state: Mutex::new(state),
-            wake: Condvar::new(),
+            wakeup: Condvar::new(),
             writer: Mutex::new(writer),
             options,
         });
         let thread = match shared.options.drive {
             Drive::Caller => None,
             Drive::Thread => {
-                Some(spawn(&shared).map_err(OpenError::io("starting the log's thread"))?)
+                Some(spawn_writer(&shared).map_err(OpenError::io("starting the log's thread"))?)
             }
         };
+
         let thread_id = thread.as_ref().map(|handle| handle.thread().id());
-        let inner = Arc::new(Inner {
+        let inner = Arc::new(WalInner {
             shared,
             thread: Mutex::new(thread),
             thread_id,
@@ -130,13 +134,14 @@ impl Wal {
         let max_record_bytes = self.inner.shared.options.max_record_bytes;
         self.submit(bytes, Box::new(done), |state| {
             check_entries(state, &entries, max_record_bytes)?;
+
             let mut records = Vec::with_capacity(entries.len());
             for entry in entries {
-                let ticket = state.ticket();
-                let fits = state
+                let ticket = state.issue_ticket();
+                let result = state
                     .index
                     .append(entry.position, Durability::Pending { ticket });
-                assert!(fits.is_ok(), "entries were checked");
+                assert!(result.is_ok(), "entries were checked");
                 state.cache.push(entry.clone());
                 records.push(Record::Entry { ticket, entry });
             }
@@ -148,7 +153,7 @@ impl Wal {
     /// Replaces the vote: up to [`MAX_STATE_BYTES`] bytes, which the log does not interpret.
     pub fn save_vote(&self, vote: Bytes, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         self.submit(vote.len(), Box::new(done), |state| {
-            check_state(&vote, "vote")?;
+            check_state_size(&vote, "vote")?;
             state.vote = Some(vote.clone());
             Ok(vec![Record::Vote(vote)])
         });
@@ -164,7 +169,8 @@ impl Wal {
     pub fn save_committed(&self, committed: Bytes) -> io::Result<()> {
         let mut state = self.inner.shared.state.lock();
         state.admit(committed.len(), self.inner.shared.options.queue_bytes)?;
-        check_state(&committed, "committed mark")?;
+        check_state_size(&committed, "committed mark")?;
+
         state.committed = Some(committed.clone());
         state.enqueue(vec![Record::Committed(committed)], None);
         Ok(())
@@ -181,6 +187,7 @@ impl Wal {
             if !state.index.truncate_after(last) {
                 return Ok(Vec::new());
             }
+
             state.cache.truncate_after(last);
             planted!("truncate-forgotten" => return Ok(Vec::new()));
             Ok(vec![Record::Truncate(state.index.last())])
@@ -193,13 +200,14 @@ impl Wal {
     pub fn purge(&self, upto: Position, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         self.submit(0, Box::new(done), |state| {
             check_index(upto)?;
-            if !state
+            let is_changed = state
                 .index
                 .purge(upto)
-                .map_err(|misfit| refuse_misfit(upto, misfit))?
-            {
+                .map_err(|error| gap_error(upto, error))?;
+            if !is_changed {
                 return Ok(Vec::new());
             }
+
             state.cache.purge(upto.index);
             Ok(vec![Record::Purge(upto)])
         });
@@ -210,19 +218,20 @@ impl Wal {
     fn submit(
         &self,
         bytes: usize,
-        done: Done,
-        change: impl FnOnce(&mut State) -> io::Result<Vec<Record>>,
+        done: Callback,
+        change: impl FnOnce(&mut SharedState) -> io::Result<Vec<Record>>,
     ) {
         let shared = &self.inner.shared;
         let mut state = shared.state.lock();
         let changed = state
             .admit(bytes, shared.options.queue_bytes)
             .and_then(|()| change(&mut state));
+
         match changed {
             Ok(records) => {
                 state.enqueue(records, Some(done));
                 drop(state);
-                shared.wake.notify_one();
+                shared.wakeup.notify_one();
                 if let Some(notify) = &shared.options.on_request {
                     notify();
                 }
@@ -262,7 +271,7 @@ impl Wal {
     /// Index of the last entry that is followed by at least this many bytes of payload on disk.
     /// Purging up to it keeps them.
     pub fn last_before(&self, bytes: u64) -> Option<u64> {
-        self.inner.shared.state.lock().index.last_before(bytes)
+        self.inner.shared.state.lock().index.last_followed_by(bytes)
     }
 
     /// Reads entries of `range` in order, up to `max_bytes` of payload, but at least one if there
@@ -273,8 +282,8 @@ impl Wal {
     /// `InvalidData` if a record on disk is damaged; the message contains the segment and offset.
     /// Otherwise any I/O error.
     pub fn read(&self, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
-        let plan = Plan::new(&self.inner.shared.state.lock(), range, max_bytes)?;
-        plan.run(self.inner.shared.options.log_id)
+        let plan = ReadPlan::new(&self.inner.shared.state.lock(), range, max_bytes)?;
+        plan.execute(self.inner.shared.options.log_id)
     }
 
     /// Bytes that are queued or being written. Callers use this to shed load.
@@ -310,6 +319,7 @@ impl Wal {
             Drive::Caller,
             "the log is driven by its own thread"
         );
+
         self.inner
             .shared
             .writer
@@ -324,17 +334,18 @@ impl Wal {
     }
 }
 
-impl Inner {
+impl WalInner {
     fn close(&self) {
-        let first = {
+        let is_first_call = {
             let mut state = self.shared.state.lock();
-            !std::mem::replace(&mut state.closing, true)
+            !std::mem::replace(&mut state.is_closing, true)
         };
-        self.shared.wake.notify_all();
+        self.shared.wakeup.notify_all();
+
         match self.thread_id {
             // During a panic the writer may be in the middle of a step, so nothing more is written,
             // as after a power cut.
-            None if first && !thread::panicking() => self.shared.drain(),
+            None if is_first_call && !thread::panicking() => self.shared.drain(),
             None => {}
             // Called from a callback: the thread ends once the callback has returned.
             Some(id) if id == thread::current().id() => {}
@@ -348,26 +359,31 @@ impl Inner {
     }
 }
 
-impl Drop for Inner {
+impl Drop for WalInner {
     fn drop(&mut self) {
         self.close();
     }
 }
 
 /// Rejects entries that leave a gap or are too long, before anything is changed.
-fn check_entries(state: &State, entries: &[Entry], max_record_bytes: usize) -> io::Result<()> {
-    let mut next = state.index.next_index();
+fn check_entries(
+    state: &SharedState,
+    entries: &[Entry],
+    max_record_bytes: usize,
+) -> io::Result<()> {
+    let mut next_index = state.index.next_index();
     for entry in entries {
         let position = entry.position;
-        if let Some(expected) = next
+        if let Some(expected) = next_index
             && expected != position.index
         {
-            return Err(refuse_misfit(position, Misfit::NotNext { expected }));
+            return Err(gap_error(position, IndexError::NotConsecutive { expected }));
         }
         check_index(position)?;
-        next = Some(position.index + 1);
+        next_index = Some(position.index + 1);
+
         if entry.payload.len() > max_record_bytes {
-            return Err(refuse(format!(
+            return Err(invalid_input(format!(
                 "entry {position} has {} bytes, at most {max_record_bytes} are allowed",
                 entry.payload.len()
             )));
@@ -379,36 +395,36 @@ fn check_entries(state: &State, entries: &[Entry], max_record_bytes: usize) -> i
 /// Rejects indexes with which the log could not be opened again.
 fn check_index(position: Position) -> io::Result<()> {
     if position.index > NUMBER_MAX {
-        return Err(refuse(format!(
+        return Err(invalid_input(format!(
             "entry {position} exceeds the largest possible index, {NUMBER_MAX}"
         )));
     }
     Ok(())
 }
 
-fn check_state(bytes: &Bytes, what: &str) -> io::Result<()> {
+fn check_state_size(bytes: &Bytes, name: &str) -> io::Result<()> {
     if bytes.len() > MAX_STATE_BYTES {
-        return Err(refuse(format!(
-            "the {what} has {} bytes, at most {MAX_STATE_BYTES} are allowed",
+        return Err(invalid_input(format!(
+            "the {name} has {} bytes, at most {MAX_STATE_BYTES} are allowed",
             bytes.len()
         )));
     }
     Ok(())
 }
 
-fn refuse_misfit(position: Position, misfit: Misfit) -> io::Error {
-    refuse(match misfit {
-        Misfit::NotNext { expected } => {
+fn gap_error(position: Position, error: IndexError) -> io::Error {
+    invalid_input(match error {
+        IndexError::NotConsecutive { expected } => {
             format!("entry {position} would leave a gap: {expected} is next")
         }
-        Misfit::PurgeLeavesGap { first } => {
+        IndexError::PurgeLeavesGap { first } => {
             format!("a purge up to {position} would leave a gap: the first entry is {first}")
         }
     })
 }
 
-fn refuse(text: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, text)
+fn invalid_input(message: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, message)
 }
 
 #[cfg(test)]
@@ -430,14 +446,17 @@ mod tests {
             position: Position::new(1, index),
             payload: vec![index as u8; 1000].into(),
         };
+
         wal.append((0..3).map(entry).collect(), |_| {});
         assert_eq!(wal.drive(), Driven::Worked);
-        let plan = Plan::new(&wal.inner.shared.state.lock(), 0..3, usize::MAX).unwrap();
+        let plan = ReadPlan::new(&wal.inner.shared.state.lock(), 0..3, usize::MAX).unwrap();
+
         for index in 3..30 {
             wal.append(vec![entry(index)], |_| {});
             wal.purge(entry(index).position, |_| {});
             assert_eq!(wal.drive(), Driven::Worked);
         }
-        assert_eq!(plan.run(0).unwrap(), [0, 1, 2].map(entry));
+
+        assert_eq!(plan.execute(0).unwrap(), [0, 1, 2].map(entry));
     }
 }

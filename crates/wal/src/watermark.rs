@@ -13,11 +13,11 @@ use bytes::{Buf, BufMut};
 
 use crate::disk::{Disk, DiskFile};
 
-pub(crate) const FILE: &str = "watermark";
+pub(crate) const FILE_NAME: &str = "watermark";
 /// What is wrong with a log that ends before its watermark.
-pub(crate) const LOST_END: &str = "the log ends here, but later records were durable";
+pub(crate) const LOST_END_MESSAGE: &str = "the log ends here, but later records were durable";
 /// The ID of the log, the segment, the offset, and a checksum of those.
-const BYTES: usize = 20;
+const ENCODED_BYTES: usize = 20;
 
 /// The end of a batch that was durable.
 #[derive(Debug, Clone, Copy)]
@@ -29,13 +29,22 @@ pub(crate) struct Watermark {
 impl Watermark {
     /// The watermark of a log whose directory has these names, if it has an intact one.
     pub(crate) fn read(disk: &dyn Disk, names: &[String], log_id: u64) -> Option<Watermark> {
-        names.iter().find(|name| *name == FILE)?;
-        let bytes = disk.open(FILE).ok()?.read_vec_at(BYTES, 0).ok()?;
+        if !names.iter().any(|name| name == FILE_NAME) {
+            return None;
+        }
+
+        let bytes = disk
+            .open(FILE_NAME)
+            .ok()?
+            .read_vec_at(ENCODED_BYTES, 0)
+            .ok()?;
         let mut fields = &bytes[size_of::<u64>()..];
         let watermark = Watermark {
             segment: fields.get_u32_le(),
             offset: fields.get_u32_le(),
         };
+
+        // Encoding it again verifies the log ID and the checksum.
         (watermark.encode(log_id) == bytes).then_some(watermark)
     }
 
@@ -45,7 +54,7 @@ impl Watermark {
     }
 
     fn encode(self, log_id: u64) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(BYTES);
+        let mut bytes = Vec::with_capacity(ENCODED_BYTES);
         bytes.put_u64_le(log_id);
         bytes.put_u32_le(self.segment);
         bytes.put_u32_le(self.offset);
@@ -55,54 +64,55 @@ impl Watermark {
 }
 
 /// Keeps the watermark up to date, with at most one write in an interval except for votes.
-pub(crate) struct Keeper {
+pub(crate) struct WatermarkWriter {
     log_id: u64,
     interval: Duration,
     file: Option<Arc<dyn DiskFile>>,
-    unwritten: Option<Watermark>,
+    pending: Option<Watermark>,
     /// The earliest time for the next write.
-    next: Instant,
+    next_write_at: Instant,
 }
 
-impl Keeper {
-    pub(crate) fn new(log_id: u64, interval: Duration) -> Keeper {
-        Keeper {
+impl WatermarkWriter {
+    pub(crate) fn new(log_id: u64, interval: Duration) -> WatermarkWriter {
+        WatermarkWriter {
             log_id,
             interval,
             file: None,
-            unwritten: None,
-            next: Instant::now(),
+            pending: None,
+            next_write_at: Instant::now(),
         }
     }
 
     /// A batch has become durable.
     pub(crate) fn advance(&mut self, watermark: Watermark) {
-        self.unwritten = Some(watermark);
+        self.pending = Some(watermark);
     }
 
     /// When the file is to be written, if it is out of date.
-    pub(crate) fn due(&self) -> Option<Instant> {
-        self.unwritten.map(|_| self.next)
+    pub(crate) fn due_at(&self) -> Option<Instant> {
+        self.pending.map(|_| self.next_write_at)
     }
 
     /// Brings the file up to date. A real disk reports its errors itself, see `incidents`.
     pub(crate) fn write(&mut self, disk: &dyn Disk) {
-        let Some(watermark) = self.unwritten.take() else {
+        let Some(watermark) = self.pending.take() else {
             return;
         };
-        self.next = Instant::now() + self.interval;
+
+        self.next_write_at = Instant::now() + self.interval;
         let bytes = watermark.encode(self.log_id);
         if let Err(error) = self
-            .file(disk)
+            .open_or_create(disk)
             .and_then(|file| file.write_all_at(&bytes, 0))
         {
             tracing::debug!(%error, "cannot record how far the log is durable");
         }
     }
 
-    fn file(&mut self, disk: &dyn Disk) -> io::Result<&Arc<dyn DiskFile>> {
-        let file = match self.file.take().map_or_else(|| disk.open(FILE), Ok) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(FILE),
+    fn open_or_create(&mut self, disk: &dyn Disk) -> io::Result<&Arc<dyn DiskFile>> {
+        let file = match self.file.take().map_or_else(|| disk.open(FILE_NAME), Ok) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(FILE_NAME),
             opened => opened,
         };
         Ok(self.file.insert(file?))

@@ -8,7 +8,7 @@
 //! The log does not use `O_DIRECT` or `O_DSYNC`, which are not measurably faster on a disk without
 //! FUA (`crates/wal/examples/floor.rs`).
 
-mod upkeep;
+mod maintenance;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,18 +17,18 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::disk::Disk;
-use crate::error::{Failure, WriteError};
+use crate::error::{LogFailure, WriteError};
 use crate::format::{
-    HEADER_BLOCK_BYTES, Kind, LogState, NUMBER_MAX, PAGE_BYTES, Placement, SEGMENT_MAX,
-    SegmentHeader, encode, encode_position, encoded_bytes, entry_payload_bytes, imitates_record,
-    segment_seed, zeros_end,
+    HEADER_BLOCK_BYTES, LogState, NUMBER_MAX, PAGE_BYTES, RecordKind, RecordPlacement, SEGMENT_MAX,
+    SegmentHeader, contains_fake_record, encode_position, encode_record, encoded_bytes,
+    entry_payload_bytes, segment_seed, zeros_end,
 };
 use crate::options::{Options, SyncObserver};
-use crate::recovery::End;
-use crate::segment::{Segment, Spares};
-use crate::state::{Batch, State};
+use crate::recovery::LogEnd;
+use crate::segment::{Segment, SparePool};
+use crate::state::{Batch, SharedState, WrittenEntry};
 use crate::types::{Location, Position, Record};
-use crate::watermark::Keeper;
+use crate::watermark::WatermarkWriter;
 
 /// Size of a write. A batch may need several writes before its sync.
 const WRITE_BYTES: usize = 4 << 20;
@@ -36,9 +36,10 @@ const WRITE_BYTES: usize = 4 << 20;
 /// later vote.
 const REPEAT_VOTE_BYTES: u32 = 64 << 10;
 /// Interval between warnings about a full disk.
-const STALL_WARNING_EVERY: Duration = Duration::from_secs(10);
+const STALL_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Why a log accepts no more records: see [`NUMBER_MAX`] and [`SEGMENT_MAX`].
-pub(crate) const OUT_OF_NUMBERS: &str = "the log has run out of segment or record numbers";
+pub(crate) const NUMBERS_EXHAUSTED_MESSAGE: &str =
+    "the log has run out of segment or record numbers";
 
 /// The result of one step of the writer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,39 +60,39 @@ pub(crate) struct Writer {
     segment_bytes: u32,
     batch_bytes: usize,
     log_id: u64,
-    full_retry: Duration,
+    disk_full_retry_delay: Duration,
     on_sync: Option<SyncObserver>,
     /// Oldest first; the last one is active.
     segments: VecDeque<Segment>,
-    end: End,
+    end: LogEnd,
     /// Offset up to which the active segment is cleared.
-    cleared: u32,
+    cleared_end: u32,
     /// Offset in the active segment at which the vote was written last.
-    voted: u32,
+    last_vote_offset: u32,
     /// State of the log after the last encoded record.
     state: LogState,
-    spares: Spares,
+    spares: SparePool,
     spare_retry_at: Option<Instant>,
     /// Index up to which the log is durably purged.
-    purged: Option<u64>,
+    purged_index: Option<u64>,
     removal_pause: Duration,
-    removed_at: Option<Instant>,
+    last_removal_at: Option<Instant>,
     /// Encoded records, which are written at `end.written`.
     buffer: Vec<u8>,
-    batch: Option<Progress>,
+    pending_batch: Option<BatchProgress>,
     syncs: u64,
     last_sync: Duration,
     stall_warned_at: Option<Instant>,
-    pub(crate) watermark: Option<Keeper>,
+    pub(crate) watermark: Option<WatermarkWriter>,
 }
 
 /// Progress of a batch.
-struct Progress {
+struct BatchProgress {
     batch: Batch,
     /// Number of records already encoded.
-    encoded: usize,
-    /// Index, ticket and location of the entries among them.
-    placed: Vec<(u64, u64, Location)>,
+    encoded_count: usize,
+    /// The entries among them.
+    entries: Vec<WrittenEntry>,
 }
 
 impl Writer {
@@ -100,32 +101,33 @@ impl Writer {
         disk: Arc<dyn Disk>,
         options: &Options,
         segments: VecDeque<Segment>,
-        end: End,
+        end: LogEnd,
         state: LogState,
     ) -> Writer {
         assert!(
             !segments.is_empty(),
             "recovery creates a segment if there is none"
         );
+
         Writer {
             disk,
             segment_bytes: options.segment_size(),
             batch_bytes: options.batch_bytes,
             log_id: options.log_id,
-            full_retry: options.full_retry,
+            disk_full_retry_delay: options.full_retry,
             on_sync: options.on_sync.clone(),
             segments,
             end,
-            cleared: 0,
-            voted: 0,
-            purged: state.purged.map(|position| position.index),
+            cleared_end: 0,
+            last_vote_offset: 0,
+            purged_index: state.purged.map(|position| position.index),
             state,
-            spares: Spares::new(options.segment_size()),
+            spares: SparePool::new(options.segment_size()),
             spare_retry_at: None,
             removal_pause: options.removal_pause(),
-            removed_at: None,
+            last_removal_at: None,
             buffer: Vec::new(),
-            batch: None,
+            pending_batch: None,
             syncs: 0,
             last_sync: Duration::ZERO,
             stall_warned_at: None,
@@ -133,136 +135,157 @@ impl Writer {
         }
     }
 
-    fn active(&self) -> &Segment {
+    fn active_segment(&self) -> &Segment {
         &self.segments[self.segments.len() - 1]
     }
 
-    /// Writes one batch if there is one. With `all`, also a committed mark that no caller is
-    /// waiting for.
-    pub(crate) fn step(&mut self, shared: &Mutex<State>, all: bool) -> Driven {
+    /// Writes one batch if there is one. With `is_draining`, also a committed mark that no caller
+    /// is waiting for.
+    pub(crate) fn step(&mut self, shared: &Mutex<SharedState>, is_draining: bool) -> Driven {
         if shared.lock().failure().is_some() {
-            return self.abandon(shared);
+            return self.fail_pending_requests(shared);
         }
-        let Some(mut progress) = self.batch.take().or_else(|| self.take(shared, all)) else {
+
+        let Some(mut progress) = self
+            .pending_batch
+            .take()
+            .or_else(|| self.take_batch(shared, is_draining))
+        else {
             self.write_watermark_if_due();
             return match self.remove_purged(shared) {
                 Ok(()) => Driven::Idle,
                 Err(error) => self.fail(shared, &error),
             };
         };
-        match self.write(&mut progress) {
-            Ok(()) => self.finish(shared, progress),
+
+        match self.write_batch(&mut progress) {
+            Ok(()) => self.complete_batch(shared, progress),
             Err(WriteError::Full(error)) => {
-                self.batch = Some(progress);
-                self.note_stall(shared, &error);
-                match self.make_room(shared) {
+                self.pending_batch = Some(progress);
+                self.report_stall(shared, &error);
+                match self.reclaim_space(shared) {
                     Ok(()) => Driven::Full,
                     Err(error) => self.fail(shared, &error),
                 }
             }
             Err(WriteError::Fatal(error)) => {
-                self.batch = Some(progress);
+                self.pending_batch = Some(progress);
                 self.fail(shared, &error)
             }
         }
     }
 
-    fn take(&self, shared: &Mutex<State>, all: bool) -> Option<Progress> {
-        let mut batch = shared.lock().take_batch(self.batch_bytes, all)?;
-        if self.end.written > self.voted + REPEAT_VOTE_BYTES
+    /// Takes the next batch from the queue, and repeats the vote in it if that is due.
+    fn take_batch(&self, shared: &Mutex<SharedState>, is_draining: bool) -> Option<BatchProgress> {
+        let mut batch = shared.lock().take_batch(self.batch_bytes, is_draining)?;
+        if self.end.written > self.last_vote_offset + REPEAT_VOTE_BYTES
             && !batch.records.is_empty()
             && let Some(vote) = &self.state.vote
         {
             batch.records.insert(0, Record::Vote(vote.clone()));
         }
-        Some(Progress {
+
+        Some(BatchProgress {
             batch,
-            encoded: 0,
-            placed: Vec::new(),
+            encoded_count: 0,
+            entries: Vec::new(),
         })
     }
 
     /// Writes the whole batch and syncs it. Can be called again after `Full`.
-    fn write(&mut self, progress: &mut Progress) -> Result<(), WriteError> {
-        while let Some(record) = progress.batch.records.get(progress.encoded) {
-            let needed = self.buffer.len() as u32 + record_bytes(record);
-            if needed > self.active().bytes - self.end.written {
+    fn write_batch(&mut self, progress: &mut BatchProgress) -> Result<(), WriteError> {
+        while let Some(record) = progress.batch.records.get(progress.encoded_count) {
+            let needed_bytes = self.buffer.len() as u32 + record_bytes(record);
+            if needed_bytes > self.active_segment().bytes - self.end.written {
                 self.flush()?;
-                self.roll(record_bytes(record))?;
+                self.rotate_segment(record_bytes(record))?;
             }
-            let location = self.encode(record);
+
+            let location = self.buffer_record(record);
             if let Record::Entry { ticket, entry } = record {
-                progress
-                    .placed
-                    .push((entry.position.index, *ticket, location));
+                progress.entries.push(WrittenEntry {
+                    index: entry.position.index,
+                    ticket: *ticket,
+                    location,
+                });
             }
-            progress.encoded += 1;
+            progress.encoded_count += 1;
+
             if self.buffer.len() >= WRITE_BYTES {
                 self.flush()?;
             }
         }
+
         self.flush()?;
         planted!("ack-before-sync" => return Ok(()));
         planted!("vote-not-synced" if crate::planted::are_votes(&progress.batch.records) => return Ok(()));
-        if progress.encoded > 0 {
+        if progress.encoded_count > 0 {
             self.sync()?;
         }
         Ok(())
     }
 
     /// Adds a record to the buffer and to the writer's view of the log.
-    fn encode(&mut self, record: &Record) -> Location {
-        let segment = self.active().number;
+    fn buffer_record(&mut self, record: &Record) -> Location {
+        let segment = self.active_segment().number;
         let offset = self.end.written + self.buffer.len() as u32;
-        let placement = Placement {
+        let placement = RecordPlacement {
             seed: segment_seed(self.log_id, segment),
             offset,
             durable: self.end.durable,
             sequence: self.state.next_sequence,
         };
+
         let mut payload_bytes = 0;
         let buffer = &mut self.buffer;
         match record {
             Record::Entry { entry, .. } => {
-                encode(
+                encode_record(
                     buffer,
                     placement,
-                    Kind::Entry,
+                    RecordKind::Entry,
                     &[&encode_position(entry.position), &entry.payload],
                 );
                 payload_bytes = entry.payload.len() as u32;
                 self.state.last = Some(entry.position);
+
                 let active = self.segments.len() - 1;
                 let active = &mut self.segments[active];
                 active.max_index = active.max_index.max(Some(entry.position.index));
-                active.has_imitation |= imitates_record(&entry.payload);
+                active.has_fake_record |= contains_fake_record(&entry.payload);
             }
             Record::Vote(vote) => {
-                encode(buffer, placement, Kind::Vote, &[vote]);
+                encode_record(buffer, placement, RecordKind::Vote, &[vote]);
                 self.state.vote = Some(vote.clone());
-                self.voted = offset;
+                self.last_vote_offset = offset;
             }
             Record::Committed(committed) => {
-                encode(buffer, placement, Kind::Committed, &[committed]);
+                encode_record(buffer, placement, RecordKind::Committed, &[committed]);
                 self.state.committed = Some(committed.clone());
             }
             Record::Truncate(last) => {
                 let payload = last.map(encode_position);
-                encode(
+                encode_record(
                     buffer,
                     placement,
-                    Kind::Truncate,
+                    RecordKind::Truncate,
                     &[payload.as_ref().map_or(&[], |bytes| &bytes[..])],
                 );
                 self.state.last = *last;
             }
             Record::Purge(upto) => {
-                encode(buffer, placement, Kind::Purge, &[&encode_position(*upto)]);
-                self.note_purge(*upto);
+                encode_record(
+                    buffer,
+                    placement,
+                    RecordKind::Purge,
+                    &[&encode_position(*upto)],
+                );
+                self.apply_purge(*upto);
             }
         }
+
         self.state.next_sequence += 1;
-        self.end.marked = false;
+        self.end.has_durability_mark = false;
         Location {
             segment,
             offset,
@@ -270,7 +293,7 @@ impl Writer {
         }
     }
 
-    fn note_purge(&mut self, upto: Position) {
+    fn apply_purge(&mut self, upto: Position) {
         self.state.purged = Some(upto);
         if self.state.last.is_none_or(|last| last.index <= upto.index) {
             self.state.last = Some(upto);
@@ -282,16 +305,18 @@ impl Writer {
         if self.buffer.is_empty() {
             return Ok(());
         }
+
         let records_bytes = self.buffer.len();
         let end = self.end.written + records_bytes as u32;
-        let written = if self.active().is_recycled {
+        let result = if self.active_segment().is_recycled {
             self.write_with_zeros(end)
         } else {
-            let file = &self.active().file;
+            let file = &self.active_segment().file;
             file.write_all_at(&self.buffer, u64::from(self.end.written))
         };
         self.buffer.truncate(records_bytes);
-        written.map_err(WriteError::of_write)?;
+        result.map_err(WriteError::from_write)?;
+
         self.end.written = end;
         self.buffer.clear();
         self.buffer.shrink_to(WRITE_BYTES);
@@ -303,10 +328,11 @@ impl Writer {
     /// the system would read a page from the disk before it changes only a part of it.
     fn write_with_zeros(&mut self, end: u32) -> std::io::Result<()> {
         let start = self.end.written;
-        let cleared = zeros_end(end + encoded_bytes(0)).min(self.active().bytes);
-        if cleared > self.cleared {
-            self.buffer.resize((cleared - start) as usize, 0);
+        let cleared_end = zeros_end(end + encoded_bytes(0)).min(self.active_segment().bytes);
+        if cleared_end > self.cleared_end {
+            self.buffer.resize((cleared_end - start) as usize, 0);
         }
+
         // The next batch changes the last page again, so it must not be cached in one unit with the
         // pages before it.
         let last_page = end - end % PAGE_BYTES;
@@ -315,10 +341,13 @@ impl Writer {
         let (head, tail) = self.buffer.split_at((split - start) as usize);
         for (part, offset) in [(head, start), (tail, split)] {
             if !part.is_empty() {
-                self.active().file.write_all_at(part, u64::from(offset))?;
+                self.active_segment()
+                    .file
+                    .write_all_at(part, u64::from(offset))?;
             }
         }
-        self.cleared = cleared;
+
+        self.cleared_end = cleared_end;
         Ok(())
     }
 
@@ -327,11 +356,13 @@ impl Writer {
         if self.end.durable == self.end.written {
             return Ok(());
         }
+
         let started = Instant::now();
-        self.active()
+        self.active_segment()
             .file
             .sync_data()
-            .map_err(WriteError::of_sync)?;
+            .map_err(WriteError::from_sync)?;
+
         self.last_sync = started.elapsed();
         self.syncs += 1;
         self.end.durable = self.end.written;
@@ -342,37 +373,42 @@ impl Writer {
     }
 
     /// Ends the active segment and starts the next one, which has room for a record of this size.
-    fn roll(&mut self, record_bytes: u32) -> Result<(), WriteError> {
+    fn rotate_segment(&mut self, record_bytes: u32) -> Result<(), WriteError> {
         self.sync()?;
-        if self.active().number >= SEGMENT_MAX || self.state.next_sequence > NUMBER_MAX {
-            return Err(WriteError::Fatal(std::io::Error::other(OUT_OF_NUMBERS)));
+        if self.active_segment().number >= SEGMENT_MAX || self.state.next_sequence > NUMBER_MAX {
+            return Err(WriteError::Fatal(std::io::Error::other(
+                NUMBERS_EXHAUSTED_MESSAGE,
+            )));
         }
-        let needed = (HEADER_BLOCK_BYTES + record_bytes).next_multiple_of(HEADER_BLOCK_BYTES);
+
+        let needed_bytes = (HEADER_BLOCK_BYTES + record_bytes).next_multiple_of(HEADER_BLOCK_BYTES);
         let header = SegmentHeader {
             log_id: self.log_id,
-            segment: self.active().number + 1,
-            segment_bytes: self.segment_bytes.max(needed),
+            segment: self.active_segment().number + 1,
+            segment_bytes: self.segment_bytes.max(needed_bytes),
             previous_end: self.end.written,
             state: self.state.clone(),
             is_recycled: false,
         };
         let segment = self.spares.activate(self.disk.as_ref(), header)?;
         self.segments.push_back(segment);
-        self.end = End {
+
+        self.end = LogEnd {
             written: HEADER_BLOCK_BYTES,
             durable: HEADER_BLOCK_BYTES,
-            marked: false,
+            has_durability_mark: false,
         };
-        self.cleared = 0;
-        self.voted = 0;
+        self.cleared_end = 0;
+        self.last_vote_offset = 0;
         Ok(())
     }
 
     /// The batch is durable: notifies callers in order, and then does work that no caller is
     /// waiting for.
-    fn finish(&mut self, shared: &Mutex<State>, progress: Progress) -> Driven {
+    fn complete_batch(&mut self, shared: &Mutex<SharedState>, progress: BatchProgress) -> Driven {
         self.stall_warned_at = None;
-        self.purged = self.state.purged.map(|position| position.index);
+        self.purged_index = self.state.purged.map(|position| position.index);
+
         {
             let mut state = shared.lock();
             for segment in self.segments.iter().rev() {
@@ -383,23 +419,26 @@ impl Writer {
                     .files
                     .insert(segment.number, Arc::clone(&segment.file));
             }
-            state.mark_durable(&progress.placed, progress.batch.bytes);
+
+            state.mark_durable(&progress.entries, progress.batch.bytes);
             state.stalled_since = None;
             state.counters.batches += 1;
-            state.counters.appended_entries += progress.placed.len() as u64;
-            self.publish(&mut state.counters);
+            state.counters.appended_entries += progress.entries.len() as u64;
+            self.update_counters(&mut state.counters);
         }
+
         self.advance_watermark(&progress.batch.records);
-        for done in progress.batch.dones {
-            done(Ok(()));
+        for callback in progress.batch.callbacks {
+            callback(Ok(()));
         }
-        match self.tidy(shared) {
+
+        match self.run_maintenance(shared) {
             Ok(()) => Driven::Worked,
             Err(error) => self.fail(shared, &error),
         }
     }
 
-    fn publish(&self, counters: &mut crate::state::Counters) {
+    fn update_counters(&self, counters: &mut crate::state::Counters) {
         counters.segments = self.segments.len();
         counters.disk_bytes = self
             .segments
@@ -410,16 +449,17 @@ impl Writer {
         counters.last_sync = self.last_sync;
     }
 
-    fn note_stall(&mut self, shared: &Mutex<State>, error: &std::io::Error) {
+    fn report_stall(&mut self, shared: &Mutex<SharedState>, error: &std::io::Error) {
         let now = Instant::now();
         {
             let mut state = shared.lock();
             state.stalled_since.get_or_insert(now);
             state.counters.no_room_ahead = true;
         }
+
         if self
             .stall_warned_at
-            .is_none_or(|at| now - at >= STALL_WARNING_EVERY)
+            .is_none_or(|at| now - at >= STALL_WARNING_INTERVAL)
         {
             self.stall_warned_at = Some(now);
             tracing::warn!(%error, "the disk is full: the log is waiting for space, and no write is acknowledged");
@@ -427,30 +467,32 @@ impl Writer {
     }
 
     /// Ends the log after a permanent error: nothing is retried, and all callers are notified.
-    pub(crate) fn fail(&mut self, shared: &Mutex<State>, error: &std::io::Error) -> Driven {
+    pub(crate) fn fail(&mut self, shared: &Mutex<SharedState>, error: &std::io::Error) -> Driven {
         tracing::error!(%error, "the log failed and no longer accepts writes");
-        shared.lock().fail(Failure::new(error));
-        self.abandon(shared)
+        shared.lock().fail(LogFailure::new(error));
+        self.fail_pending_requests(shared)
     }
 
     /// Notifies all waiting callers that the log has failed, oldest request first.
-    pub(crate) fn abandon(&mut self, shared: &Mutex<State>) -> Driven {
+    pub(crate) fn fail_pending_requests(&mut self, shared: &Mutex<SharedState>) -> Driven {
         let batch = self
-            .batch
+            .pending_batch
             .take()
             .map(|progress| progress.batch)
             .unwrap_or_default();
-        let mut dones = batch.dones;
+        let mut callbacks = batch.callbacks;
         let failure = {
             let mut state = shared.lock();
             state.mark_durable(&[], batch.bytes);
-            dones.extend(state.abandon());
+            callbacks.extend(state.drain_callbacks());
             state.failure().cloned()
         };
-        let failure =
-            failure.unwrap_or_else(|| Failure::text(std::io::ErrorKind::NotConnected, "closed"));
-        for done in dones {
-            done(Err(failure.to_io()));
+
+        let failure = failure.unwrap_or_else(|| {
+            LogFailure::from_message(std::io::ErrorKind::NotConnected, "closed")
+        });
+        for callback in callbacks {
+            callback(Err(failure.to_io_error()));
         }
         Driven::Failed
     }
@@ -460,6 +502,7 @@ fn record_bytes(record: &Record) -> u32 {
     encoded_bytes(match record {
         Record::Entry { entry, .. } => entry_payload_bytes(entry.payload.len()),
         Record::Vote(bytes) | Record::Committed(bytes) => bytes.len() as u32,
+        // The payload is a position: a term and an index.
         Record::Truncate(last) => last.map_or(0, |_| 16),
         Record::Purge(_) => 16,
     })

@@ -1,7 +1,7 @@
 //! Chooses the hint for an error by its code. Failures to connect have only a message.
 
 use kv_proto::internals::{ErrorCode, messages};
-use kv_tls::internals::FROM_PEER_CA;
+use kv_tls::internals::PEER_CA_HINT;
 use tonic::Code;
 
 /// What to do if no server has answered, for a reason that is not the lack of a leader.
@@ -12,7 +12,7 @@ pub(crate) fn connection_hint(message: &str) -> Option<&'static str> {
             "the server has reached its connection limit: try again, add other nodes to --endpoints, or raise its limit on open files",
         ),
         (
-            FROM_PEER_CA,
+            PEER_CA_HINT,
             "this is the peer port; use the client port, 2379 by default",
         ),
         (

@@ -303,7 +303,7 @@ impl DataDir {
     /// [`DirError::Unfinished`], or if the directory cannot be examined.
     pub(crate) fn check_finished(path: &Path) -> Result<(), DirError> {
         let path = path.to_owned();
-        match incidents::noted(&path, "examine", PendingRestore::is_marked(&path)) {
+        match incidents::record_if_failed(&path, "examine", PendingRestore::is_marked(&path)) {
             Ok(false) => Ok(()),
             Ok(true) => Err(DirError::Unfinished(path)),
             Err(source) => Err(DirError::Io { path, source }),

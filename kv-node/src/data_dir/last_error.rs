@@ -35,7 +35,7 @@ pub(crate) struct LastError {
 impl LastError {
     pub(crate) fn load(data_dir: &Path) -> LastError {
         let path = data_dir.join(FILE);
-        let noted = incidents::noted(&path, "read", fs::read(&path))
+        let noted = incidents::record_if_failed(&path, "read", fs::read(&path))
             .ok()
             .and_then(|json| serde_json::from_slice(&json).ok());
         LastError {
@@ -60,7 +60,7 @@ impl LastError {
 
     /// The latest error of a file in the data directory since the last call.
     pub(crate) fn take_incident(&self) -> Option<String> {
-        incidents::take(self.path.parent()?)
+        incidents::take_latest(self.path.parent()?)
     }
 
     /// The Unix time of the last error in seconds; 0 if there was none.

@@ -17,7 +17,7 @@ use std::{
 };
 
 use kv_process::private;
-use kv_wal::internals::incidents::{exists, noted};
+use kv_wal::internals::incidents::{exists, record_if_failed};
 
 /// The log in a data directory, or the link to it.
 pub(crate) const LOG: &str = "wal";
@@ -133,7 +133,7 @@ fn claim(data_dir: &Path) -> Result<(), LogDirError> {
 /// Whether two paths lead to one directory, also through different mounts.
 fn is_same_dir(one: &Path, other: &Path) -> bool {
     let id = |path: &Path| {
-        let found = noted(path, "examine", path.metadata()).ok()?;
+        let found = record_if_failed(path, "examine", path.metadata()).ok()?;
         Some((found.dev(), found.ino()))
     };
     id(one).is_some_and(|one| Some(one) == id(other))
@@ -153,7 +153,7 @@ pub(crate) fn lock(data_dir: &Path) -> Result<Option<File>, LogDirError> {
 }
 
 fn is_link(path: &Path) -> bool {
-    noted(path, "examine", path.symlink_metadata()).is_ok_and(|found| found.is_symlink())
+    record_if_failed(path, "examine", path.symlink_metadata()).is_ok_and(|found| found.is_symlink())
 }
 
 fn lock_dir(dir: &Path) -> Result<File, LogDirError> {

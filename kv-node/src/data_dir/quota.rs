@@ -21,7 +21,7 @@ use std::{
 use kv_core::{AlarmKind, internals::memory_bytes};
 use kv_store::{Store, StoreFault};
 use kv_wal::Wal;
-use kv_wal::internals::incidents::{exists, noted};
+use kv_wal::internals::incidents::{exists, record_if_failed};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -306,7 +306,7 @@ fn is_near_quota(used_bytes: u64, quota_bytes: u64, was_near: bool) -> bool {
 /// # Errors
 /// When `statvfs` fails.
 pub(crate) fn free_bytes(dir: &Path) -> std::io::Result<u64> {
-    noted(dir, "examine", kv_store::internals::free_bytes(dir))
+    record_if_failed(dir, "examine", kv_store::internals::free_bytes(dir))
 }
 
 /// The free disk space of a node: that of its store with the reserve, or of its log, which may have
@@ -321,7 +321,8 @@ pub(crate) fn free_bytes_of_node(data_dir: &Path) -> std::io::Result<u64> {
     if !exists(&log) {
         return Ok(of_store);
     }
-    let device = |dir: &Path| noted(dir, "examine", dir.metadata()).map(|found| found.dev());
+    let device =
+        |dir: &Path| record_if_failed(dir, "examine", dir.metadata()).map(|found| found.dev());
     let shares_disk = device(&log)? == device(data_dir)?;
     let of_log = free_bytes(&log)?.saturating_add(if shares_disk { held } else { 0 });
     Ok(of_store.min(of_log))

@@ -8,7 +8,7 @@
 use std::{fs, io, path::Path};
 
 use kv_process::private;
-use kv_wal::internals::incidents::noted;
+use kv_wal::internals::incidents::record_if_failed;
 use rustix::fs::{FallocateFlags, fallocate};
 
 /// Earlier releases accept every name that begins with `store`.
@@ -64,11 +64,11 @@ impl Step {
         let path = &data_dir.join(FILE);
         match self {
             Step::Take => {
-                let file = noted(path, "create", private::create(path))?;
+                let file = record_if_failed(path, "create", private::create(path))?;
                 let allocated = fallocate(&file, FallocateFlags::empty(), 0, RESERVE_BYTES);
                 allocated.or_else(|error| fs::remove_file(path).and(Err(error.into())))
             }
-            Step::Release => match noted(path, "remove", fs::remove_file(path)) {
+            Step::Release => match record_if_failed(path, "remove", fs::remove_file(path)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
                 removed => removed,
             },
@@ -79,7 +79,7 @@ impl Step {
 /// The size of the reserve; 0 if there is none.
 pub(super) fn held_bytes(data_dir: &Path) -> u64 {
     let path = data_dir.join(FILE);
-    noted(&path, "examine", path.metadata()).map_or(0, |file| file.len())
+    record_if_failed(&path, "examine", path.metadata()).map_or(0, |file| file.len())
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use std::{io, path::Path, sync::Arc, time::Duration};
 use kv_store::Store;
 use kv_wal::{
     Disk, RealDisk, SyncObserver, Wal,
-    internals::{NotingNewest, open_with_watermark},
+    internals::{NewestSegmentTracker, open_with_watermark},
 };
 
 use super::identity::Identity;
@@ -139,7 +139,7 @@ pub(crate) fn open_log_on(
     disk: impl Disk,
     options: kv_wal::Options,
 ) -> Result<(Wal, kv_wal::Recovery), StorageError> {
-    let disk = Arc::new(NotingNewest(disk));
+    let disk = Arc::new(NewestSegmentTracker(disk));
     Ok(open_with_watermark(disk, options, WATERMARK_INTERVAL)?)
 }
 

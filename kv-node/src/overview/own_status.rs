@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kv_proto::cluster::{Log, Node as NodeReport, Term};
 use kv_serve::Clients;
-use kv_tls::internals::client_expiry;
+use kv_tls::internals::next_client_expiry;
 use kv_wal::Position;
 use openraft::async_runtime::watch::WatchReceiver;
 
@@ -160,7 +160,11 @@ impl Overview {
             throttled_percent: trend.throttled_percent(now),
             certificates: certificates.collect(),
             certificate_failure: in_use.iter().find_map(|files| files.failure.clone()),
-            client_certificate_expiry: machine.certificates.client.as_ref().and_then(client_expiry),
+            client_certificate_expiry: machine
+                .certificates
+                .client
+                .as_ref()
+                .and_then(next_client_expiry),
             settings: machine.settings.clone(),
             shares_data_dir: machine.shares_data_dir,
             growth: trend.growth(now),

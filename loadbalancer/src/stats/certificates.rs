@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use kv_proto::cluster::duration;
 use kv_tls::internals::{
-    DateProblem, Validity, client_expiry, client_files, log_server_expiry, server_files, unix_now_s,
+    DateProblem, Validity, client_certificate_status, log_server_expiry, next_client_expiry,
+    server_certificate_status, unix_now_s,
 };
 use kv_tls::{ClientTls, ServerTls};
 
@@ -53,8 +54,12 @@ impl Certificates {
 
     pub(super) fn report(&self) -> CertificateReport {
         let now_s = unix_now_s();
-        let mut in_use: Vec<_> = self.listeners.iter().map(server_files).collect();
-        in_use.extend(self.backend.iter().map(client_files));
+        let mut in_use: Vec<_> = self
+            .listeners
+            .iter()
+            .map(server_certificate_status)
+            .collect();
+        in_use.extend(self.backend.iter().map(client_certificate_status));
 
         // The listeners share --cert-file, but one keeps its old certificate if its reload fails.
         let mut validities = BTreeMap::new();
@@ -85,7 +90,7 @@ impl Certificates {
     }
 
     fn client_finding(&self, now_s: i64) -> Option<Finding> {
-        let expiry_s = self.listeners.iter().filter_map(client_expiry).min()?;
+        let expiry_s = self.listeners.iter().filter_map(next_client_expiry).min()?;
         let left = duration(expiry_s.abs_diff(now_s).saturating_mul(1000));
         Some(Finding {
             code: CLIENT_EXPIRES,

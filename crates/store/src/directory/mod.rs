@@ -30,7 +30,7 @@ use std::{
     time::Instant,
 };
 
-use kv_wal::internals::incidents::{self, noted};
+use kv_wal::internals::incidents::{self, record_if_failed};
 use parking_lot::Mutex;
 
 use crate::{
@@ -210,7 +210,7 @@ impl StoreDir {
 
         let current = disk.current.lock();
         if !disk.format.is_current() {
-            noted(
+            record_if_failed(
                 &disk.dir,
                 "write CURRENT in",
                 write_current(&disk.dir, FORMAT, *current),
@@ -227,7 +227,7 @@ impl StoreDir {
             StoreDir::Simulated(dir) => dir.is_distrusted(),
             StoreDir::Disk(disk) => {
                 let marker = disk.dir.join(VERIFY_MARKER);
-                noted(&marker, "examine", marker.try_exists()).unwrap_or(true)
+                record_if_failed(&marker, "examine", marker.try_exists()).unwrap_or(true)
             }
         }
     }
@@ -309,7 +309,7 @@ impl StoreDir {
             dir: Some(dir.clone()),
             is_abandoned: true.into(),
         };
-        noted(&dir, "create", fs::create_dir(&dir))?;
+        record_if_failed(&dir, "create", fs::create_dir(&dir))?;
         let (engine, ()) = disk.open_engine(number, &|_| Ok(()))?;
         Ok((Arc::new(engine), generation))
     }
@@ -376,7 +376,7 @@ impl StoreDir {
 impl DiskDir {
     fn save_current(&self, current: CurrentGeneration) -> io::Result<()> {
         let written = write_current(&self.dir, self.format.version(), current);
-        noted(&self.dir, "write CURRENT in", written)
+        record_if_failed(&self.dir, "write CURRENT in", written)
     }
 
     fn generation_dir(&self, number: u64) -> PathBuf {
@@ -394,7 +394,7 @@ impl DiskDir {
             SCHEMA,
             verify,
         )?;
-        noted(
+        record_if_failed(
             &self.dir,
             "sync",
             File::open(&self.dir).and_then(|dir| dir.sync_all()),
@@ -459,7 +459,7 @@ pub(crate) fn set_aside(dir: &Path) -> io::Result<PathBuf> {
 fn list_generations(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut dirs = Vec::new();
     let entries = fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-    for entry in noted(dir, "list", entries)? {
+    for entry in record_if_failed(dir, "list", entries)? {
         let name = entry.file_name();
         let number = name
             .to_str()

@@ -147,7 +147,7 @@ pub(crate) fn report_io_error<T>(
     result: Result<T, EngineError>,
 ) -> Result<T, EngineError> {
     if let Err(error @ EngineError::Io(_)) = &result {
-        incidents::note(dir, error.to_string());
+        incidents::record(dir, error.to_string());
     }
     result
 }

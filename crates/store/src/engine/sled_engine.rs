@@ -252,7 +252,7 @@ fn free_replaced_pages(writes: usize) {
 
 /// Returns an error if less than `needed_bytes` are free.
 pub(super) fn check_space(dir: &Path, needed_bytes: u64) -> Result<(), EngineError> {
-    let free_bytes = incidents::noted(dir, "examine", disk_space::free_bytes(dir))?;
+    let free_bytes = incidents::record_if_failed(dir, "examine", disk_space::free_bytes(dir))?;
     if free_bytes < needed_bytes {
         return Err(EngineError::NoSpace {
             free_bytes,
@@ -372,7 +372,7 @@ impl Engine for SledEngine {
     }
 
     fn size(&self) -> Result<Size, EngineError> {
-        let measure = |dir: &Path| incidents::noted(dir, "list", dir_size_bytes(dir));
+        let measure = |dir: &Path| incidents::record_if_failed(dir, "list", dir_size_bytes(dir));
         let bytes = measure(&self.dir)? + measure(&self.dir.join(BLOBS_DIR))?;
         Ok(Size {
             disk_bytes: bytes,

@@ -4,7 +4,7 @@
 //! corrected value is therefore reported as doubtful.
 
 use bytes::{Buf, Bytes};
-use kv_wal::internals::wrong_bit::{self, CRC32C};
+use kv_wal::internals::bit_flip::{self, CRC32C};
 
 use crate::codec::{self, ENVELOPE_BYTES, Layout};
 
@@ -25,9 +25,9 @@ pub(super) fn correct(key: &[u8], value: &[u8]) -> Option<Bytes> {
     }
     let computed = sealed.find(|other| other[0] == head[0])?;
     let syndrome = (&head[1..]).get_u32_le() ^ (&computed[1..]).get_u32_le();
-    let bit = wrong_bit::find(CRC32C, syndrome, payload.len())?;
+    let bit = bit_flip::find(CRC32C, syndrome, payload.len())?;
     let mut corrected = value.to_vec();
-    wrong_bit::flip(&mut corrected[ENVELOPE_BYTES..], bit);
+    bit_flip::flip(&mut corrected[ENVELOPE_BYTES..], bit);
     Some(corrected.into())
 }
 

@@ -11,23 +11,23 @@ use x509_parser::{
 
 use crate::{
     der::{self, BIT_STRING, INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE},
-    secrets::{PEM_IN_BASE64, begins_der_or_pem},
+    secrets::{BASE64_PEM_PREFIX, starts_like_der_or_pem},
 };
 
 /// What surrounds a marker.
 const DASHES: &str = "-----";
 /// How comments begin. A certificate that is commented out must not be trusted.
-const COMMENTS: [&str; 3] = ["#", ";", "//"];
+const COMMENT_PREFIXES: [&str; 3] = ["#", ";", "//"];
 /// The length of a full line of base64.
 const LINE_CHARS: usize = 64;
 
 /// What a block contains, according to its label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum BlockKind {
     Certificate,
     /// With OpenSSL's own settings, which may also say that it is not to be trusted.
     TrustedCertificate,
-    Request,
+    CertificateRequest,
     RevocationList,
     PrivateKey,
     EncryptedKey,
@@ -38,37 +38,38 @@ pub(super) enum Kind {
     Other,
 }
 
-impl Kind {
-    fn of_label(label: &str) -> Kind {
+impl BlockKind {
+    fn from_label(label: &str) -> BlockKind {
         match label {
-            "CERTIFICATE" | "X509 CERTIFICATE" => Kind::Certificate,
-            "TRUSTED CERTIFICATE" => Kind::TrustedCertificate,
-            "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => Kind::Request,
-            "X509 CRL" => Kind::RevocationList,
-            "ENCRYPTED PRIVATE KEY" => Kind::EncryptedKey,
-            "OPENSSH PRIVATE KEY" => Kind::SshKey,
-            "PKCS7" | "CMS" => Kind::Pkcs7,
-            "PKCS12" => Kind::Pkcs12,
-            _ if label.ends_with("PRIVATE KEY") => Kind::PrivateKey,
-            _ if label.ends_with("PUBLIC KEY") => Kind::PublicKey,
-            _ => Kind::Other,
+            "CERTIFICATE" | "X509 CERTIFICATE" => BlockKind::Certificate,
+            "TRUSTED CERTIFICATE" => BlockKind::TrustedCertificate,
+            "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => BlockKind::CertificateRequest,
+            "X509 CRL" => BlockKind::RevocationList,
+            "ENCRYPTED PRIVATE KEY" => BlockKind::EncryptedKey,
+            "OPENSSH PRIVATE KEY" => BlockKind::SshKey,
+            "PKCS7" | "CMS" => BlockKind::Pkcs7,
+            "PKCS12" => BlockKind::Pkcs12,
+            _ if label.ends_with("PRIVATE KEY") => BlockKind::PrivateKey,
+            _ if label.ends_with("PUBLIC KEY") => BlockKind::PublicKey,
+            _ => BlockKind::Other,
         }
     }
 
     /// DER has no label, but the first fields tell the kinds apart.
-    fn of_der(bytes: &[u8]) -> Option<Kind> {
-        let fields = der::fields(bytes)?;
+    fn from_der(bytes: &[u8]) -> Option<BlockKind> {
+        let fields = der::parse_sequence(bytes)?;
         let [first, second, ..] = fields[..] else {
             return None;
         };
+
         Some(match (first.tag, second.tag) {
-            (INTEGER, SEQUENCE) if first.contents == [3] => Kind::Pkcs12,
-            (INTEGER, _) if first.contents.len() == 1 => Kind::PrivateKey,
-            (INTEGER, INTEGER) | (SEQUENCE, BIT_STRING) => Kind::PublicKey,
-            (SEQUENCE, OCTET_STRING) => Kind::EncryptedKey,
-            (OBJECT_IDENTIFIER, _) => Kind::Pkcs7,
-            _ if X509Certificate::from_der(bytes).is_ok() => Kind::Certificate,
-            _ if CertificateRevocationList::from_der(bytes).is_ok() => Kind::RevocationList,
+            (INTEGER, SEQUENCE) if first.contents == [3] => BlockKind::Pkcs12,
+            (INTEGER, _) if first.contents.len() == 1 => BlockKind::PrivateKey,
+            (INTEGER, INTEGER) | (SEQUENCE, BIT_STRING) => BlockKind::PublicKey,
+            (SEQUENCE, OCTET_STRING) => BlockKind::EncryptedKey,
+            (OBJECT_IDENTIFIER, _) => BlockKind::Pkcs7,
+            _ if X509Certificate::from_der(bytes).is_ok() => BlockKind::Certificate,
+            _ if CertificateRevocationList::from_der(bytes).is_ok() => BlockKind::RevocationList,
             _ => return None,
         })
     }
@@ -76,7 +77,7 @@ impl Kind {
 
 /// A certificate, key or list.
 pub(super) struct Block {
-    pub(super) kind: Kind,
+    pub(super) kind: BlockKind,
     /// The line at which it begins.
     pub(super) line: usize,
     /// The block's DER, or a description of its damage.
@@ -85,37 +86,46 @@ pub(super) struct Block {
 
 /// The contents of a file.
 #[derive(Default)]
-pub(super) struct Blocks {
-    pub(super) all: Vec<Block>,
-    /// The first thing between the blocks that seems to be part of one.
-    pub(super) stray: Option<String>,
+pub(super) struct PemFile {
+    pub(super) blocks: Vec<Block>,
+    /// Describes the first data between the blocks that seems to be part of one.
+    pub(super) stray_data_error: Option<String>,
 }
 
-impl Blocks {
+impl PemFile {
     /// Reads DER or PEM.
-    pub(super) fn of(bytes: &[u8]) -> Blocks {
-        Blocks::of_der(bytes).unwrap_or_else(|| Blocks::of_pem(bytes))
+    pub(super) fn parse(bytes: &[u8]) -> PemFile {
+        PemFile::from_der(bytes).unwrap_or_else(|| PemFile::from_pem(bytes))
     }
 
-    fn of_der(bytes: &[u8]) -> Option<Blocks> {
-        let block = |kind, der: &[u8]| Block {
+    fn from_der(bytes: &[u8]) -> Option<PemFile> {
+        let new_block = |kind, der: &[u8]| Block {
             kind,
             line: 1,
             der: Ok(der.to_vec()),
         };
-        let all = match bytes {
+
+        let blocks = match bytes {
             // Some programs write PKCS #12 without lengths, which DER does not allow.
-            [SEQUENCE, 0x80, INTEGER, 1, 3, ..] => vec![block(Kind::Pkcs12, bytes)],
-            [SEQUENCE, ..] => der::elements(bytes)?
+            [SEQUENCE, 0x80, INTEGER, 1, 3, ..] => vec![new_block(BlockKind::Pkcs12, bytes)],
+            [SEQUENCE, ..] => der::parse_elements(bytes)?
                 .iter()
-                .map(|element| Some(block(Kind::of_der(element.whole)?, element.whole)))
+                .map(|element| {
+                    Some(new_block(
+                        BlockKind::from_der(element.encoded)?,
+                        element.encoded,
+                    ))
+                })
                 .collect::<Option<_>>()?,
             _ => return None,
         };
-        Some(Blocks { all, stray: None })
+        Some(PemFile {
+            blocks,
+            stray_data_error: None,
+        })
     }
 
-    fn of_pem(bytes: &[u8]) -> Blocks {
+    fn from_pem(bytes: &[u8]) -> PemFile {
         // Everything that matters is ASCII. Without zeros and byte order marks, UTF-16 is read like
         // UTF-8, also if a bundle has both.
         let ascii: Vec<u8> = bytes
@@ -124,58 +134,84 @@ impl Blocks {
             .filter(|byte| !matches!(byte, 0 | 0xfe | 0xff))
             .collect();
         let text = String::from_utf8_lossy(&ascii).replace("\r\n", "\n");
-        let mut reader = Reader::default();
+
+        let mut reader = PemReader::default();
         for line in text.split(['\n', '\r']) {
             reader.read_line(line);
         }
-        reader.close(false);
-        let is_der = |start: &[u8]| matches!(start, [SEQUENCE, 0x82, _, _, SEQUENCE, 0x81 | 0x82]);
-        if bytes.windows(6).any(is_der) {
-            reader.blocks.stray =
+        reader.close_block(false);
+
+        // Two nested SEQUENCEs with long lengths, as at the start of a certificate.
+        let contains_der = bytes
+            .windows(6)
+            .any(|start| matches!(start, [SEQUENCE, 0x82, _, _, SEQUENCE, 0x81 | 0x82]));
+        if contains_der {
+            reader.file.stray_data_error =
                 Some("it contains DER that is damaged or joined with text".to_owned());
         }
-        reader.blocks
+        reader.file
     }
+}
+
+/// A block whose END marker has not been read yet.
+struct OpenBlock {
+    kind: BlockKind,
+    /// The line at which it begins.
+    line: usize,
+    text: String,
 }
 
 /// Reads PEM line by line.
 #[derive(Default)]
-struct Reader {
-    blocks: Blocks,
+struct PemReader {
+    file: PemFile,
     /// The number of the current line.
     line: usize,
-    /// The block that has begun: its kind, its first line, and its text so far.
-    open: Option<(Kind, usize, String)>,
+    open_block: Option<OpenBlock>,
 }
 
-impl Reader {
+impl PemReader {
     fn read_line(&mut self, line: &str) {
         self.line += 1;
         let start = line.trim_start_matches(is_blank);
-        if self.open.is_none() && COMMENTS.iter().any(|comment| start.starts_with(comment)) {
+        if self.open_block.is_none()
+            && COMMENT_PREFIXES
+                .iter()
+                .any(|comment| start.starts_with(comment))
+        {
             return;
         }
+
         // JSON and variables have escapes in the place of line ends.
         let line = line.replace("\\r", " ").replace("\\n", " ");
         let mut parts = line.split(DASHES).peekable();
         let mut follows_dashes = false;
         let mut has_text = false;
         while let Some(part) = parts.next() {
-            let marker = part
-                .split_once(' ')
-                .filter(|_| follows_dashes && parts.peek().is_some());
-            match (marker, &mut self.open) {
+            let is_between_dashes = follows_dashes && parts.peek().is_some();
+            let marker = if is_between_dashes {
+                part.split_once(' ')
+            } else {
+                None
+            };
+            match (marker, &mut self.open_block) {
                 (Some(("BEGIN", label)), _) if !has_text => {
-                    self.close(false);
-                    self.open = Some((Kind::of_label(label), self.line, String::new()));
+                    self.close_block(false);
+                    self.open_block = Some(OpenBlock {
+                        kind: BlockKind::from_label(label),
+                        line: self.line,
+                        text: String::new(),
+                    });
                 }
-                (Some(("END", label)), Some((kind, ..))) if *kind == Kind::of_label(label) => {
-                    self.close(true)
+                (Some(("END", label)), Some(block))
+                    if block.kind == BlockKind::from_label(label) =>
+                {
+                    self.close_block(true)
                 }
-                (_, Some((.., text))) => text.extend(part.chars().filter(|c| !is_blank(*c))),
+                (_, Some(block)) => block.text.extend(part.chars().filter(|c| !is_blank(*c))),
                 (_, None) => {
                     has_text |= !part.chars().all(|c| is_blank(c) || "\"'".contains(c));
-                    self.scan(part, follows_dashes);
+                    self.detect_stray_data(part, follows_dashes);
                 }
             }
             follows_dashes = true;
@@ -183,10 +219,11 @@ impl Reader {
     }
 
     /// Notices text outside of blocks that should be inside one.
-    fn scan(&mut self, text: &str, follows_dashes: bool) {
-        if self.blocks.stray.is_some() {
+    fn detect_stray_data(&mut self, text: &str, follows_dashes: bool) {
+        if self.file.stray_data_error.is_some() {
             return;
         }
+
         let text = text.trim_matches(is_blank);
         let undashed = text.trim_start_matches(['-', '–', '—', ' ']);
         let word = undashed
@@ -195,34 +232,41 @@ impl Reader {
             .unwrap_or_default()
             .to_ascii_uppercase();
         let has_dashes = follows_dashes || text.starts_with("--") || text.starts_with(['–', '—']);
-        let what = match word.as_str() {
+
+        let problem = match word.as_str() {
             "BEGIN" if has_dashes => "has a BEGIN marker that is damaged or follows other text",
             "END" if has_dashes => "has an END marker without a BEGIN marker",
-            _ if text.starts_with(PEM_IN_BASE64) => {
+            _ if text.starts_with(BASE64_PEM_PREFIX) => {
                 "is PEM that was encoded again: decode it with `base64 -d`"
             }
-            _ if word.len() >= LINE_CHARS && begins_der_or_pem(text) => {
+            _ if word.len() >= LINE_CHARS && starts_like_der_or_pem(text) => {
                 "is base64 without a BEGIN marker"
             }
             _ => return,
         };
-        self.blocks.stray = Some(format!("line {} {what}", self.line));
+        self.file.stray_data_error = Some(format!("line {} {problem}", self.line));
     }
 
     /// Ends the block that has begun, if there is one.
-    fn close(&mut self, has_end: bool) {
-        let Some((mut kind, line, text)) = self.open.take() else {
+    fn close_block(&mut self, has_end_marker: bool) {
+        let Some(OpenBlock {
+            mut kind,
+            line,
+            text,
+        }) = self.open_block.take()
+        else {
             return;
         };
-        if kind == Kind::PrivateKey && text.starts_with("Proc-Type:4,ENCRYPTED") {
-            kind = Kind::EncryptedKey;
+
+        if kind == BlockKind::PrivateKey && text.starts_with("Proc-Type:4,ENCRYPTED") {
+            kind = BlockKind::EncryptedKey;
         }
-        let der = if has_end {
-            decode(&text)
+        let der = if has_end_marker {
+            decode_base64(&text)
         } else {
             Err("its END marker is missing or damaged")
         };
-        self.blocks.all.push(Block { kind, line, der });
+        self.file.blocks.push(Block { kind, line, der });
     }
 }
 
@@ -233,7 +277,7 @@ fn is_blank(c: char) -> bool {
 
 /// Decodes base64 as a key, which rustls does in constant time. Its errors are dropped, because
 /// they quote the text.
-fn decode(base64: &str) -> Result<Vec<u8>, &'static str> {
+fn decode_base64(base64: &str) -> Result<Vec<u8>, &'static str> {
     let pem = format!("-----BEGIN PRIVATE KEY-----\n{base64}\n-----END PRIVATE KEY-----\n");
     let decoded =
         PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| "it is not valid base64")?;

@@ -8,41 +8,47 @@ use rustls::{
 };
 use webpki::{Cert, CertRevocationList, EndEntityCert, KeyUsage, VerifiedPath};
 
-use crate::stand_in::{OfOriginals, StandIn};
+use crate::stand_in::{OriginalSignatureVerifier, StandIn};
 
 /// What the other side of a connection presents.
 #[derive(Clone, Copy)]
-pub(super) struct Chain<'a> {
+pub(super) struct CertificateChain<'a> {
     /// The peer's own certificate.
     pub(super) leaf: &'a CertificateDer<'a>,
     /// The certificates of intermediate CAs, in any order.
     pub(super) intermediates: &'a [CertificateDer<'a>],
 }
 
-impl Chain<'_> {
+impl CertificateChain<'_> {
     /// Checks that the chain leads to one of the anchors, and everything about its certificates
     /// except the host name.
     pub(super) fn verify(
         self,
         anchors: &[TrustAnchor<'_>],
-        lists: &[CertRevocationList<'_>],
+        revocation_lists: &[CertRevocationList<'_>],
         algorithms: &[&dyn SignatureVerificationAlgorithm],
         usage: KeyUsage,
         now: UnixTime,
     ) -> Result<(), webpki::Error> {
-        let leaf = StandIn::leaf(self.leaf);
+        // webpki reads stand-ins: copies of the certificates in a form that it accepts.
+        let leaf = StandIn::for_leaf(self.leaf);
         let issuers: Vec<_> = self
             .intermediates
             .iter()
-            .map(|der| StandIn::issuer(der))
+            .map(|der| StandIn::for_issuer(der))
             .collect();
-        let changes = std::iter::once(&leaf)
+
+        // Signatures are verified against the original bytes.
+        let signed_parts = std::iter::once(&leaf)
             .chain(&issuers)
-            .filter_map(StandIn::change);
-        let changes = &changes.collect::<Vec<_>>();
+            .filter_map(StandIn::signed_part);
+        let signed_parts = &signed_parts.collect::<Vec<_>>();
         let algorithms = algorithms
             .iter()
-            .map(|&algorithm| OfOriginals { algorithm, changes });
+            .map(|&algorithm| OriginalSignatureVerifier {
+                algorithm,
+                signed_parts,
+            });
         let algorithms: Vec<_> = algorithms.collect();
         let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
             algorithms.iter().map(|a| a as _).collect();
@@ -51,11 +57,12 @@ impl Chain<'_> {
             .map(|issuer| issuer.certificate.clone())
             .collect();
 
-        let unlisted = |path: &VerifiedPath<'_>| {
-            let mut all = path
+        let check_revocation = |path: &VerifiedPath<'_>| {
+            let mut certificates = path
                 .intermediate_certificates()
                 .chain([&**path.end_entity()]);
-            all.try_for_each(|certificate| check_unlisted(certificate, lists))
+            certificates
+                .try_for_each(|certificate| check_not_revoked(certificate, revocation_lists))
         };
         EndEntityCert::try_from(&leaf.certificate)?
             .verify_for_usage(
@@ -65,7 +72,7 @@ impl Chain<'_> {
                 now,
                 usage,
                 None,
-                Some(&unlisted),
+                Some(&check_revocation),
             )
             .map(drop)
     }
@@ -76,11 +83,11 @@ impl Chain<'_> {
 ///
 /// webpki's own check reads only the first such list. While a CA is being replaced by one of the
 /// same name, it would reject every certificate of the CA that has not signed that list.
-fn check_unlisted(
+fn check_not_revoked(
     certificate: &Cert<'_>,
-    lists: &[CertRevocationList<'_>],
+    revocation_lists: &[CertRevocationList<'_>],
 ) -> Result<(), webpki::Error> {
-    for list in lists
+    for list in revocation_lists
         .iter()
         .filter(|list| list.issuer() == certificate.issuer())
     {
@@ -92,7 +99,7 @@ fn check_unlisted(
 }
 
 /// Converts an error of webpki to one of rustls, which selects the alert for the other side.
-pub(super) fn converted(error: webpki::Error) -> Error {
+pub(super) fn to_rustls_error(error: webpki::Error) -> Error {
     use webpki::Error as E;
     match error {
         E::BadDer | E::BadDerTime | E::TrailingData(_) => CertificateError::BadEncoding.into(),
@@ -102,20 +109,24 @@ pub(super) fn converted(error: webpki::Error) -> Error {
         E::CertRevoked => CertificateError::Revoked.into(),
         E::InvalidSignatureForPublicKey => CertificateError::BadSignature.into(),
         E::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose.into(),
-        E::EndEntityUsedAsCa => because("its issuer is not a CA (CA:TRUE)"),
-        E::UnsupportedCertVersion => because("a certificate in its chain needs X.509 version 3"),
-        E::NameConstraintViolation => because("its CA may not issue certificates for its names"),
+        E::EndEntityUsedAsCa => certificate_error("its issuer is not a CA (CA:TRUE)"),
+        E::UnsupportedCertVersion => {
+            certificate_error("a certificate in its chain needs X.509 version 3")
+        }
+        E::NameConstraintViolation => {
+            certificate_error("its CA may not issue certificates for its names")
+        }
         E::UnsupportedCriticalExtension => {
-            because("it has a critical extension that is not supported")
+            certificate_error("it has a critical extension that is not supported")
         }
-        E::UnsupportedSignatureAlgorithmContext(_) => {
-            because("it is signed with a weak or unsupported algorithm, such as SHA-1: use SHA-256")
-        }
-        other => because(&other.to_string()),
+        E::UnsupportedSignatureAlgorithmContext(_) => certificate_error(
+            "it is signed with a weak or unsupported algorithm, such as SHA-1: use SHA-256",
+        ),
+        other => certificate_error(&other.to_string()),
     }
 }
 
 /// A refusal for which rustls has no name.
-pub(super) fn because(reason: &str) -> Error {
+pub(super) fn certificate_error(reason: &str) -> Error {
     CertificateError::Other(OtherError(Arc::new(io::Error::other(reason)))).into()
 }

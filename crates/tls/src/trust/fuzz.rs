@@ -1,4 +1,4 @@
-//! Checks the rewriting of certificates (`stand_in`), for the fuzz target and its twin.
+//! Checks the rewriting of certificates (`stand_in`), for the fuzz target and its property test.
 //!
 //! The CAs have fixed Ed25519 keys, whose signatures are deterministic. So a certificate is genuine
 //! exactly if signing it again gives the same bytes, which can be told without the verifier.
@@ -23,7 +23,7 @@ use x509_parser::{
     prelude::FromDer,
 };
 
-use super::{Allowed, ClientVerifier, Trusted, anchors};
+use super::{Allowed, ClientVerifier, TrustStore, build_root_store};
 use crate::{
     der::{self, BIT_STRING, SEQUENCE},
     stand_in::StandIn,
@@ -31,20 +31,22 @@ use crate::{
 
 /// The identifier of Ed25519, and what precedes such a key in PKCS #8 (RFC 8410).
 const ED25519: &[u8] = b"\x30\x05\x06\x03\x2b\x65\x70";
-const PKCS8_HEAD: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 /// The time of every handshake, in seconds since 1970.
 const NOW_S: u32 = 1_800_000_000;
 
-static ROOT: LazyLock<KeyPair> = LazyLock::new(|| key(1));
-static INTERMEDIATE: LazyLock<KeyPair> = LazyLock::new(|| key(2));
+static ROOT_KEY: LazyLock<KeyPair> = LazyLock::new(|| key_from_seed(1));
+static INTERMEDIATE_KEY: LazyLock<KeyPair> = LazyLock::new(|| key_from_seed(2));
 static VERIFIER: LazyLock<ClientVerifier> = LazyLock::new(|| {
-    let root = ca("root").self_signed(&*ROOT).expect("valid parameters");
+    let root = ca_params("root")
+        .self_signed(&*ROOT_KEY)
+        .expect("valid parameters");
     let certificates = vec![root.der().clone()];
-    let trusted = Trusted {
-        issuers: anchors(&certificates).expect("a valid certificate"),
+    let trusted = TrustStore {
+        issuers: build_root_store(&certificates).expect("a valid certificate"),
         certificates,
         subjects: Vec::new(),
-        revoked: Vec::new(),
+        revocation_lists: Vec::new(),
     };
     ClientVerifier::new(trusted, Allowed::default(), default_provider().into())
         .expect("no file is read")
@@ -57,22 +59,38 @@ static VERIFIER: LazyLock<ClientVerifier> = LazyLock::new(|| {
 /// If a stand-in says something else than its original, or if a client is accepted that no CA has
 /// vouched for.
 pub fn certificate(input: &[u8]) {
-    let chain: Vec<Vec<u8>> = match der::elements(input) {
-        Some(all) if !all.is_empty() => all.iter().map(|one| one.whole.to_vec()).collect(),
+    let chain: Vec<Vec<u8>> = match der::parse_elements(input) {
+        Some(elements) if !elements.is_empty() => elements
+            .iter()
+            .map(|element| element.encoded.to_vec())
+            .collect(),
         _ => vec![input.to_vec()],
     };
+
     for certificate in &chain {
-        check_stand_in(certificate, &StandIn::leaf(certificate).certificate, true);
         check_stand_in(
             certificate,
-            &StandIn::issuer(certificate).certificate,
+            &StandIn::for_leaf(certificate).certificate,
+            true,
+        );
+        check_stand_in(
+            certificate,
+            &StandIn::for_issuer(certificate).certificate,
             false,
         );
     }
     check_chain(&chain);
-    let signed = chain.iter().enumerate().map(|(place, certificate)| {
-        let is_last = place + 1 == chain.len();
-        signed_again(certificate, if is_last { &ROOT } else { &INTERMEDIATE })
+
+    let signed = chain.iter().enumerate().map(|(index, certificate)| {
+        let is_last = index + 1 == chain.len();
+        replace_signature(
+            certificate,
+            if is_last {
+                &ROOT_KEY
+            } else {
+                &INTERMEDIATE_KEY
+            },
+        )
     });
     if let Some(signed) = signed.collect::<Option<Vec<_>>>() {
         check_chain(&signed);
@@ -81,7 +99,7 @@ pub fn certificate(input: &[u8]) {
 
 /// Chains with each form that is rewritten, and some that are refused in spite of valid signatures.
 pub fn seeds() -> Vec<Vec<u8>> {
-    let chains = accepted_chains().into_iter().chain(refused_chains());
+    let chains = accepted_chains().into_iter().chain(rejected_chains());
     chains.map(|chain| chain.concat()).collect()
 }
 
@@ -91,8 +109,9 @@ fn check_stand_in(original: &[u8], copy: &[u8], is_leaf: bool) {
     if original == copy {
         return;
     }
-    let original = parsed(original).expect("a malformed certificate is not rewritten");
-    let copy = parsed(copy).expect("a stand-in is well-formed");
+
+    let original = parse_certificate(original).expect("a malformed certificate is not rewritten");
+    let copy = parse_certificate(copy).expect("a stand-in is well-formed");
     assert_eq!(original.raw_serial(), copy.raw_serial());
     assert_eq!(original.issuer(), copy.issuer());
     assert_eq!(original.subject(), copy.subject());
@@ -100,6 +119,7 @@ fn check_stand_in(original: &[u8], copy: &[u8], is_leaf: bool) {
     assert_eq!(original.public_key(), copy.public_key());
     assert_eq!(original.signature_value, copy.signature_value);
     assert!(is_leaf || original.version() == copy.version());
+
     let allows_any_use =
         matches!(original.extended_key_usage(), Ok(Some(usage)) if usage.value.any);
     let mut kept = copy.extensions().iter().peekable();
@@ -119,28 +139,29 @@ fn check_chain(chain: &[Vec<u8>]) {
     if !is_accepted(chain) {
         return;
     }
+
     let is_signed = |certificate: &Vec<u8>, key: &KeyPair| {
-        signed_again(certificate, key).as_ref() == Some(certificate)
+        replace_signature(certificate, key).as_ref() == Some(certificate)
     };
     // x509-parser refuses some fields that webpki has no need to read.
-    let may_issue = |issuer: &Vec<u8>| {
-        parsed(issuer).is_none_or(|issuer| is_ca(&issuer) && allows_clients(&issuer))
-    };
-    let has_issuer = chain[1..]
-        .iter()
-        .any(|issuer| is_signed(issuer, &ROOT) && may_issue(issuer));
+    let has_issuer = chain[1..].iter().any(|issuer| {
+        is_signed(issuer, &ROOT_KEY)
+            && parse_certificate(issuer)
+                .is_none_or(|issuer| is_ca(&issuer) && is_valid_for_clients(&issuer))
+    });
+
     assert!(
-        is_signed(&chain[0], &ROOT) || is_signed(&chain[0], &INTERMEDIATE) && has_issuer,
+        is_signed(&chain[0], &ROOT_KEY) || is_signed(&chain[0], &INTERMEDIATE_KEY) && has_issuer,
         "no CA has signed these bytes"
     );
-    assert!(parsed(&chain[0]).is_none_or(|leaf| allows_clients(&leaf)));
+    assert!(parse_certificate(&chain[0]).is_none_or(|leaf| is_valid_for_clients(&leaf)));
 }
 
 fn is_ca(certificate: &X509Certificate<'_>) -> bool {
     certificate.is_ca() || certificate.basic_constraints().is_err()
 }
 
-fn allows_clients(certificate: &X509Certificate<'_>) -> bool {
+fn is_valid_for_clients(certificate: &X509Certificate<'_>) -> bool {
     let validity = certificate.validity();
     let usage = certificate.extended_key_usage().ok().flatten();
     (validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&NOW_S.into())
@@ -150,7 +171,7 @@ fn allows_clients(certificate: &X509Certificate<'_>) -> bool {
 fn is_accepted(chain: &[Vec<u8>]) -> bool {
     let chain: Vec<_> = chain
         .iter()
-        .map(|one| CertificateDer::from(&one[..]))
+        .map(|bytes| CertificateDer::from(&bytes[..]))
         .collect();
     let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW_S.into()));
     VERIFIER
@@ -158,38 +179,41 @@ fn is_accepted(chain: &[Vec<u8>]) -> bool {
         .is_ok()
 }
 
-fn parsed(certificate: &[u8]) -> Option<X509Certificate<'_>> {
+fn parse_certificate(certificate: &[u8]) -> Option<X509Certificate<'_>> {
     Some(X509Certificate::from_der(certificate).ok()?.1)
 }
 
-fn key(seed: u8) -> KeyPair {
-    KeyPair::try_from([PKCS8_HEAD, &[seed; 32]].concat()).expect("any 32 bytes are a key")
+fn key_from_seed(seed: u8) -> KeyPair {
+    KeyPair::try_from([PKCS8_PREFIX, &[seed; 32]].concat()).expect("any 32 bytes are a key")
 }
 
 fn sign(signed: &[u8], key: &KeyPair) -> Vec<u8> {
     let signature = key.sign(signed).expect("Ed25519 signs anything");
-    der::element(
+    der::encode_element(
         SEQUENCE,
         &[
             signed,
             ED25519,
-            &der::element(BIT_STRING, &[&[0], &signature]),
+            &der::encode_element(BIT_STRING, &[&[0], &signature]),
         ],
     )
 }
 
-fn signed_again(certificate: &[u8], key: &KeyPair) -> Option<Vec<u8>> {
-    Some(sign(der::fields(certificate)?.first()?.whole, key))
+fn replace_signature(certificate: &[u8], key: &KeyPair) -> Option<Vec<u8>> {
+    Some(sign(
+        der::parse_sequence(certificate)?.first()?.encoded,
+        key,
+    ))
 }
 
-fn named(name: &str) -> CertificateParams {
+fn leaf_params(name: &str) -> CertificateParams {
     let mut params = CertificateParams::new([name.to_owned()]).expect("a valid name");
     params.distinguished_name.push(DnType::CommonName, name);
     params
 }
 
-fn ca(name: &str) -> CertificateParams {
-    let mut params = named(name);
+fn ca_params(name: &str) -> CertificateParams {
+    let mut params = leaf_params(name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params
 }
@@ -209,61 +233,75 @@ fn with_critical_policy(mut params: CertificateParams) -> CertificateParams {
 
 /// A certificate for the key of the intermediate CA, so that it can be tried in either place of a
 /// chain.
-fn by_root(params: &CertificateParams) -> Vec<u8> {
-    let certificate = params.signed_by(&*INTERMEDIATE, &Issuer::new(ca("root"), &*ROOT));
+fn issue_from_root(params: &CertificateParams) -> Vec<u8> {
+    let certificate = params.signed_by(
+        &*INTERMEDIATE_KEY,
+        &Issuer::new(ca_params("root"), &*ROOT_KEY),
+    );
     certificate.expect("valid parameters").der().to_vec()
 }
 
-fn by_intermediate(params: &CertificateParams) -> Vec<u8> {
-    let certificate = params.signed_by(&key(3), &Issuer::new(ca("intermediate"), &*INTERMEDIATE));
+fn issue_from_intermediate(params: &CertificateParams) -> Vec<u8> {
+    let certificate = params.signed_by(
+        &key_from_seed(3),
+        &Issuer::new(ca_params("intermediate"), &*INTERMEDIATE_KEY),
+    );
     certificate.expect("valid parameters").der().to_vec()
 }
 
 /// rcgen only writes version 3.
-fn version_1(name: &str) -> Vec<u8> {
-    let modern = by_root(&named(name));
-    let fields = der::fields(&modern).and_then(|parts| der::fields(parts[0].whole));
+fn issue_version_1(name: &str) -> Vec<u8> {
+    let version_3 = issue_from_root(&leaf_params(name));
+    let fields =
+        der::parse_sequence(&version_3).and_then(|parts| der::parse_sequence(parts[0].encoded));
     let fields: Vec<_> = fields
         .expect("a valid certificate")
         .iter()
-        .map(|field| field.whole)
+        .map(|field| field.encoded)
         .collect();
-    sign(&der::element(SEQUENCE, &fields[1..7]), &ROOT)
+    sign(&der::encode_element(SEQUENCE, &fields[1..7]), &ROOT_KEY)
 }
 
 fn accepted_chains() -> Vec<Vec<Vec<u8>>> {
-    let rewritten = |name| with_critical_policy(with_usage(ca(name), ExtendedKeyUsagePurpose::Any));
+    let params_needing_rewrite =
+        |name| with_critical_policy(with_usage(ca_params(name), ExtendedKeyUsagePurpose::Any));
     vec![
-        vec![by_root(&named("plain"))],
-        vec![version_1("old")],
-        vec![by_root(&with_usage(
-            ca("ca"),
+        vec![issue_from_root(&leaf_params("plain"))],
+        vec![issue_version_1("old")],
+        vec![issue_from_root(&with_usage(
+            ca_params("ca"),
             ExtendedKeyUsagePurpose::ClientAuth,
         ))],
-        vec![by_root(&with_usage(
-            named("any"),
+        vec![issue_from_root(&with_usage(
+            leaf_params("any"),
             ExtendedKeyUsagePurpose::Any,
         ))],
-        vec![by_root(&with_critical_policy(named("policy")))],
+        vec![issue_from_root(&with_critical_policy(leaf_params(
+            "policy",
+        )))],
         vec![
-            by_intermediate(&rewritten("leaf")),
-            by_root(&rewritten("intermediate")),
+            issue_from_intermediate(&params_needing_rewrite("leaf")),
+            issue_from_root(&params_needing_rewrite("intermediate")),
         ],
     ]
 }
 
-fn refused_chains() -> Vec<Vec<Vec<u8>>> {
-    let leaf = by_intermediate(&named("leaf"));
-    let mut expired = ca("expired");
+fn rejected_chains() -> Vec<Vec<Vec<u8>>> {
+    let leaf = issue_from_intermediate(&leaf_params("leaf"));
+    let mut expired = ca_params("expired");
     expired.not_after = rcgen::date_time_ymd(2020, 1, 1);
+
     vec![
-        vec![by_root(&expired)],
-        vec![by_root(&with_usage(
-            ca("server"),
+        vec![issue_from_root(&expired)],
+        vec![issue_from_root(&with_usage(
+            ca_params("server"),
             ExtendedKeyUsagePurpose::ServerAuth,
         ))],
-        vec![leaf.clone(), version_1("intermediate")],
-        vec![leaf, by_root(&with_critical_policy(named("intermediate")))],
+        vec![leaf.clone(), issue_version_1("intermediate")],
+        vec![
+            leaf,
+            issue_from_root(&with_critical_policy(leaf_params("intermediate"))),
+        ],
     ]
 }
 
@@ -271,9 +309,10 @@ fn refused_chains() -> Vec<Vec<Vec<u8>>> {
 mod tests {
     use super::*;
 
+    /// Runs the fuzz target as a property test.
     #[test]
     fn twin() {
-        assert!(!refused_chains().iter().any(|chain| is_accepted(chain)));
+        assert!(!rejected_chains().iter().any(|chain| is_accepted(chain)));
         quorate_fuzzing::twin("certificate", seeds(), certificate);
     }
 
@@ -281,10 +320,10 @@ mod tests {
     fn no_changed_byte_of_a_signed_certificate_is_accepted() {
         for chain in accepted_chains() {
             assert!(is_accepted(&chain));
-            for (place, certificate) in chain.iter().enumerate() {
+            for (index, certificate) in chain.iter().enumerate() {
                 for bit in 0..8 * certificate.len() {
                     let mut changed = chain.clone();
-                    changed[place][bit / 8] ^= 1 << (bit % 8);
+                    changed[index][bit / 8] ^= 1 << (bit % 8);
                     assert!(!is_accepted(&changed), "bit {bit} of {certificate:02x?}");
                 }
             }
@@ -298,15 +337,15 @@ mod tests {
             let last = chain.last_mut().unwrap();
             last[1] += 1;
             last.insert(2, 0);
-            assert!(der::fields(last).is_some());
+            assert!(der::parse_sequence(last).is_some());
             assert!(!is_accepted(&chain));
         }
     }
 
     #[test]
     fn a_stand_in_is_refused_even_together_with_its_original() {
-        let original = by_root(&with_critical_policy(named("policy")));
-        let copy = StandIn::issuer(&original).certificate.to_vec();
+        let original = issue_from_root(&with_critical_policy(leaf_params("policy")));
+        let copy = StandIn::for_issuer(&original).certificate.to_vec();
         assert!(is_accepted(&[original.clone(), copy.clone()]));
         assert!(!is_accepted(&[copy, original]));
     }

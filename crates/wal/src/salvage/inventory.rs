@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 
-use super::trace::Trace;
+use super::partial_log::PartialLog;
 use crate::correction::{correct_header, correct_record};
 use crate::disk::{Disk, DiskFile};
 use crate::error::OpenError;
@@ -16,11 +16,11 @@ use crate::format::{
 use crate::names::file_name;
 use crate::options::MAX_SEGMENT_BYTES;
 use crate::scan::ScannedRecord;
-use crate::watermark::{LOST_END, Watermark};
+use crate::watermark::{LOST_END_MESSAGE, Watermark};
 
 /// What follows the last intact record of a segment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Tail {
+pub(super) enum TailState {
     /// Nothing.
     Clean,
     /// Bytes that `recovery` treats as a torn write.
@@ -31,7 +31,7 @@ pub(super) enum Tail {
 }
 
 /// The right value of a byte.
-pub(super) struct Correction {
+pub(super) struct ByteCorrection {
     pub(super) segment: u32,
     pub(super) offset: usize,
     pub(super) byte: u8,
@@ -41,14 +41,14 @@ pub(super) struct Correction {
 #[derive(Default)]
 pub(super) struct Inventory {
     pub(super) log_id: u64,
-    pub(super) trace: Trace,
+    pub(super) log: PartialLog,
     pub(super) files: BTreeMap<u32, Arc<dyn DiskFile>>,
-    pub(super) corrections: Vec<Correction>,
+    pub(super) corrections: Vec<ByteCorrection>,
     /// The damage that cannot be corrected.
     pub(super) damage: Vec<String>,
-    pub(super) tail: Tail,
+    pub(super) tail: TailState,
     /// The segment and the offset at which the last intact header or record ends.
-    reached: Option<(u32, u32)>,
+    intact_end: Option<(u32, u32)>,
 }
 
 impl Inventory {
@@ -59,82 +59,91 @@ impl Inventory {
         }
     }
 
-    pub(super) fn note(&mut self, segment: u32, offset: u32, what: impl Display) {
+    pub(super) fn report_damage(&mut self, segment: u32, offset: u32, reason: impl Display) {
         let name = file_name(segment);
         self.damage
-            .push(format!("segment {name}, byte {offset}: {what}"));
+            .push(format!("segment {name}, byte {offset}: {reason}"));
     }
 
     /// Reads the next segment.
-    pub(super) fn segment(
+    pub(super) fn scan_segment(
         &mut self,
         disk: &dyn Disk,
         number: u32,
         is_newest: bool,
     ) -> Result<(), OpenError> {
-        self.tail = Tail::Lost;
-        let (mut bytes, unreadable_end) = match self.load(disk, number) {
+        self.tail = TailState::Lost;
+        let (mut bytes, unreadable_end) = match self.load_segment(disk, number) {
             Ok(loaded) => loaded,
             Err(error) => {
-                self.note(number, 0, error);
+                self.report_damage(number, 0, error);
                 return Ok(());
             }
         };
-        let size = self.header(number, &mut bytes)?;
+
+        let size = self.replay_header(number, &mut bytes)?;
         let is_complete = size.is_some_and(|size| bytes.len() >= size as usize);
         if size.is_some() && !is_complete {
-            self.note(number, bytes.len() as u32, "the file ends too early");
+            self.report_damage(number, bytes.len() as u32, "the file ends too early");
         }
-        let has_more = self.records(number, &mut bytes, is_newest);
-        let Some(end) = self.reached_in(number).filter(|end| *end >= unreadable_end) else {
+        let has_torn_records = self.replay_records(number, &mut bytes, is_newest);
+
+        // Classify what follows the last intact record.
+        let Some(end) = self
+            .intact_end_in(number)
+            .filter(|end| *end >= unreadable_end)
+        else {
             return Ok(());
         };
-        let next = &bytes[end as usize..bytes.len().min((end + RECORD_HEADER_BYTES) as usize)];
-        let is_blank = !has_more && next.iter().all(|byte| *byte == 0);
-        if is_blank && (is_complete || next.len() == RECORD_HEADER_BYTES as usize) {
-            self.tail = Tail::Clean;
+        let next_header =
+            &bytes[end as usize..bytes.len().min((end + RECORD_HEADER_BYTES) as usize)];
+        let is_blank = !has_torn_records && next_header.iter().all(|byte| *byte == 0);
+        if is_blank && (is_complete || next_header.len() == RECORD_HEADER_BYTES as usize) {
+            self.tail = TailState::Clean;
         } else if is_complete {
-            self.tail = Tail::Torn;
+            self.tail = TailState::Torn;
         }
         Ok(())
     }
 
     /// After the last segment: notices an end that looks clean or torn, but was durable.
-    pub(super) fn check_end(&mut self, watermark: Watermark) {
-        if let Some((segment, end)) = self.reached
+    pub(super) fn check_watermark(&mut self, watermark: Watermark) {
+        if let Some((segment, end)) = self.intact_end
             && watermark.is_after(segment, end)
         {
-            self.note(segment, end, LOST_END);
-            self.tail = Tail::Lost;
+            self.report_damage(segment, end, LOST_END_MESSAGE);
+            self.tail = TailState::Lost;
         }
     }
 
     /// The contents of a segment, with zeros for the pages that cannot be read, and the end of the
     /// last of those.
-    fn load(&mut self, disk: &dyn Disk, number: u32) -> io::Result<(Vec<u8>, u32)> {
+    fn load_segment(&mut self, disk: &dyn Disk, number: u32) -> io::Result<(Vec<u8>, u32)> {
         let file = disk.open(&file_name(number))?;
         let mut bytes = vec![0; file.size()?.min(MAX_SEGMENT_BYTES) as usize];
+
         let mut unreadable_end = 0;
         if file.read_exact_at(&mut bytes, 0).is_err() {
             let offsets = (0u32..).step_by(PAGE_BYTES as usize);
             for (page, offset) in bytes.chunks_mut(PAGE_BYTES as usize).zip(offsets) {
                 if let Err(error) = file.read_exact_at(page, u64::from(offset)) {
                     if unreadable_end == 0 {
-                        self.note(number, offset, error);
+                        self.report_damage(number, offset, error);
                     }
                     page.fill(0);
                     unreadable_end = offset + PAGE_BYTES;
                 }
             }
         }
+
         self.files.insert(number, file);
         Ok((bytes, unreadable_end))
     }
 
     /// Replays the header if it is intact, and returns the size that the segment should have.
-    fn header(&mut self, number: u32, bytes: &mut [u8]) -> Result<Option<u32>, OpenError> {
-        if let Some(at) = correct_header(bytes) {
-            self.corrected(number, bytes, at);
+    fn replay_header(&mut self, number: u32, bytes: &mut [u8]) -> Result<Option<u32>, OpenError> {
+        if let Some(offset) = correct_header(bytes) {
+            self.record_correction(number, bytes, offset);
         }
         let header =
             match SegmentHeader::decode(&bytes[..bytes.len().min(HEADER_BLOCK_BYTES as usize)]) {
@@ -147,7 +156,7 @@ impl Inventory {
                     });
                 }
                 _ => {
-                    self.note(
+                    self.report_damage(
                         number,
                         0,
                         "the header is damaged, or belongs to another segment",
@@ -155,44 +164,47 @@ impl Inventory {
                     return Ok(None);
                 }
             };
-        if header.previous_end == 0 && self.reached.take().is_some() {
-            self.note(
+
+        if header.previous_end == 0 && self.intact_end.take().is_some() {
+            self.report_damage(
                 number,
                 0,
                 "the segments before it are left from an interrupted repair",
             );
-            self.trace = Trace::default();
+            self.log = PartialLog::default();
         }
-        let end = self.reached_in(number.wrapping_sub(1));
-        let skipped = end.and_then(|end| header.previous_end.checked_sub(end));
-        self.skip_to(header.state.next_sequence, skipped);
-        self.trace.header(&header.state);
-        self.reached = Some((number, HEADER_BLOCK_BYTES));
+
+        let end = self.intact_end_in(number.wrapping_sub(1));
+        let skipped_bytes = end.and_then(|end| header.previous_end.checked_sub(end));
+        self.skip_to(header.state.next_sequence, skipped_bytes);
+        self.log.apply_header(&header.state);
+        self.intact_end = Some((number, HEADER_BLOCK_BYTES));
         Ok(Some(header.segment_bytes))
     }
 
     /// Replays the records. Returns whether some were left out, because they belong to a torn
     /// write.
-    fn records(&mut self, number: u32, bytes: &mut [u8], is_newest: bool) -> bool {
+    fn replay_records(&mut self, number: u32, bytes: &mut [u8], is_newest: bool) -> bool {
         let seed = segment_seed(self.log_id, number);
         let mut offset = HEADER_BLOCK_BYTES;
         while let Some(rest) = bytes.get_mut(offset as usize..) {
             if let Some(record) = ScannedRecord::parse(rest, seed, offset) {
                 self.skip_to(
                     record.sequence,
-                    self.reached_in(number).map(|end| offset - end),
+                    self.intact_end_in(number).map(|end| offset - end),
                 );
-                self.trace.record(number, offset, &record);
+                self.log.apply_record(number, offset, &record);
                 offset += encoded_bytes(record.payload.len() as u32);
-                self.reached = Some((number, offset));
-            } else if let Some(at) = correct_record(rest, seed, offset) {
-                self.corrected(number, bytes, offset as usize + at);
+                self.intact_end = Some((number, offset));
+            } else if let Some(corrected_byte) = correct_record(rest, seed, offset) {
+                self.record_correction(number, bytes, offset as usize + corrected_byte);
             } else {
-                let mut later = records_from(bytes, seed, offset).peekable();
-                let Some(&(next, _)) = later.peek() else {
+                // Skip the damage, and continue at the next intact record.
+                let mut later_records = records_from(bytes, seed, offset).peekable();
+                let Some(&(next, _)) = later_records.peek() else {
                     break;
                 };
-                if is_newest && !later.any(|(_, record)| record.durable > offset) {
+                if is_newest && !later_records.any(|(_, record)| record.durable > offset) {
                     return true;
                 }
                 offset = next;
@@ -201,21 +213,22 @@ impl Inventory {
         false
     }
 
-    fn reached_in(&self, number: u32) -> Option<u32> {
-        self.reached
+    fn intact_end_in(&self, number: u32) -> Option<u32> {
+        self.intact_end
             .and_then(|(segment, end)| (segment == number).then_some(end))
     }
 
-    fn skip_to(&mut self, sequence: u64, bytes: Option<u32>) {
-        if self.trace.skip_to(sequence, bytes)
-            && let Some((segment, end)) = self.reached
+    /// Continues at the record with this sequence number, and reports any lost records.
+    fn skip_to(&mut self, sequence: u64, skipped_bytes: Option<u32>) {
+        if self.log.skip_to(sequence, skipped_bytes)
+            && let Some((segment, end)) = self.intact_end
         {
-            self.note(segment, end, "the next records are damaged or missing");
+            self.report_damage(segment, end, "the next records are damaged or missing");
         }
     }
 
-    fn corrected(&mut self, segment: u32, bytes: &[u8], offset: usize) {
-        self.corrections.push(Correction {
+    fn record_correction(&mut self, segment: u32, bytes: &[u8], offset: usize) {
+        self.corrections.push(ByteCorrection {
             segment,
             offset,
             byte: bytes[offset],
@@ -230,5 +243,10 @@ fn records_from(
     start: u32,
 ) -> impl Iterator<Item = (u32, ScannedRecord<'_>)> {
     let offsets = (start..bytes.len() as u32).step_by(8);
-    offsets.filter_map(move |at| Some((at, ScannedRecord::parse(&bytes[at as usize..], seed, at)?)))
+    offsets.filter_map(move |offset| {
+        Some((
+            offset,
+            ScannedRecord::parse(&bytes[offset as usize..], seed, offset)?,
+        ))
+    })
 }

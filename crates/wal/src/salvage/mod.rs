@@ -1,10 +1,10 @@
-//! Reads a damaged log without changing it: `inventory` finds the intact records, and `trace`
+//! Reads a damaged log without changing it: `inventory` finds the intact records, and `partial_log`
 //! infers what the lost ones may have been. From the result, `repair` writes a log that opens
 //! again.
 
 mod inventory;
+mod partial_log;
 pub(crate) mod repair;
-mod trace;
 
 use std::io;
 use std::ops::Range;
@@ -16,19 +16,19 @@ use crate::correction::{correct_header, correct_record};
 use crate::disk::Disk;
 use crate::error::OpenError;
 use crate::format::{
-    ENTRY_PREFIX_BYTES, HEADER_BLOCK_BYTES, SegmentHeader, checksum_ok, decode_position,
-    encoded_bytes, segment_seed,
+    ENTRY_PREFIX_BYTES, HEADER_BLOCK_BYTES, SegmentHeader, decode_position, encoded_bytes,
+    is_checksum_valid, segment_seed,
 };
 use crate::names::{file_name, parse_name};
-use crate::newest::noted;
-use crate::real::RealDisk;
+use crate::newest_segment::find_newest_marker;
+use crate::real_disk::RealDisk;
 use crate::scan::ScannedRecord;
 use crate::types::{Entry, Location, Position};
 use crate::watermark::Watermark;
-use inventory::{Inventory, Tail};
+use inventory::{Inventory, TailState};
 
 /// What can be read of a log. The entries stay on disk.
-pub struct Salvaged {
+pub struct SalvagedLog {
     /// The last vote that can be read.
     pub vote: Option<Bytes>,
     /// The last committed mark that can be read.
@@ -41,7 +41,7 @@ pub struct Salvaged {
     /// The indexes between `purged` and `last` whose entries cannot be read, in ascending order.
     pub gaps: Vec<Range<u64>>,
     /// The indexes whose entries a lost truncation may have removed.
-    pub doubtful: Vec<Range<u64>>,
+    pub uncertain: Vec<Range<u64>>,
     /// If false, acknowledged entries may have followed `last`.
     pub is_end_certain: bool,
     /// Human-readable descriptions of the damage. Correctable bits are not listed.
@@ -56,22 +56,22 @@ pub struct Salvaged {
 /// # Errors
 /// If there is no segment, the directory cannot be listed, or a newer release has written the log.
 /// Damage is no error.
-pub fn salvage(dir: &Path) -> Result<Salvaged, OpenError> {
-    salvage_of(dir, log_id(dir).unwrap_or_default())
+pub fn salvage(dir: &Path) -> Result<SalvagedLog, OpenError> {
+    salvage_with_id(dir, log_id(dir).unwrap_or_default())
 }
 
 /// Like [`salvage`] for a log whose ID is known, which needs no intact header.
 ///
 /// # Errors
 /// See [`salvage`].
-pub fn salvage_of(dir: &Path, log_id: u64) -> Result<Salvaged, OpenError> {
-    Salvaged::read(&RealDisk::read_only(dir), log_id)
+pub fn salvage_with_id(dir: &Path, log_id: u64) -> Result<SalvagedLog, OpenError> {
+    SalvagedLog::read(&RealDisk::read_only(dir), log_id)
 }
 
 /// The ID of the log in a directory, if the header of any segment can be read.
 pub fn log_id(dir: &Path) -> Option<u64> {
     let disk = RealDisk::read_only(dir);
-    numbers(&disk.list().ok()?)
+    segment_numbers(&disk.list().ok()?)
         .into_iter()
         .rev()
         .find_map(|number| {
@@ -82,63 +82,71 @@ pub fn log_id(dir: &Path) -> Option<u64> {
         })
 }
 
-fn numbers(names: &[String]) -> Vec<u32> {
+fn segment_numbers(names: &[String]) -> Vec<u32> {
     let mut numbers: Vec<u32> = names.iter().filter_map(|name| parse_name(name)).collect();
     numbers.sort_unstable();
     numbers
 }
 
-impl Salvaged {
+impl SalvagedLog {
     /// Reads the log on a disk.
     ///
     /// # Errors
     /// See [`salvage`].
-    pub fn read(disk: &dyn Disk, log_id: u64) -> Result<Salvaged, OpenError> {
+    pub fn read(disk: &dyn Disk, log_id: u64) -> Result<SalvagedLog, OpenError> {
         let names = match disk.list() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             names => names.map_err(OpenError::io("listing the directory"))?,
         };
-        let segments = numbers(&names);
+        let segments = segment_numbers(&names);
         let last = *segments.last().ok_or(OpenError::Missing)?;
-        let newest = noted(&names).map_or(last, |(noted, _)| noted.max(last));
+        let newest = find_newest_marker(&names).map_or(last, |(marked, _)| marked.max(last));
+
         let mut inventory = Inventory::new(log_id);
         for &number in &segments {
-            inventory.segment(disk, number, number == newest)?;
+            inventory.scan_segment(disk, number, number == newest)?;
             if number < newest && segments.binary_search(&(number + 1)).is_err() {
-                inventory.note(number + 1, 0, "the segment is missing");
-                inventory.tail = Tail::Lost;
+                inventory.report_damage(number + 1, 0, "the segment is missing");
+                inventory.tail = TailState::Lost;
             }
         }
+
         if let Some(watermark) = Watermark::read(disk, &names, log_id) {
-            inventory.check_end(watermark);
+            inventory.check_watermark(watermark);
         }
-        Ok(Salvaged::of(inventory, segments))
+        Ok(SalvagedLog::from_inventory(inventory, segments))
     }
 
-    fn of(mut inventory: Inventory, segments: Vec<u32>) -> Salvaged {
-        let gaps = inventory.trace.gaps();
+    fn from_inventory(mut inventory: Inventory, segments: Vec<u32>) -> SalvagedLog {
+        let gaps = inventory.log.gaps();
         if inventory.damage.is_empty() && !gaps.is_empty() {
-            inventory.note(segments[0], 0, "segments before it are missing");
+            inventory.report_damage(segments[0], 0, "segments before it are missing");
         }
         let mut damage = std::mem::take(&mut inventory.damage);
-        let trace = &inventory.trace;
-        if trace.is_contradictory {
+        let log = &inventory.log;
+        if log.is_contradictory {
             damage.push("records contradict each other".to_string());
         }
-        let is_anchored =
-            trace.lost == 0 && !trace.is_contradictory && inventory.tail != Tail::Lost;
-        let mut doubtful = trace.indexes();
-        if is_anchored {
-            doubtful.end = trace.doubtful_end;
+
+        let is_end_known =
+            log.lost_records == 0 && !log.is_contradictory && inventory.tail != TailState::Lost;
+        let mut uncertain = log.indexes();
+        if is_end_known {
+            uncertain.end = log.uncertain_end;
         }
-        Salvaged {
-            vote: trace.state.vote.clone(),
-            committed: trace.state.committed.clone(),
-            purged: trace.state.purged,
-            last: trace.state.last,
+
+        SalvagedLog {
+            vote: log.state.vote.clone(),
+            committed: log.state.committed.clone(),
+            purged: log.state.purged,
+            last: log.state.last,
             gaps,
-            doubtful: Vec::from_iter((!doubtful.is_empty()).then_some(doubtful)),
-            is_end_certain: is_anchored && inventory.tail == Tail::Clean,
+            uncertain: if uncertain.is_empty() {
+                Vec::new()
+            } else {
+                vec![uncertain]
+            },
+            is_end_certain: is_end_known && inventory.tail == TailState::Clean,
             damage,
             segments,
             inventory,
@@ -147,27 +155,29 @@ impl Salvaged {
 
     /// The entries from this index on, without those in `gaps`. Each is read and verified again.
     pub fn entries(&self, from_index: u64) -> impl Iterator<Item = io::Result<Entry>> + '_ {
-        self.slots(from_index)
-            .map(|(position, location)| self.entry(position, location))
+        self.entry_locations(from_index)
+            .map(|(position, location)| self.read_entry(position, location))
     }
 
-    fn slots(&self, from_index: u64) -> impl Iterator<Item = (Position, Location)> + '_ {
-        let slots = &self.inventory.trace.slots;
+    fn entry_locations(&self, from_index: u64) -> impl Iterator<Item = (Position, Location)> + '_ {
+        let slots = &self.inventory.log.slots;
         let first = slots.partition_point(|(position, _)| position.index < from_index);
         slots.range(first..).copied()
     }
 
-    fn entry(&self, position: Position, location: Location) -> io::Result<Entry> {
+    fn read_entry(&self, position: Position, location: Location) -> io::Result<Entry> {
         let Location {
             segment, offset, ..
         } = location;
         let seed = segment_seed(self.inventory.log_id, segment);
         let size = encoded_bytes(ENTRY_PREFIX_BYTES + location.payload_bytes);
+
         let mut bytes =
             self.inventory.files[&segment].read_vec_at(size as usize, u64::from(offset))?;
-        if !checksum_ok(seed, offset, &bytes) {
+        if !is_checksum_valid(seed, offset, &bytes) {
             correct_record(&mut bytes, seed, offset);
         }
+
         match ScannedRecord::parse(&bytes, seed, offset) {
             Some(record) if decode_position(record.payload) == Some(position) => Ok(Entry {
                 position,

@@ -9,13 +9,13 @@ use std::io;
 
 use bytes::Bytes;
 
-use super::Salvaged;
-use super::inventory::Tail;
-use super::trace::{VoteDoubt, after};
+use super::SalvagedLog;
+use super::inventory::TailState;
+use super::partial_log::{VoteUncertainty, index_after};
 use crate::disk::{Disk, DiskFile};
 use crate::format::{
-    ENTRY_PREFIX_BYTES, HEADER_BLOCK_BYTES, Kind, LogState, PAGE_BYTES, Placement, SEGMENT_MAX,
-    SegmentHeader, encode, encode_position, encoded_bytes, segment_seed,
+    ENTRY_PREFIX_BYTES, HEADER_BLOCK_BYTES, LogState, PAGE_BYTES, RecordKind, RecordPlacement,
+    SEGMENT_MAX, SegmentHeader, encode_position, encode_record, encoded_bytes, segment_seed,
 };
 use crate::names::{SPARE_NAMES, file_name};
 use crate::options::MAX_SEGMENT_BYTES;
@@ -24,37 +24,37 @@ use crate::types::Position;
 
 /// Why a log cannot be repaired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Loss {
+pub enum RewriteError {
     /// The end of the log is unknown.
     #[error("acknowledged entries may be missing at its end")]
-    End,
-    /// The entry with this index is lost or doubtful, and not applied.
+    UnknownEnd,
+    /// The entry with this index is lost or uncertain, and not applied.
     #[error("entry {0} may be lost, and the store does not have it")]
-    Entry(u64),
+    LostEntry(u64),
     /// A lost record may be the latest vote.
     #[error("the latest vote may be lost")]
-    Vote,
+    LostVote,
     /// The remaining entries may belong to another history than the applied ones.
     #[error("its entries may not continue those in the store")]
-    Continuity,
+    DivergentHistory,
     /// The remaining entries exceed the maximum segment size, or segment numbers are exhausted.
     #[error("the entries that the store lacks do not fit into a new segment")]
     SegmentLimit,
 }
 
 /// A rewrite of a log that loses nothing.
-pub struct Rewrite<'a> {
-    log: &'a Salvaged,
+pub struct RewritePlan<'a> {
+    log: &'a SalvagedLog,
     header: SegmentHeader,
 }
 
-impl Salvaged {
+impl SalvagedLog {
     /// Writes the corrected bits to disk, and returns their number. This completes the repair if
     /// `damage` is empty.
     ///
     /// # Errors
     /// Any I/O error.
-    pub fn correct(&self, disk: &dyn Disk) -> io::Result<usize> {
+    pub fn write_corrections(&self, disk: &dyn Disk) -> io::Result<usize> {
         for correction in &self.inventory.corrections {
             let file = disk.open(&file_name(correction.segment))?;
             file.write_all_at(&[correction.byte], correction.offset as u64)?;
@@ -63,26 +63,28 @@ impl Salvaged {
         Ok(self.inventory.corrections.len())
     }
 
-    /// Plans a rewrite that purges the log up to `applied`. Uses `spare_vote` if the latest vote
+    /// Plans a rewrite that purges the log up to `applied`. Uses `fallback_vote` if the latest vote
     /// may be lost. Does no I/O.
     ///
     /// # Errors
     /// If the rewritten log might lack a vote or an entry that is still needed.
-    pub fn plan(
+    pub fn plan_rewrite(
         &self,
         applied: Option<Position>,
-        spare_vote: Option<Bytes>,
-    ) -> Result<Rewrite<'_>, Loss> {
-        let purged = std::cmp::max_by_key(self.purged, applied, |position| after(*position));
+        fallback_vote: Option<Bytes>,
+    ) -> Result<RewritePlan<'_>, RewriteError> {
+        let purged = std::cmp::max_by_key(self.purged, applied, |position| index_after(*position));
         self.check_entries_after(purged)?;
-        let trace = &self.inventory.trace;
-        let vote = if trace.vote_doubt == VoteDoubt::None {
+
+        let log = &self.inventory.log;
+        let vote = if log.vote_uncertainty == VoteUncertainty::None {
             self.vote.clone()
         } else {
-            Some(spare_vote.ok_or(Loss::Vote)?)
+            Some(fallback_vote.ok_or(RewriteError::LostVote)?)
         };
+
         let entry_bytes: u64 = self
-            .slots(after(purged))
+            .entry_locations(index_after(purged))
             .map(|(_, location)| {
                 u64::from(encoded_bytes(ENTRY_PREFIX_BYTES + location.payload_bytes))
             })
@@ -93,8 +95,9 @@ impl Salvaged {
             + u64::from(HEADER_BLOCK_BYTES + PAGE_BYTES);
         let newest = self.segments[self.segments.len() - 1];
         if bytes > MAX_SEGMENT_BYTES || newest >= SEGMENT_MAX {
-            return Err(Loss::SegmentLimit);
+            return Err(RewriteError::SegmentLimit);
         }
+
         let header = SegmentHeader {
             log_id: self.inventory.log_id,
             segment: newest + 1,
@@ -102,7 +105,7 @@ impl Salvaged {
             previous_end: 0,
             state: LogState {
                 // Only an empty log begins with 0.
-                next_sequence: trace.state.next_sequence + 1,
+                next_sequence: log.state.next_sequence + 1,
                 last: purged,
                 purged,
                 vote,
@@ -110,61 +113,71 @@ impl Salvaged {
             },
             is_recycled: false,
         };
-        Ok(Rewrite { log: self, header })
+        Ok(RewritePlan { log: self, header })
     }
 
-    fn check_entries_after(&self, purged: Option<Position>) -> Result<(), Loss> {
-        let trace = &self.inventory.trace;
+    /// Checks that all entries after `purged` are intact, and that they continue the applied ones.
+    fn check_entries_after(&self, purged: Option<Position>) -> Result<(), RewriteError> {
+        let log = &self.inventory.log;
         // Two lost records can be a purge that leads anywhere, and an entry there.
-        if trace.is_contradictory || self.inventory.tail == Tail::Lost || trace.lost > 1 {
-            return Err(Loss::End);
+        if log.is_contradictory || self.inventory.tail == TailState::Lost || log.lost_records > 1 {
+            return Err(RewriteError::UnknownEnd);
         }
-        let ends = self
-            .gaps
-            .iter()
-            .chain(&self.doubtful)
-            .map(|range| range.end);
-        let needed_end = ends
-            .chain((trace.lost == 1).then(|| after(self.last) + 1))
-            .max();
-        if let Some(end) = needed_end.filter(|end| *end > after(purged)) {
-            return Err(Loss::Entry(end - 1));
+
+        let unreliable = self.gaps.iter().chain(&self.uncertain);
+        let mut unreliable_end = unreliable.map(|range| range.end).max();
+        if log.lost_records == 1 {
+            // The lost record may be an entry after the last one.
+            unreliable_end = unreliable_end.max(Some(index_after(self.last) + 1));
         }
+        if let Some(end) = unreliable_end
+            && end > index_after(purged)
+        {
+            return Err(RewriteError::LostEntry(end - 1));
+        }
+
         let Some(purged) = purged.filter(|purged| Some(*purged) != self.purged) else {
             return Ok(());
         };
         // An entry of the same term, at that index or the next, shows that the log contained the
         // applied one.
-        let mut entries = self.slots(purged.index.max(trace.doubtful_end));
+        let mut entries = self.entry_locations(purged.index.max(log.uncertain_end));
         match entries.next() {
-            Some((position, _)) if position.term != purged.term => Err(Loss::Continuity),
+            Some((position, _)) if position.term != purged.term => {
+                Err(RewriteError::DivergentHistory)
+            }
             _ => Ok(()),
         }
     }
 }
 
-impl Rewrite<'_> {
+impl RewritePlan<'_> {
     /// Replaces the log. The store must be durable up to the applied position of the plan.
     ///
     /// # Errors
     /// Any I/O error. Nothing that is needed is lost then.
     pub fn run(&self, disk: &dyn Disk) -> io::Result<()> {
-        SPARE_NAMES
-            .iter()
-            .try_for_each(|name| remove_spare(disk, name))?;
+        for name in SPARE_NAMES {
+            remove_spare(disk, name)?;
+        }
+
         let file = disk.create(SPARE_NAMES[0])?;
-        self.fill(file.as_ref())?;
+        self.write_segment(file.as_ref())?;
         disk.rename(SPARE_NAMES[0], &file_name(self.header.segment))?;
         disk.sync_dir()?;
-        let mut old = self.log.segments.iter();
-        old.try_for_each(|number| remove_segment(disk, *number))
+
+        for number in &self.log.segments {
+            remove_segment(disk, *number)?;
+        }
+        Ok(())
     }
 
-    fn fill(&self, file: &dyn DiskFile) -> io::Result<()> {
+    fn write_segment(&self, file: &dyn DiskFile) -> io::Result<()> {
         let header = &self.header;
         file.allocate(header.segment_bytes.into())?;
         file.write_all_at(&header.encode(), 0)?;
-        let mut placement = Placement {
+
+        let mut placement = RecordPlacement {
             seed: segment_seed(header.log_id, header.segment),
             offset: HEADER_BLOCK_BYTES,
             durable: HEADER_BLOCK_BYTES,
@@ -172,7 +185,7 @@ impl Rewrite<'_> {
         };
         let mut append = |kind, parts: &[&[u8]]| {
             let mut record = Vec::new();
-            encode(&mut record, placement, kind, parts);
+            encode_record(&mut record, placement, kind, parts);
             file.write_all_at(&record, placement.offset.into())?;
             placement.offset += record.len() as u32;
             // All of the file is durable before it becomes a segment.
@@ -180,14 +193,15 @@ impl Rewrite<'_> {
             placement.sequence += 1;
             io::Result::Ok(())
         };
-        for entry in self.log.entries(after(header.state.purged)) {
+
+        for entry in self.log.entries(index_after(header.state.purged)) {
             let entry = entry?;
             append(
-                Kind::Entry,
+                RecordKind::Entry,
                 &[&encode_position(entry.position), &entry.payload],
             )?;
         }
-        append(Kind::Durable, &[])?;
+        append(RecordKind::Durable, &[])?;
         file.sync_data()
     }
 }

@@ -2,13 +2,13 @@
 //! the two.
 
 use super::Crash;
-use super::random::Random;
+use super::random::SeededRng;
 
 /// The unit that a disk writes completely or not at all.
 const SECTOR_BYTES: usize = 512;
 
 #[derive(Clone)]
-enum Change {
+enum FileChange {
     Write { offset: usize, data: Vec<u8> },
     Allocate { size: usize },
 }
@@ -17,7 +17,7 @@ enum Change {
 pub(super) struct FileData {
     visible: Vec<u8>,
     durable: Vec<u8>,
-    unsynced: Vec<Change>,
+    unsynced: Vec<FileChange>,
 }
 
 impl FileData {
@@ -31,8 +31,8 @@ impl FileData {
 
     pub(super) fn write(&mut self, data: &[u8], offset: u64) {
         let offset = offset as usize;
-        put(&mut self.visible, data, offset);
-        self.unsynced.push(Change::Write {
+        write_at(&mut self.visible, data, offset);
+        self.unsynced.push(FileChange::Write {
             offset,
             data: data.to_vec(),
         });
@@ -40,15 +40,15 @@ impl FileData {
 
     pub(super) fn allocate(&mut self, size: u64) {
         let size = size as usize;
-        extend(&mut self.visible, size);
-        self.unsynced.push(Change::Allocate { size });
+        grow_to(&mut self.visible, size);
+        self.unsynced.push(FileChange::Allocate { size });
     }
 
     pub(super) fn sync(&mut self) {
         for change in self.unsynced.drain(..) {
             match change {
-                Change::Write { offset, data } => put(&mut self.durable, &data, offset),
-                Change::Allocate { size } => extend(&mut self.durable, size),
+                FileChange::Write { offset, data } => write_at(&mut self.durable, &data, offset),
+                FileChange::Allocate { size } => grow_to(&mut self.durable, size),
             }
         }
     }
@@ -58,7 +58,7 @@ impl FileData {
         self.unsynced.clear();
     }
 
-    pub(super) fn flip(&mut self, bit: u64) -> bool {
+    pub(super) fn flip_bit(&mut self, bit: u64) -> bool {
         let byte = (bit / 8) as usize;
         let mask = 1 << (bit % 8);
         for bytes in [&mut self.visible, &mut self.durable] {
@@ -70,65 +70,67 @@ impl FileData {
         true
     }
 
-    pub(super) fn cut(&mut self, size: usize) {
+    pub(super) fn truncate(&mut self, size: usize) {
         self.visible.truncate(size);
         self.durable.truncate(size);
     }
 
-    pub(super) fn crash(&mut self, crash: Crash, random: &mut Random) {
+    pub(super) fn crash(&mut self, crash: Crash, random: &mut SeededRng) {
         match crash {
             Crash::LoseAll => self.unsynced.clear(),
             Crash::KeepAll => self.sync(),
             Crash::Random(_) => {
                 for change in std::mem::take(&mut self.unsynced) {
-                    self.crash_change(change, random);
+                    self.persist_randomly(change, random);
                 }
             }
         }
+
         self.visible = self.durable.clone();
     }
 
-    fn crash_change(&mut self, change: Change, random: &mut Random) {
+    /// Loses an unsynced change, or makes all or a part of it durable.
+    fn persist_randomly(&mut self, change: FileChange, random: &mut SeededRng) {
         match change {
-            Change::Allocate { size } => {
-                if random.coin() {
-                    extend(&mut self.durable, size);
+            FileChange::Allocate { size } => {
+                if random.next_bool() {
+                    grow_to(&mut self.durable, size);
                 }
             }
-            Change::Write { offset, data } => match random.below(4) {
+            FileChange::Write { offset, data } => match random.next_below(4) {
                 0 => {}
-                1 => put(&mut self.durable, &data, offset),
+                1 => write_at(&mut self.durable, &data, offset),
                 2 => {
-                    let kept = random.below(data.len() as u64 + 1) as usize;
-                    put(&mut self.durable, &data[..kept], offset);
+                    let kept = random.next_below(data.len() as u64 + 1) as usize;
+                    write_at(&mut self.durable, &data[..kept], offset);
                 }
-                _ => tear(&mut self.durable, &data, offset, random),
+                _ => write_torn(&mut self.durable, &data, offset, random),
             },
         }
     }
 }
 
 /// Writes only some sectors, chosen at random.
-fn tear(bytes: &mut Vec<u8>, data: &[u8], offset: usize, random: &mut Random) {
-    let mut at = 0;
-    while at < data.len() {
-        let sector_end = (offset + at + 1).next_multiple_of(SECTOR_BYTES);
+fn write_torn(bytes: &mut Vec<u8>, data: &[u8], offset: usize, random: &mut SeededRng) {
+    let mut start = 0;
+    while start < data.len() {
+        let sector_end = (offset + start + 1).next_multiple_of(SECTOR_BYTES);
         let end = (sector_end - offset).min(data.len());
-        if random.coin() {
-            put(bytes, &data[at..end], offset + at);
+        if random.next_bool() {
+            write_at(bytes, &data[start..end], offset + start);
         }
-        at = end;
+        start = end;
     }
 }
 
-fn put(bytes: &mut Vec<u8>, data: &[u8], offset: usize) {
+fn write_at(bytes: &mut Vec<u8>, data: &[u8], offset: usize) {
     if !data.is_empty() {
-        extend(bytes, offset + data.len());
+        grow_to(bytes, offset + data.len());
         bytes[offset..offset + data.len()].copy_from_slice(data);
     }
 }
 
-fn extend(bytes: &mut Vec<u8>, size: usize) {
+fn grow_to(bytes: &mut Vec<u8>, size: usize) {
     if bytes.is_empty() {
         // Newly allocated zeros cost nothing until they are used.
         *bytes = vec![0; size];

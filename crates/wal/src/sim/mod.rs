@@ -8,8 +8,8 @@
 //! A failed sync behaves as on Linux: the data stays visible and the next sync succeeds, but the
 //! data never reaches the disk.
 
+mod directory;
 mod file;
-mod names;
 mod random;
 
 use std::collections::BTreeMap;
@@ -20,9 +20,9 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::disk::{Disk, DiskFile};
+use directory::{NameChange, SimDirectory};
 use file::FileData;
-use names::{NameChange, Names};
-use random::Random;
+use random::SeededRng;
 
 /// What happens to unsynced changes when the power fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,21 +50,21 @@ pub enum Fault {
 /// must not access the disk after the next boot.
 #[derive(Clone, Default)]
 pub struct SimDisk {
-    world: Arc<Mutex<World>>,
+    state: Arc<Mutex<DiskState>>,
     /// If set, the handle works only during this boot.
     boot: Option<u64>,
 }
 
 #[derive(Clone, Default)]
-struct World {
-    names: Names,
+struct DiskState {
+    directory: SimDirectory,
     files: BTreeMap<u64, FileData>,
-    next_file: u64,
+    last_file_id: u64,
     operations: u64,
     faults: BTreeMap<u64, Fault>,
     capacity_bytes: Option<u64>,
-    refuse_writes: bool,
-    power_off: bool,
+    rejects_writes: bool,
+    is_power_off: bool,
     /// Number of crashes. Handles from earlier boots no longer work.
     boot: u64,
 }
@@ -77,119 +77,122 @@ impl SimDisk {
 
     /// An independent copy.
     pub fn fork(&self) -> SimDisk {
-        let world = self.world.lock().clone();
+        let state = self.state.lock().clone();
         SimDisk {
-            world: Arc::new(Mutex::new(world)),
+            state: Arc::new(Mutex::new(state)),
             boot: None,
         }
     }
 
     /// A handle to the same disk that works until the next crash.
     pub fn mount(&self) -> Arc<SimDisk> {
-        let boot = self.world.lock().boot;
+        let boot = self.state.lock().boot;
         Arc::new(SimDisk {
-            world: Arc::clone(&self.world),
+            state: Arc::clone(&self.state),
             boot: Some(boot),
         })
     }
 
     /// Locks the disk, if this handle still works.
-    fn running(&self) -> io::Result<MutexGuard<'_, World>> {
-        let world = self.world.lock();
-        if self.boot.is_some_and(|boot| boot != world.boot) {
-            return Err(power_is_off());
+    fn lock_state(&self) -> io::Result<MutexGuard<'_, DiskState>> {
+        let state = self.state.lock();
+        if self.boot.is_some_and(|boot| boot != state.boot) {
+            return Err(power_off_error());
         }
-        world.powered()?;
-        Ok(world)
+        state.check_power()?;
+        Ok(state)
     }
 
     /// Number of operations that changed or synced something, including failed ones.
     pub fn operations(&self) -> u64 {
-        self.world.lock().operations
+        self.state.lock().operations
     }
 
     /// Plans a fault for the operation with this number, as counted by [`SimDisk::operations`].
     pub fn fail_at(&self, operation: u64, fault: Fault) {
-        self.world.lock().faults.insert(operation, fault);
+        self.state.lock().faults.insert(operation, fault);
     }
 
     /// Simulates a power cut and a restart. Open handles stop working, and planned faults are
     /// cleared.
     pub fn crash(&self, crash: Crash) {
-        self.world.lock().crash(crash);
+        self.state.lock().crash(crash);
     }
 
     /// Limits the total size of all files; `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
-        self.world.lock().capacity_bytes = bytes;
+        self.state.lock().capacity_bytes = bytes;
     }
 
     /// Makes every write fail because the disk is full, even to allocated space, as on a
     /// copy-on-write file system.
     pub fn refuse_writes(&self, refuse: bool) {
-        self.world.lock().refuse_writes = refuse;
+        self.state.lock().rejects_writes = refuse;
     }
 
     /// Flips a bit in the durable and the visible data. Returns `false` if there is no such bit.
     pub fn flip_bit(&self, name: &str, bit: u64) -> bool {
-        let mut world = self.world.lock();
-        let Some(id) = world.names.get(name) else {
+        let mut state = self.state.lock();
+        let Some(id) = state.directory.get(name) else {
             return false;
         };
-        world.files.get_mut(&id).is_some_and(|file| file.flip(bit))
+        state
+            .files
+            .get_mut(&id)
+            .is_some_and(|file| file.flip_bit(bit))
     }
 
     /// Shortens a file, both in the durable and the visible data.
     pub fn cut_file(&self, name: &str, size: u64) {
-        let mut world = self.world.lock();
-        if let Some(id) = world.names.get(name)
-            && let Some(file) = world.files.get_mut(&id)
+        let mut state = self.state.lock();
+        if let Some(id) = state.directory.get(name)
+            && let Some(file) = state.files.get_mut(&id)
         {
-            file.cut(size as usize);
+            file.truncate(size as usize);
         }
     }
 
     /// The visible contents of a file.
     pub fn contents(&self, name: &str) -> Option<Vec<u8>> {
-        let world = self.world.lock();
-        world
+        let state = self.state.lock();
+        state
             .files
-            .get(&world.names.get(name)?)
+            .get(&state.directory.get(name)?)
             .map(|file| file.visible().to_vec())
     }
 }
 
-impl World {
+impl DiskState {
     /// Counts an operation, and returns the fault planned for it.
-    fn operation(&mut self) -> io::Result<Option<Fault>> {
-        self.powered()?;
+    fn begin_operation(&mut self) -> io::Result<Option<Fault>> {
+        self.check_power()?;
         self.operations += 1;
         let fault = self.faults.remove(&self.operations);
-        self.power_off = fault == Some(Fault::PowerOff);
+        self.is_power_off = fault == Some(Fault::PowerOff);
         Ok(fault)
     }
 
-    fn powered(&self) -> io::Result<()> {
-        if self.power_off {
-            Err(power_is_off())
+    fn check_power(&self) -> io::Result<()> {
+        if self.is_power_off {
+            Err(power_off_error())
         } else {
             Ok(())
         }
     }
 
-    fn file(&mut self, boot: u64, id: u64) -> io::Result<&mut FileData> {
+    fn file_mut(&mut self, boot: u64, id: u64) -> io::Result<&mut FileData> {
         if boot != self.boot {
-            return Err(power_is_off());
+            return Err(power_off_error());
         }
         self.files
             .get_mut(&id)
             .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    fn room_left(&self) -> u64 {
+    fn free_bytes(&self) -> u64 {
         let used: u64 = self
-            .names
-            .all()
+            .directory
+            .file_ids()
             .filter_map(|id| self.files.get(&id))
             .map(FileData::size)
             .sum();
@@ -197,8 +200,8 @@ impl World {
             .map_or(u64::MAX, |capacity| capacity.saturating_sub(used))
     }
 
-    fn room_for(&self, more_bytes: u64) -> io::Result<()> {
-        if more_bytes > self.room_left() {
+    fn check_space(&self, extra_bytes: u64) -> io::Result<()> {
+        if extra_bytes > self.free_bytes() {
             Err(io::ErrorKind::StorageFull.into())
         } else {
             Ok(())
@@ -206,12 +209,12 @@ impl World {
     }
 
     /// Changes names. Each change happens completely or not at all.
-    fn change_names(&mut self, change: NameChange) -> io::Result<()> {
-        match self.operation()? {
-            None => self.names.apply(change),
+    fn apply_name_change(&mut self, change: NameChange) -> io::Result<()> {
+        match self.begin_operation()? {
+            None => self.directory.apply(change),
             Some(Fault::PowerOff) => {
-                self.names.apply(change)?;
-                Err(power_is_off())
+                self.directory.apply(change)?;
+                Err(power_off_error())
             }
             Some(Fault::Error(kind)) => Err(kind.into()),
         }
@@ -219,61 +222,65 @@ impl World {
 
     fn crash(&mut self, crash: Crash) {
         self.boot += 1;
-        self.power_off = false;
+        self.is_power_off = false;
         self.faults.clear();
-        let mut random = Random::new(crash);
-        self.names.crash(crash, &mut random);
+
+        let mut random = SeededRng::new(crash);
+        self.directory.crash(crash, &mut random);
         for file in self.files.values_mut() {
             file.crash(crash, &mut random);
         }
-        let named: Vec<u64> = self.names.all().collect();
-        self.files.retain(|id, _| named.contains(id));
+
+        let linked_ids: Vec<u64> = self.directory.file_ids().collect();
+        self.files.retain(|id, _| linked_ids.contains(id));
     }
 }
 
-fn power_is_off() -> io::Error {
+fn power_off_error() -> io::Error {
     io::Error::other("the power is off")
 }
 
 impl Disk for SimDisk {
     fn list(&self) -> io::Result<Vec<String>> {
-        let world = self.running()?;
-        Ok(world.names.list())
+        let state = self.lock_state()?;
+        Ok(state.directory.list())
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let mut world = self.running()?;
-        if world.names.get(name).is_some() {
+        let mut state = self.lock_state()?;
+        if state.directory.get(name).is_some() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        world.next_file += 1;
-        let id = world.next_file;
-        world.files.insert(id, FileData::default());
-        world.change_names(NameChange::Create {
+
+        state.last_file_id += 1;
+        let id = state.last_file_id;
+        state.files.insert(id, FileData::default());
+        state.apply_name_change(NameChange::Create {
             name: name.to_string(),
             id,
         })?;
+
         Ok(Arc::new(SimFile {
-            world: Arc::clone(&self.world),
-            boot: world.boot,
+            state: Arc::clone(&self.state),
+            boot: state.boot,
             id,
         }))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let world = self.running()?;
-        let id = world.names.get(name).ok_or(io::ErrorKind::NotFound)?;
+        let state = self.lock_state()?;
+        let id = state.directory.get(name).ok_or(io::ErrorKind::NotFound)?;
         Ok(Arc::new(SimFile {
-            world: Arc::clone(&self.world),
-            boot: world.boot,
+            state: Arc::clone(&self.state),
+            boot: state.boot,
             id,
         }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut world = self.running()?;
-        let id = world.names.get(from).ok_or(io::ErrorKind::NotFound)?;
-        world.change_names(NameChange::Rename {
+        let mut state = self.lock_state()?;
+        let id = state.directory.get(from).ok_or(io::ErrorKind::NotFound)?;
+        state.apply_name_change(NameChange::Rename {
             from: from.to_string(),
             to: to.to_string(),
             id,
@@ -281,19 +288,19 @@ impl Disk for SimDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.running()?.change_names(NameChange::Remove {
+        self.lock_state()?.apply_name_change(NameChange::Remove {
             name: name.to_string(),
         })
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        let mut world = self.running()?;
-        match world.operation()? {
+        let mut state = self.lock_state()?;
+        match state.begin_operation()? {
             None => {
-                world.names.sync();
+                state.directory.sync();
                 Ok(())
             }
-            Some(Fault::PowerOff) => Err(power_is_off()),
+            Some(Fault::PowerOff) => Err(power_off_error()),
             Some(Fault::Error(kind)) => Err(kind.into()),
         }
     }
@@ -301,20 +308,21 @@ impl Disk for SimDisk {
 
 /// An open file of a [`SimDisk`].
 struct SimFile {
-    world: Arc<Mutex<World>>,
+    state: Arc<Mutex<DiskState>>,
     boot: u64,
     id: u64,
 }
 
 impl DiskFile for SimFile {
     fn size(&self) -> io::Result<u64> {
-        Ok(self.world.lock().file(self.boot, self.id)?.size())
+        Ok(self.state.lock().file_mut(self.boot, self.id)?.size())
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let mut world = self.world.lock();
-        world.powered()?;
-        let visible = world.file(self.boot, self.id)?.visible();
+        let mut state = self.state.lock();
+        state.check_power()?;
+
+        let visible = state.file_mut(self.boot, self.id)?.visible();
         let bytes = visible
             .get(offset as usize..)
             .and_then(|rest| rest.get(..buffer.len()));
@@ -323,23 +331,24 @@ impl DiskFile for SimFile {
     }
 
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        let mut world = self.world.lock();
-        let size = world.file(self.boot, self.id)?.size();
-        let fault = world.operation()?;
-        let full = world.refuse_writes.then_some(io::ErrorKind::StorageFull);
-        let room = world.room_for((offset + data.len() as u64).saturating_sub(size));
-        let file = world.file(self.boot, self.id)?;
-        match (fault, full) {
+        let mut state = self.state.lock();
+        let size = state.file_mut(self.boot, self.id)?.size();
+        let fault = state.begin_operation()?;
+        let write_error = state.rejects_writes.then_some(io::ErrorKind::StorageFull);
+        let space_check = state.check_space((offset + data.len() as u64).saturating_sub(size));
+
+        let file = state.file_mut(self.boot, self.id)?;
+        match (fault, write_error) {
             (Some(Fault::PowerOff), _) => {
                 file.write(data, offset);
-                Err(power_is_off())
+                Err(power_off_error())
             }
             (Some(Fault::Error(kind)), _) | (None, Some(kind)) => {
                 file.write(&data[..data.len() / 2], offset);
                 Err(kind.into())
             }
             (None, None) => {
-                room?;
+                space_check?;
                 file.write(data, offset);
                 Ok(())
             }
@@ -347,24 +356,25 @@ impl DiskFile for SimFile {
     }
 
     fn allocate(&self, size: u64) -> io::Result<()> {
-        let mut world = self.world.lock();
-        let more = size.saturating_sub(world.file(self.boot, self.id)?.size());
-        let fault = world.operation()?;
-        let room = world.room_for(more);
-        let left = world.room_left();
-        let file = world.file(self.boot, self.id)?;
+        let mut state = self.state.lock();
+        let extra_bytes = size.saturating_sub(state.file_mut(self.boot, self.id)?.size());
+        let fault = state.begin_operation()?;
+        let space_check = state.check_space(extra_bytes);
+        let free_bytes = state.free_bytes();
+
+        let file = state.file_mut(self.boot, self.id)?;
         match fault {
             Some(Fault::PowerOff) => {
                 file.allocate(size);
-                Err(power_is_off())
+                Err(power_off_error())
             }
             Some(Fault::Error(kind)) => Err(kind.into()),
             None => {
-                if room.is_err() {
+                if space_check.is_err() {
                     // Like ext4, take the remaining space before failing.
-                    file.allocate(left);
+                    file.allocate(free_bytes);
                 }
-                room?;
+                space_check?;
                 file.allocate(size);
                 Ok(())
             }
@@ -373,9 +383,10 @@ impl DiskFile for SimFile {
 
     /// Changes nothing, but checks that the range is allocated and contains only zeros.
     fn clear(&self, range: Range<u64>) -> io::Result<()> {
-        let mut world = self.world.lock();
-        world.powered()?;
-        let visible = world.file(self.boot, self.id)?.visible();
+        let mut state = self.state.lock();
+        state.check_power()?;
+
+        let visible = state.file_mut(self.boot, self.id)?.visible();
         let cleared = visible.get(range.start as usize..range.end as usize);
         let is_zero = cleared.is_some_and(|bytes| bytes.iter().all(|byte| *byte == 0));
         assert!(is_zero, "only allocated, unwritten space can be cleared");
@@ -383,12 +394,13 @@ impl DiskFile for SimFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let mut world = self.world.lock();
-        world.file(self.boot, self.id)?;
-        let fault = world.operation()?;
-        let file = world.file(self.boot, self.id)?;
+        let mut state = self.state.lock();
+        state.file_mut(self.boot, self.id)?;
+        let fault = state.begin_operation()?;
+
+        let file = state.file_mut(self.boot, self.id)?;
         match fault {
-            Some(Fault::PowerOff) => Err(power_is_off()),
+            Some(Fault::PowerOff) => Err(power_off_error()),
             Some(Fault::Error(kind)) => {
                 file.forget_unsynced();
                 Err(kind.into())

@@ -2,17 +2,17 @@
 
 use super::Crash;
 
-pub(super) struct Random(u64);
+pub(super) struct SeededRng(u64);
 
-impl Random {
-    pub(super) fn new(crash: Crash) -> Random {
-        Random(match crash {
+impl SeededRng {
+    pub(super) fn new(crash: Crash) -> SeededRng {
+        SeededRng(match crash {
             Crash::Random(seed) => seed,
             Crash::LoseAll | Crash::KeepAll => 0,
         })
     }
 
-    pub(super) fn next(&mut self) -> u64 {
+    pub(super) fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -21,11 +21,11 @@ impl Random {
     }
 
     /// A number below `limit`, which must not be 0.
-    pub(super) fn below(&mut self, limit: u64) -> u64 {
-        self.next() % limit
+    pub(super) fn next_below(&mut self, limit: u64) -> u64 {
+        self.next_u64() % limit
     }
 
-    pub(super) fn coin(&mut self) -> bool {
-        self.next() & 1 == 1
+    pub(super) fn next_bool(&mut self) -> bool {
+        self.next_u64() & 1 == 1
     }
 }

@@ -6,51 +6,51 @@ use std::sync::atomic::Ordering;
 use kv_wal::Wal;
 use kv_wal::sim::{Crash, Fault, SimDisk};
 
-use crate::support::{Model, Run, driven};
+use crate::support::{Model, Workload, caller_driven_options};
 
 const SEGMENT_BYTES: u64 = 12 << 10;
 
 fn open(disk: &SimDisk) -> Wal {
-    Wal::open(disk.mount(), driven(SEGMENT_BYTES))
+    Wal::open(disk.mount(), caller_driven_options(SEGMENT_BYTES))
         .expect("a torn log opens")
         .0
 }
 
 /// Runs requests until the power fails at the given operation. `None`: it failed before the log was
 /// open.
-fn run_until(
+fn run_until_power_cut(
     disk: &SimDisk,
     operation: u64,
-    start: &Model,
+    initial: &Model,
     seed: u64,
     requests: usize,
-) -> Option<Run> {
+) -> Option<Workload> {
     disk.fail_at(operation, Fault::PowerOff);
-    let (wal, _) = Wal::open(disk.mount(), driven(SEGMENT_BYTES)).ok()?;
-    let mut run = Run::new(wal, start.clone(), seed);
-    run.drive(requests);
-    Some(run)
+    let (wal, _) = Wal::open(disk.mount(), caller_driven_options(SEGMENT_BYTES)).ok()?;
+    let mut workload = Workload::new(wal, initial.clone(), seed);
+    workload.run_requests(requests);
+    Some(workload)
 }
 
-fn choices(seed: u64) -> impl Iterator<Item = Crash> {
+fn crash_modes(seed: u64) -> impl Iterator<Item = Crash> {
     [Crash::LoseAll, Crash::KeepAll]
         .into_iter()
         .chain((0..4).map(move |n| Crash::Random(seed * 100 + n)))
 }
 
 /// Reopens after a crash, checks, and returns what was found.
-fn recover(disk: &SimDisk, run: Option<&Run>, start: &Model) -> Model {
+fn recover_and_check(disk: &SimDisk, workload: Option<&Workload>, initial: &Model) -> Model {
     let wal = open(disk);
-    let found = match run {
-        Some(run) => run.check_recovered(&wal),
+    let recovered = match workload {
+        Some(workload) => workload.check_recovered(&wal),
         None => {
-            let found = Model::of(&wal).expect("it can be read");
-            assert_eq!(&found, start, "there were no requests");
-            found
+            let recovered = Model::from_wal(&wal).expect("it can be read");
+            assert_eq!(&recovered, initial, "there were no requests");
+            recovered
         }
     };
     wal.close();
-    found
+    recovered
 }
 
 #[test]
@@ -59,52 +59,64 @@ fn a_power_cut_at_any_operation_loses_nothing_acknowledged() {
     let mut cuts = 0u64;
     let mut torn = 0u64;
     let mut acknowledged = 0usize;
-    let mut rolled = false;
+    let mut has_rotated = false;
+
     for seed in 1..=3u64 {
-        let whole = SimDisk::new();
-        let run = run_until(&whole, u64::MAX, &Model::default(), seed, REQUESTS).unwrap();
+        // A run without faults counts the disk operations.
+        let baseline = SimDisk::new();
+        let workload =
+            run_until_power_cut(&baseline, u64::MAX, &Model::default(), seed, REQUESTS).unwrap();
         assert_eq!(
-            run.acked.load(Ordering::SeqCst),
-            run.history.len() - 1,
+            workload.acked.load(Ordering::SeqCst),
+            workload.history.len() - 1,
             "everything is acknowledged"
         );
-        rolled |= run.wal.stats().segments >= 2;
-        let operations = whole.operations();
+        has_rotated |= workload.wal.stats().segments >= 2;
+
+        let operations = baseline.operations();
         for operation in 1..=operations {
             let disk = SimDisk::new();
-            let run = run_until(&disk, operation, &Model::default(), seed, REQUESTS);
+            let workload = run_until_power_cut(&disk, operation, &Model::default(), seed, REQUESTS);
             acknowledged = acknowledged.max(
-                run.as_ref()
-                    .map_or(0, |run| run.acked.load(Ordering::SeqCst)),
+                workload
+                    .as_ref()
+                    .map_or(0, |workload| workload.acked.load(Ordering::SeqCst)),
             );
-            for crash in choices(seed * 1000 + operation) {
-                let after = disk.fork();
-                after.crash(crash);
-                let again = after.fork();
-                let report = Wal::open(again.mount(), driven(SEGMENT_BYTES)).unwrap().1;
+
+            for crash in crash_modes(seed * 1000 + operation) {
+                let crashed = disk.fork();
+                crashed.crash(crash);
+                let probe = crashed.fork();
+                let report = Wal::open(probe.mount(), caller_driven_options(SEGMENT_BYTES))
+                    .unwrap()
+                    .1;
                 torn += u64::from(report.torn.is_some());
-                let found = recover(&after.fork(), run.as_ref(), &Model::default());
+                let recovered =
+                    recover_and_check(&crashed.fork(), workload.as_ref(), &Model::default());
                 cuts += 1;
+
                 // The second power cut comes during recovery or at any time after it.
-                let second_cut = after.operations() + 1 + (operation * 7 + cuts) % 25;
-                let second = run_until(&after, second_cut, &found, cuts + 77, 12);
-                after.crash(Crash::Random(cuts));
-                match &second {
-                    Some(second) => {
-                        recover(&after, Some(second), &found);
+                let second_cut = crashed.operations() + 1 + (operation * 7 + cuts) % 25;
+                let second_workload =
+                    run_until_power_cut(&crashed, second_cut, &recovered, cuts + 77, 12);
+                crashed.crash(Crash::Random(cuts));
+                match &second_workload {
+                    Some(second_workload) => {
+                        recover_and_check(&crashed, Some(second_workload), &recovered);
                     }
                     None => {
-                        recover(&after, run.as_ref(), &Model::default());
+                        recover_and_check(&crashed, workload.as_ref(), &Model::default());
                     }
                 }
             }
         }
     }
+
     println!(
         "{cuts} power cuts, {torn} with a torn end, up to {acknowledged} acknowledged changes"
     );
     assert!(
-        cuts > 1000 && torn > 100 && acknowledged > 50 && rolled,
+        cuts > 1000 && torn > 100 && acknowledged > 50 && has_rotated,
         "the test has become trivial"
     );
 }
@@ -116,11 +128,11 @@ fn leftovers_of_a_torn_batch_never_come_back() {
     for seed in 0..300 {
         let disk = SimDisk::new();
         let mut model = Model::default();
-        for life in 0..4u64 {
-            let cut = disk.operations() + 4 + (seed + life) % 5;
-            let run = run_until(&disk, cut, &model, seed * 10 + life, 6);
-            disk.crash(Crash::Random(seed * 100 + life));
-            model = recover(&disk, run.as_ref(), &model);
+        for restart in 0..4u64 {
+            let cut = disk.operations() + 4 + (seed + restart) % 5;
+            let workload = run_until_power_cut(&disk, cut, &model, seed * 10 + restart, 6);
+            disk.crash(Crash::Random(seed * 100 + restart));
+            model = recover_and_check(&disk, workload.as_ref(), &model);
         }
     }
 }
@@ -128,9 +140,10 @@ fn leftovers_of_a_torn_batch_never_come_back() {
 #[test]
 fn a_killed_process_loses_nothing_that_was_written() {
     let disk = SimDisk::new();
-    let mut run = Run::new(open(&disk), Model::default(), 5);
-    run.drive(200);
+    let mut workload = Workload::new(open(&disk), Model::default(), 5);
+    workload.run_requests(200);
+
     disk.crash(Crash::KeepAll);
     let wal = open(&disk);
-    assert_eq!(&Model::of(&wal).unwrap(), run.model());
+    assert_eq!(&Model::from_wal(&wal).unwrap(), workload.model());
 }

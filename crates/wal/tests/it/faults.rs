@@ -10,11 +10,14 @@ use bytes::Bytes;
 use kv_wal::sim::{Crash, Fault, SimDisk};
 use kv_wal::{Disk, Drive, Driven, MAX_STATE_BYTES, OpenError, Options, Position, Wal};
 
-use crate::support::{Model, Run, driven, entry, records_end, reply, segments, small};
+use crate::support::{
+    Model, Workload, callback_channel, caller_driven_options, entry, records_end, segment_names,
+    small_options,
+};
 
 const SEGMENT_BYTES: u64 = 12 << 10;
 
-type Done = Box<dyn FnOnce(std::io::Result<()>) + Send>;
+type Callback = Box<dyn FnOnce(std::io::Result<()>) + Send>;
 
 fn open(disk: &SimDisk, options: Options) -> Wal {
     Wal::open(disk.mount(), options).expect("it opens").0
@@ -24,33 +27,39 @@ fn open(disk: &SimDisk, options: Options) -> Wal {
 fn a_full_disk_loses_nothing_and_continues_when_there_is_space() {
     for copy_on_write in [false, true] {
         let disk = SimDisk::new();
-        let mut run = Run::new(open(&disk, driven(SEGMENT_BYTES)), Model::default(), 3);
-        run.drive(10);
+        let mut workload = Workload::new(
+            open(&disk, caller_driven_options(SEGMENT_BYTES)),
+            Model::default(),
+            3,
+        );
+        workload.run_requests(10);
+
         if copy_on_write {
             disk.refuse_writes(true);
         } else {
             disk.set_capacity(Some(2 * SEGMENT_BYTES + 100));
         }
         for _ in 0..150 {
-            run.request();
+            workload.send_random_request();
         }
-        while run.wal.drive() == Driven::Worked {}
-        assert_eq!(run.wal.drive(), Driven::Full);
+        while workload.wal.drive() == Driven::Worked {}
+
+        assert_eq!(workload.wal.drive(), Driven::Full);
         assert_eq!(
-            &Model::of(&run.wal).unwrap(),
-            run.model(),
+            &Model::from_wal(&workload.wal).unwrap(),
+            workload.model(),
             "all can be read"
         );
-        let acked = run.acked.load(Ordering::SeqCst);
+        let acked = workload.acked.load(Ordering::SeqCst);
         assert!(
-            acked < run.history.len() - 1,
+            acked < workload.history.len() - 1,
             "not everything is acknowledged"
         );
-        assert!(run.wal.stats().stalled_for.is_some());
-        assert!(run.wal.stats().no_room_ahead);
-        let spare = disk.contents("spare").is_some();
+        assert!(workload.wal.stats().stalled_for.is_some());
+        assert!(workload.wal.stats().no_room_ahead);
+        let has_spare = disk.contents("spare").is_some();
         assert!(
-            !spare || copy_on_write,
+            !has_spare || copy_on_write,
             "a failed allocation occupies the last free space"
         );
 
@@ -59,25 +68,27 @@ fn a_full_disk_loses_nothing_and_continues_when_there_is_space() {
         crashed.set_capacity(None);
         crashed.refuse_writes(false);
         crashed.crash(Crash::Random(1));
-        run.check_recovered(&open(&crashed, driven(SEGMENT_BYTES)));
+        workload.check_recovered(&open(&crashed, caller_driven_options(SEGMENT_BYTES)));
 
         disk.set_capacity(None);
         disk.refuse_writes(false);
-        while run.wal.drive() == Driven::Worked {}
+        while workload.wal.drive() == Driven::Worked {}
         assert_eq!(
-            run.acked.load(Ordering::SeqCst),
-            run.history.len() - 1,
+            workload.acked.load(Ordering::SeqCst),
+            workload.history.len() - 1,
             "everything is acknowledged"
         );
-        let stats = run.wal.stats();
+
+        let stats = workload.wal.stats();
         assert_eq!(
             (stats.stalled_for, stats.queued_bytes, stats.no_room_ahead),
             (None, 0, false)
         );
+
         disk.crash(Crash::LoseAll);
         assert_eq!(
-            &Model::of(&open(&disk, driven(SEGMENT_BYTES))).unwrap(),
-            run.model()
+            &Model::from_wal(&open(&disk, caller_driven_options(SEGMENT_BYTES))).unwrap(),
+            workload.model()
         );
     }
 }
@@ -85,19 +96,21 @@ fn a_full_disk_loses_nothing_and_continues_when_there_is_space() {
 #[test]
 fn the_thread_resumes_once_there_is_space() {
     let disk = SimDisk::new();
-    let wal = open(&disk, small(SEGMENT_BYTES));
+    let wal = open(&disk, small_options(SEGMENT_BYTES));
+
     disk.refuse_writes(true);
-    let (done, result) = reply();
+    let (done, result) = callback_channel();
     wal.append(vec![entry(1, 0, b"waits")], done);
     while wal.stats().stalled_for.is_none() {
         std::thread::yield_now();
     }
     assert!(result.try_recv().is_err(), "not acknowledged while full");
+
     disk.refuse_writes(false);
     result.recv().unwrap().unwrap();
     wal.close();
     assert_eq!(
-        open(&disk, small(SEGMENT_BYTES)).last(),
+        open(&disk, small_options(SEGMENT_BYTES)).last(),
         Some(Position::new(1, 0))
     );
 }
@@ -105,47 +118,58 @@ fn the_thread_resumes_once_there_is_space() {
 #[test]
 fn closing_on_a_full_disk_notifies_the_waiters() {
     let disk = SimDisk::new();
-    let wal = open(&disk, small(SEGMENT_BYTES));
+    let wal = open(&disk, small_options(SEGMENT_BYTES));
+
     disk.refuse_writes(true);
-    let (done, result) = reply();
+    let (done, result) = callback_channel();
     wal.append(vec![entry(1, 0, b"waits")], done);
     wal.close();
+
     assert_eq!(
         result.recv().unwrap().unwrap_err().kind(),
         ErrorKind::StorageFull
     );
+
     disk.refuse_writes(false);
-    assert_eq!(open(&disk, small(SEGMENT_BYTES)).last(), None);
+    assert_eq!(open(&disk, small_options(SEGMENT_BYTES)).last(), None);
 }
 
 #[test]
-fn an_error_at_any_operation_ends_the_log_and_keeps_what_was_acknowledged() {
-    let whole = SimDisk::new();
-    Run::new(open(&whole, driven(SEGMENT_BYTES)), Model::default(), 9).drive(40);
+fn io_error_at_any_operation_fails_the_log_and_keeps_acknowledged_writes() {
+    let baseline = SimDisk::new();
+    Workload::new(
+        open(&baseline, caller_driven_options(SEGMENT_BYTES)),
+        Model::default(),
+        9,
+    )
+    .run_requests(40);
+
     let mut failed = 0;
-    for operation in 1..=whole.operations() {
+    for operation in 1..=baseline.operations() {
         let disk = SimDisk::new();
         disk.fail_at(operation, Fault::Error(ErrorKind::Other));
-        let Ok((wal, _)) = Wal::open(disk.mount(), driven(SEGMENT_BYTES)) else {
+        let Ok((wal, _)) = Wal::open(disk.mount(), caller_driven_options(SEGMENT_BYTES)) else {
             continue;
         };
-        let mut run = Run::new(wal, Model::default(), 9);
-        run.drive(40);
-        if run.wal.stats().failed.is_none() {
+        let mut workload = Workload::new(wal, Model::default(), 9);
+        workload.run_requests(40);
+        if workload.wal.stats().failed.is_none() {
             // The error occurred while the log was being closed, or when a spare segment was
             // removed.
             continue;
         }
         failed += 1;
+
         let operations = disk.operations();
-        let (done, result) = reply();
-        run.wal.save_vote(Bytes::from_static(b"late"), done);
-        run.wal.drive();
+        let (done, result) = callback_channel();
+        workload.wal.save_vote(Bytes::from_static(b"late"), done);
+        workload.wal.drive();
         result.recv().unwrap().unwrap_err();
-        run.wal.close();
+        workload.wal.close();
         assert_eq!(disk.operations(), operations, "nothing is retried");
+
         disk.crash(Crash::Random(operation));
-        run.check_recovered(&open(&disk, driven(SEGMENT_BYTES)));
+        workload.check_recovered(&open(&disk, caller_driven_options(SEGMENT_BYTES)));
     }
     assert!(failed > 50, "{failed}");
 }
@@ -153,7 +177,7 @@ fn an_error_at_any_operation_ends_the_log_and_keeps_what_was_acknowledged() {
 #[test]
 fn after_a_failed_sync_all_waiters_are_notified_in_order() {
     let disk = SimDisk::new();
-    let wal = open(&disk, driven(SEGMENT_BYTES));
+    let wal = open(&disk, caller_driven_options(SEGMENT_BYTES));
     let (sender, results) = channel();
     for index in 0..5 {
         let sender = sender.clone();
@@ -161,9 +185,11 @@ fn after_a_failed_sync_all_waiters_are_notified_in_order() {
             sender.send((index, result.is_ok())).unwrap();
         });
     }
+
     // The first write, then its sync.
     disk.fail_at(disk.operations() + 2, Fault::Error(ErrorKind::Other));
     assert_eq!(wal.drive(), Driven::Failed);
+
     let reported: Vec<(u64, bool)> = results.try_iter().collect();
     assert_eq!(
         reported,
@@ -178,43 +204,46 @@ fn after_a_failed_sync_all_waiters_are_notified_in_order() {
 }
 
 #[test]
-fn what_only_the_page_cache_had_is_written_again_after_a_restart() {
+fn recovery_rewrites_records_that_were_only_in_the_page_cache() {
     let disk = SimDisk::new();
-    let wal = open(&disk, driven(SEGMENT_BYTES));
+    let wal = open(&disk, caller_driven_options(SEGMENT_BYTES));
     wal.append(vec![entry(1, 0, b"lost by the disk")], |_| {});
     disk.fail_at(disk.operations() + 2, Fault::Error(ErrorKind::Other));
     assert_eq!(wal.drive(), Driven::Failed);
     drop(wal);
+
     // The process restarts without a power cut: the entry is visible, although it never reached the
     // disk.
-    let wal = open(&disk, driven(SEGMENT_BYTES));
+    let wal = open(&disk, caller_driven_options(SEGMENT_BYTES));
     assert_eq!(wal.last(), Some(Position::new(1, 0)));
+
     disk.crash(Crash::LoseAll);
     assert_eq!(
-        open(&disk, driven(SEGMENT_BYTES)).last(),
+        open(&disk, caller_driven_options(SEGMENT_BYTES)).last(),
         Some(Position::new(1, 0)),
         "it counted as durable"
     );
 }
 
 #[test]
-fn requests_that_do_not_fit_are_refused_and_change_nothing() {
+fn invalid_requests_are_rejected_and_change_nothing() {
     let disk = SimDisk::new();
     let wal = open(
         &disk,
         Options {
             queue_bytes: 5000,
-            ..driven(SEGMENT_BYTES)
+            ..caller_driven_options(SEGMENT_BYTES)
         },
     );
-    let refused = |request: &dyn Fn(Done)| {
-        let (done, result) = reply();
+    let expect_rejection = |request: &dyn Fn(Callback)| {
+        let (done, result) = callback_channel();
         request(Box::new(done));
         let error = result.try_recv().expect("at once").unwrap_err();
         (error.kind(), error.to_string())
     };
     wal.append(vec![entry(1, 5, b"first")], |_| {});
-    let gap = refused(&|done| wal.append(vec![entry(1, 6, b""), entry(1, 8, b"")], done));
+
+    let gap = expect_rejection(&|done| wal.append(vec![entry(1, 6, b""), entry(1, 8, b"")], done));
     assert_eq!(
         gap,
         (
@@ -222,21 +251,32 @@ fn requests_that_do_not_fit_are_refused_and_change_nothing() {
             "entry 1/8 would leave a gap: 7 is next".to_string()
         )
     );
-    let long = refused(&|done| wal.append(vec![entry(1, 6, &[0; 2001])], done));
-    assert_eq!(long.1, "entry 1/6 has 2001 bytes, at most 2000 are allowed");
-    let vote = refused(&|done| wal.save_vote(vec![0; MAX_STATE_BYTES + 1].into(), done));
+
+    let long_entry = expect_rejection(&|done| wal.append(vec![entry(1, 6, &[0; 2001])], done));
+    assert_eq!(
+        long_entry.1,
+        "entry 1/6 has 2001 bytes, at most 2000 are allowed"
+    );
+
+    let vote = expect_rejection(&|done| wal.save_vote(vec![0; MAX_STATE_BYTES + 1].into(), done));
     assert_eq!(vote.1, "the vote has 1025 bytes, at most 1024 are allowed");
     wal.save_committed(vec![0; MAX_STATE_BYTES + 1].into())
         .unwrap_err();
-    let purge = refused(&|done| wal.purge(Position::new(1, 3), done));
+
+    let purge = expect_rejection(&|done| wal.purge(Position::new(1, 3), done));
     assert_eq!(
         purge.1,
         "a purge up to 1/3 would leave a gap: the first entry is 5"
     );
-    let beyond =
+
+    let expected_message =
         "entry 1/18446744073709551615 exceeds the largest possible index, 4611686018427387904";
-    let far = refused(&|done| wal.purge(Position::new(1, u64::MAX), done));
-    assert_eq!(far, (ErrorKind::InvalidInput, beyond.to_string()));
+    let large_index = expect_rejection(&|done| wal.purge(Position::new(1, u64::MAX), done));
+    assert_eq!(
+        large_index,
+        (ErrorKind::InvalidInput, expected_message.to_string())
+    );
+
     assert_eq!(
         (wal.last(), wal.vote(), wal.committed(), wal.purged()),
         (Some(Position::new(1, 5)), None, None, None)
@@ -246,14 +286,15 @@ fn requests_that_do_not_fit_are_refused_and_change_nothing() {
         vec![entry(1, 6, &[0; 2000]), entry(1, 7, &[0; 2000])],
         |_| {},
     );
-    let full = refused(&|done| wal.append(vec![entry(1, 8, &[0; 2000])], done));
+    let full = expect_rejection(&|done| wal.append(vec![entry(1, 8, &[0; 2000])], done));
     assert_eq!(full.0, ErrorKind::QuotaExceeded);
     assert!(wal.queued_bytes() > 4000);
+
     while wal.drive() == Driven::Worked {}
     assert_eq!(wal.queued_bytes(), 0);
 
     wal.close();
-    let closed = refused(&|done| wal.append(vec![entry(1, 8, b"")], done));
+    let closed = expect_rejection(&|done| wal.append(vec![entry(1, 8, b"")], done));
     assert_eq!(
         closed,
         (ErrorKind::NotConnected, "the log is closed".to_string())
@@ -266,19 +307,20 @@ fn requests_that_do_not_fit_are_refused_and_change_nothing() {
 }
 
 #[test]
-fn all_that_waits_shares_one_sync() {
+fn queued_requests_share_one_sync() {
     let disk = SimDisk::new();
     let wal = open(
         &disk,
         Options {
             batch_bytes: 1 << 20,
-            ..driven(1 << 20)
+            ..caller_driven_options(1 << 20)
         },
     );
     let operations = disk.operations();
     for index in 0..100 {
         wal.append(vec![entry(1, index, &[1; 100])], |_| {});
     }
+
     assert_eq!(wal.drive(), Driven::Worked);
     assert_eq!(wal.stats().syncs, 1);
     // One write, one sync, and the durability mark, which is not synced.
@@ -290,38 +332,42 @@ fn all_that_waits_shares_one_sync() {
 #[test]
 fn the_last_batch_gets_its_durability_mark_when_the_log_is_idle() {
     let disk = SimDisk::new();
-    let wal = open(&disk, small(SEGMENT_BYTES));
-    let (done, result) = reply();
+    let wal = open(&disk, small_options(SEGMENT_BYTES));
+    let (done, receiver) = callback_channel();
     wal.append(vec![entry(1, 0, &[1; 8])], done);
-    result.recv().unwrap().unwrap();
-    let name = segments(&disk).remove(0);
-    let give_up = Instant::now() + Duration::from_secs(30);
+    receiver.recv().unwrap().unwrap();
+
+    let name = segment_names(&disk).remove(0);
+    let deadline = Instant::now() + Duration::from_secs(30);
+    // The header block has 4096 bytes, and the record of the entry 48.
     while records_end(&disk.contents(&name).unwrap()) == 4096 + 48 {
-        assert!(Instant::now() < give_up, "there is no mark");
+        assert!(Instant::now() < deadline, "there is no mark");
         std::thread::sleep(Duration::from_millis(5));
     }
+
     disk.crash(Crash::KeepAll);
     disk.flip_bit(&name, (4096 + 40) * 8);
-    let refused = Wal::open(disk.mount(), small(SEGMENT_BYTES)).map(|_| ());
+    let result = Wal::open(disk.mount(), small_options(SEGMENT_BYTES)).map(|_| ());
     assert!(
-        matches!(refused, Err(OpenError::Damaged { .. })),
-        "{refused:?}"
+        matches!(result, Err(OpenError::Damaged { .. })),
+        "{result:?}"
     );
 }
 
 #[test]
 fn syncs_are_observed() {
     let (sender, observed) = channel();
-    let on_sync = Arc::new(move |took: Duration| sender.send(took).unwrap());
+    let on_sync = Arc::new(move |duration: Duration| sender.send(duration).unwrap());
     let disk = SimDisk::new();
     let wal = open(
         &disk,
         Options {
             on_sync: Some(on_sync),
-            ..small(SEGMENT_BYTES)
+            ..small_options(SEGMENT_BYTES)
         },
     );
-    let (done, result) = reply();
+
+    let (done, result) = callback_channel();
     wal.append(vec![entry(1, 0, b"")], done);
     result.recv().unwrap().unwrap();
     assert_eq!(wal.stats().last_sync, observed.recv().unwrap());
@@ -330,38 +376,42 @@ fn syncs_are_observed() {
 #[test]
 fn a_callback_may_use_and_even_close_the_log() {
     let disk = SimDisk::new();
-    let wal = open(&disk, small(SEGMENT_BYTES));
-    let (done, second) = reply();
-    let again = wal.clone();
+    let wal = open(&disk, small_options(SEGMENT_BYTES));
+
+    let (done, second) = callback_channel();
+    let handle = wal.clone();
     wal.append(vec![entry(1, 0, b"")], move |result| {
         result.expect("acknowledged");
-        again.append(vec![entry(1, 1, b"")], done);
-        again.close();
+        handle.append(vec![entry(1, 1, b"")], done);
+        handle.close();
     });
+
     second.recv().unwrap().unwrap();
     wal.close();
     drop(wal);
     assert_eq!(
-        open(&disk, small(SEGMENT_BYTES)).last(),
+        open(&disk, small_options(SEGMENT_BYTES)).last(),
         Some(Position::new(1, 1))
     );
 }
 
 #[test]
-fn a_panic_in_the_writer_is_not_silent() {
+fn writer_panic_fails_pending_and_later_requests() {
     let disk = SimDisk::new();
-    let wal = open(&disk, small(SEGMENT_BYTES));
-    let (done, result) = reply();
-    let next = wal.clone();
+    let wal = open(&disk, small_options(SEGMENT_BYTES));
+
+    let (done, result) = callback_channel();
+    let handle = wal.clone();
     wal.append(vec![entry(1, 0, b"")], move |_| {
-        next.append(vec![entry(1, 1, b"")], done);
+        handle.append(vec![entry(1, 1, b"")], done);
         panic!("a callback that fails");
     });
     assert_eq!(
         result.recv().unwrap().unwrap_err().to_string(),
         "the log's thread panicked"
     );
-    let (done, result) = reply();
+
+    let (done, result) = callback_channel();
     wal.append(vec![entry(1, 2, b"")], done);
     result.recv().unwrap().unwrap_err();
 }
@@ -369,17 +419,19 @@ fn a_panic_in_the_writer_is_not_silent() {
 #[test]
 fn purged_segments_are_deleted_and_the_vote_outlives_them() {
     let disk = SimDisk::new();
-    let wal = open(&disk, driven(SEGMENT_BYTES));
+    let wal = open(&disk, caller_driven_options(SEGMENT_BYTES));
     wal.save_vote(Bytes::from_static(b"early"), |_| {});
     wal.save_committed(Bytes::from_static(b"mark")).unwrap();
     for index in 0..100 {
         wal.append(vec![entry(1, index, &[1; 500])], |_| {});
     }
     while wal.drive() == Driven::Worked {}
+
     let before = wal.stats();
     wal.purge(Position::new(1, 97), |_| {});
     assert_eq!(wal.drive(), Driven::Worked);
     let after = wal.stats();
+
     assert!(
         before.segments > 5 && after.segments <= 2,
         "{before:?} {after:?}"
@@ -396,8 +448,9 @@ fn purged_segments_are_deleted_and_the_vote_outlives_them() {
             .count(),
         after.segments
     );
+
     disk.crash(Crash::LoseAll);
-    let wal = open(&disk, driven(SEGMENT_BYTES));
+    let wal = open(&disk, caller_driven_options(SEGMENT_BYTES));
     assert_eq!(
         (wal.vote(), wal.committed()),
         (Some("early".into()), Some("mark".into()))
@@ -415,37 +468,41 @@ fn purged_segments_are_deleted_automatically() {
     let disk = SimDisk::new();
     let options = Options {
         drive: Drive::Thread,
-        ..driven(SEGMENT_BYTES)
+        ..caller_driven_options(SEGMENT_BYTES)
     };
     let wal = open(&disk, options);
-    let wait = |ask: &dyn Fn(Done)| {
+    let submit_and_wait = |submit: &dyn Fn(Callback)| {
         let (sender, result) = channel();
-        ask(Box::new(move |done| sender.send(done).unwrap()));
+        submit(Box::new(move |done| sender.send(done).unwrap()));
         result.recv().unwrap().unwrap();
     };
+
     for index in 0..100 {
-        wait(&|done| wal.append(vec![entry(1, index, &[1; 500])], done));
+        submit_and_wait(&|done| wal.append(vec![entry(1, index, &[1; 500])], done));
     }
     assert!(wal.stats().segments > 5);
-    wait(&|done| wal.purge(Position::new(1, 97), done));
-    let give_up = Instant::now() + Duration::from_secs(30);
+
+    submit_and_wait(&|done| wal.purge(Position::new(1, 97), done));
+    let deadline = Instant::now() + Duration::from_secs(30);
     while wal.stats().segments > 2 {
-        assert!(Instant::now() < give_up, "{:?}", wal.stats());
+        assert!(Instant::now() < deadline, "{:?}", wal.stats());
         std::thread::yield_now();
     }
     assert_eq!(wal.last(), Some(Position::new(1, 99)));
 }
 
 #[test]
-fn opening_and_closing_again_and_again_does_not_fill_the_log() {
+fn repeated_reopening_adds_no_records() {
     let disk = SimDisk::new();
-    let wal = open(&disk, driven(SEGMENT_BYTES));
+    let wal = open(&disk, caller_driven_options(SEGMENT_BYTES));
     wal.save_vote(Bytes::from_static(b"vote"), |_| {});
     wal.close();
+
     for _ in 0..3 {
-        open(&disk, driven(SEGMENT_BYTES)).close();
+        open(&disk, caller_driven_options(SEGMENT_BYTES)).close();
     }
-    let (wal, recovery) = Wal::open(disk.mount(), driven(SEGMENT_BYTES)).unwrap();
+
+    let (wal, recovery) = Wal::open(disk.mount(), caller_driven_options(SEGMENT_BYTES)).unwrap();
     assert_eq!(
         (recovery.segments, recovery.records, recovery.created),
         (1, 2, false)
@@ -454,7 +511,7 @@ fn opening_and_closing_again_and_again_does_not_fill_the_log() {
 }
 
 #[test]
-fn options_that_contradict_each_other_are_refused() {
+fn invalid_options_are_rejected() {
     for options in [
         Options {
             segment_bytes: 5000,
@@ -481,8 +538,8 @@ fn options_that_contradict_each_other_are_refused() {
             ..Options::default()
         },
     ] {
-        let refused = Wal::open(Arc::new(SimDisk::new()), options.clone()).map(|_| ());
-        assert!(matches!(refused, Err(OpenError::Options(_))), "{options:?}");
+        let result = Wal::open(Arc::new(SimDisk::new()), options.clone()).map(|_| ());
+        assert!(matches!(result, Err(OpenError::Options(_))), "{options:?}");
     }
 }
 
@@ -491,11 +548,13 @@ fn a_missing_log_is_created_only_if_the_options_allow_it() {
     let disk = SimDisk::new();
     let options = Options {
         create: false,
-        ..driven(SEGMENT_BYTES)
+        ..caller_driven_options(SEGMENT_BYTES)
     };
-    let refused = Wal::open(disk.mount(), options.clone()).map(|_| ());
-    assert!(matches!(refused, Err(OpenError::Missing)), "{refused:?}");
+
+    let result = Wal::open(disk.mount(), options.clone()).map(|_| ());
+    assert!(matches!(result, Err(OpenError::Missing)), "{result:?}");
     assert_eq!(disk.list().unwrap(), Vec::<String>::new());
-    open(&disk, driven(SEGMENT_BYTES)).close();
+
+    open(&disk, caller_driven_options(SEGMENT_BYTES)).close();
     assert_eq!(open(&disk, options).last(), None);
 }

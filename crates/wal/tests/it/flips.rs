@@ -7,51 +7,58 @@ use std::sync::atomic::Ordering;
 use kv_wal::sim::{Crash, SimDisk};
 use kv_wal::{Disk, OpenError, Recovery, Wal};
 
-use crate::support::{Model, Run, driven, entry, has_leftovers, records_end, reply, segments};
+use crate::support::{
+    Model, Workload, callback_channel, caller_driven_options, entry, has_trailing_data,
+    records_end, segment_names,
+};
 
 const SEGMENT_BYTES: u64 = 12 << 10;
 
 fn open(disk: &SimDisk) -> Result<(Wal, Recovery), OpenError> {
-    Wal::open(disk.mount(), driven(SEGMENT_BYTES))
+    Wal::open(disk.mount(), caller_driven_options(SEGMENT_BYTES))
 }
 
 /// A log of at least three segments, with all requests acknowledged. Tries seeds until the purges
 /// leave enough segments.
-fn filled(first_seed: u64) -> (SimDisk, Run) {
+fn multi_segment_log(first_seed: u64) -> (SimDisk, Workload) {
     for seed in first_seed.. {
         let disk = SimDisk::new();
-        let mut run = Run::new(open(&disk).expect("a new log").0, Model::default(), seed);
-        run.drive(120);
-        assert_eq!(run.acked.load(Ordering::SeqCst), run.history.len() - 1);
-        if run.wal.stats().segments >= 3 {
-            return (disk, run);
+        let mut workload = Workload::new(open(&disk).expect("a new log").0, Model::default(), seed);
+        workload.run_requests(120);
+        assert_eq!(
+            workload.acked.load(Ordering::SeqCst),
+            workload.history.len() - 1
+        );
+        if workload.wal.stats().segments >= 3 {
+            return (disk, workload);
         }
     }
     unreachable!("some seed purges little");
 }
 
 /// A log that ends in a recycled segment, with all requests acknowledged.
-fn recycled(seed: u64) -> (SimDisk, Run) {
+fn recycled_log(seed: u64) -> (SimDisk, Workload) {
     let disk = SimDisk::new();
-    let mut run = Run::new(open(&disk).expect("a new log").0, Model::default(), seed);
-    run.recycle(&disk);
-    (disk, run)
+    let mut workload = Workload::new(open(&disk).expect("a new log").0, Model::default(), seed);
+    workload.run_until_recycled(&disk);
+    (disk, workload)
 }
 
 /// End of the records, for each segment.
-fn used(disk: &SimDisk) -> BTreeMap<String, u64> {
-    let with_end = |name: String| {
+fn record_ends(disk: &SimDisk) -> BTreeMap<String, u64> {
+    let mut ends = BTreeMap::new();
+    for name in segment_names(disk) {
         let end = records_end(&disk.contents(&name).expect("a file"));
-        (name, end as u64)
-    };
-    segments(disk).into_iter().map(with_end).collect()
+        ends.insert(name, end as u64);
+    }
+    ends
 }
 
 /// Bits to flip: one in every `step` bytes of each file, and every bit near the end of the used
 /// part.
-fn bits(disk: &SimDisk, step: u64) -> Vec<(String, u64)> {
+fn bits_to_flip(disk: &SimDisk, step: u64) -> Vec<(String, u64)> {
     let mut bits = Vec::new();
-    for (name, end) in used(disk) {
+    for (name, end) in record_ends(disk) {
         for byte in (0..SEGMENT_BYTES).step_by(step as usize) {
             bits.push((name.clone(), byte * 8 + byte % 8));
         }
@@ -63,42 +70,43 @@ fn bits(disk: &SimDisk, step: u64) -> Vec<(String, u64)> {
 }
 
 #[test]
-fn every_flip_in_a_closed_log_is_found_or_harmless() {
-    let (disk, run) = filled(11);
-    flip_in_closed_log(&disk, &run, 11);
+fn bit_flip_in_a_closed_log_is_detected_or_harmless() {
+    let (disk, workload) = multi_segment_log(11);
+    check_flips_in_closed_log(&disk, &workload, 11);
 }
 
 #[test]
-fn every_flip_in_a_closed_log_with_a_recycled_end_is_found_or_harmless() {
-    let (disk, run) = recycled(11);
-    assert!(has_leftovers(&disk));
-    flip_in_closed_log(&disk, &run, 5);
+fn bit_flip_in_a_recycled_segment_is_detected_or_harmless() {
+    let (disk, workload) = recycled_log(11);
+    assert!(has_trailing_data(&disk));
+    check_flips_in_closed_log(&disk, &workload, 5);
 }
 
-fn flip_in_closed_log(disk: &SimDisk, run: &Run, step: u64) {
-    run.wal.close();
-    let used = used(disk);
-    let last = used.keys().next_back().expect("a segment").clone();
-    let mut found = 0;
+fn check_flips_in_closed_log(disk: &SimDisk, workload: &Workload, step: u64) {
+    workload.wal.close();
+    let ends = record_ends(disk);
+    let last = ends.keys().next_back().expect("a segment").clone();
+
+    let mut detected = 0;
     let mut harmless = 0;
-    for (name, bit) in bits(disk, step) {
+    for (name, bit) in bits_to_flip(disk, step) {
         let flipped = disk.fork();
         assert!(flipped.flip_bit(&name, bit));
-        let end = used[&name];
+        let end = ends[&name];
         match open(&flipped) {
             Err(OpenError::Damaged { segment, .. }) => {
                 assert_eq!(segment, name);
-                found += 1;
+                detected += 1;
             }
             Err(error) => panic!("{error}"),
             Ok((wal, recovery)) => {
-                let model = Model::of(&wal).expect("it can be read");
-                assert_eq!(&model, run.model(), "{name} bit {bit}");
+                let model = Model::from_wal(&wal).expect("it can be read");
+                assert_eq!(&model, workload.model(), "{name} bit {bit}");
                 // Only flips in the durability mark (the last 24 bytes) and after the records may
                 // go undetected.
-                let mark = if name == last { 24 } else { 0 };
+                let mark_bytes = if name == last { 24 } else { 0 };
                 assert!(
-                    bit / 8 + mark >= end,
+                    bit / 8 + mark_bytes >= end,
                     "{name} bit {bit} went undetected, records end at {end}"
                 );
                 // After the page in which the records end, a recycled segment may contain anything.
@@ -109,37 +117,39 @@ fn flip_in_closed_log(disk: &SimDisk, run: &Run, step: u64) {
             }
         }
     }
-    println!("{found} flips found, {harmless} harmless");
-    assert!(found > 1000 && harmless > 100);
+
+    println!("{detected} flips found, {harmless} harmless");
+    assert!(detected > 1000 && harmless > 100);
 }
 
 #[test]
 fn a_flip_after_a_power_cut_costs_at_most_the_last_batch_and_is_reported() {
-    for ((disk, run), step) in [(filled(12), 23), (recycled(12), 13)] {
-        flip_after_power_cut(&disk, &run, step);
+    for ((disk, workload), step) in [(multi_segment_log(12), 23), (recycled_log(12), 13)] {
+        check_flips_after_power_cut(&disk, &workload, step);
     }
 }
 
-fn flip_after_power_cut(disk: &SimDisk, run: &Run, step: u64) {
+fn check_flips_after_power_cut(disk: &SimDisk, workload: &Workload, step: u64) {
     // The durability mark after the last batch was never synced, so nothing proves that the batch
     // was durable.
     disk.crash(Crash::LoseAll);
-    let mut found = 0;
-    let mut cut = 0;
-    for (name, bit) in bits(disk, step) {
+
+    let mut detected = 0;
+    let mut truncated = 0;
+    for (name, bit) in bits_to_flip(disk, step) {
         let flipped = disk.fork();
         assert!(flipped.flip_bit(&name, bit));
         match open(&flipped) {
-            Err(OpenError::Damaged { .. }) => found += 1,
+            Err(OpenError::Damaged { .. }) => detected += 1,
             Err(error) => panic!("{error}"),
             Ok((wal, recovery)) => {
-                let model = Model::of(&wal).expect("it can be read");
+                let model = Model::from_wal(&wal).expect("it can be read");
                 assert!(
-                    run.history.contains(&model),
+                    workload.history.contains(&model),
                     "{name} bit {bit}: the log was never in this state"
                 );
-                if &model != run.model() {
-                    cut += 1;
+                if &model != workload.model() {
+                    truncated += 1;
                     assert!(
                         recovery.torn.is_some(),
                         "{name} bit {bit}: entries were removed without a report"
@@ -148,16 +158,18 @@ fn flip_after_power_cut(disk: &SimDisk, run: &Run, step: u64) {
             }
         }
     }
-    println!("{found} flips found, {cut} cut off the last batch");
-    assert!(found > 300 && cut > 10);
+
+    println!("{detected} flips found, {truncated} cut off the last batch");
+    assert!(detected > 300 && truncated > 10);
 }
 
 #[test]
-fn damage_says_where_it_is_and_what_to_do() {
-    let (disk, run) = filled(13);
-    run.wal.close();
-    let name = used(&disk).into_keys().next().unwrap();
+fn corruption_error_names_the_location_and_the_remedy() {
+    let (disk, workload) = multi_segment_log(13);
+    workload.wal.close();
+    let name = record_ends(&disk).into_keys().next().unwrap();
     disk.flip_bit(&name, 4096 * 8);
+
     let text = open(&disk).map(|_| ()).unwrap_err().to_string();
     assert_eq!(
         text,
@@ -172,38 +184,40 @@ fn damage_says_where_it_is_and_what_to_do() {
 }
 
 #[test]
-fn files_that_are_missing_short_or_from_elsewhere_are_refused() {
-    let (disk, run) = filled(14);
-    run.wal.close();
-    let names: Vec<String> = used(&disk).into_keys().collect();
-    let refused = |disk: &SimDisk| open(disk).map(|_| ()).unwrap_err().to_string();
+fn missing_truncated_or_foreign_segments_are_rejected() {
+    let (disk, workload) = multi_segment_log(14);
+    workload.wal.close();
+    let names: Vec<String> = record_ends(&disk).into_keys().collect();
+    let open_error = |disk: &SimDisk| open(disk).map(|_| ()).unwrap_err().to_string();
 
     let missing = disk.fork();
     missing.remove(&names[1]).unwrap();
-    assert!(refused(&missing).contains(&format!(
+    assert!(open_error(&missing).contains(&format!(
         "segment {}, byte 0: the segment is missing",
         names[1]
     )));
 
     let short = disk.fork();
     short.cut_file(&names[0], 8000);
-    assert!(refused(&short).contains("byte 8000: the file ends here, but must have 12288 bytes"));
+    assert!(
+        open_error(&short).contains("byte 8000: the file ends here, but must have 12288 bytes")
+    );
     short.cut_file(&names[0], 0);
-    assert!(refused(&short).contains("byte 0: the file is shorter than a segment's header"));
+    assert!(open_error(&short).contains("byte 0: the file is shorter than a segment's header"));
 
     let swapped = disk.fork();
     swapped.rename(&names[0], &names[1]).unwrap();
-    assert!(refused(&swapped).contains("under another name"));
+    assert!(open_error(&swapped).contains("under another name"));
 
-    let text = Wal::open(
+    let result = Wal::open(
         disk.mount(),
         kv_wal::Options {
             log_id: 1,
-            ..driven(SEGMENT_BYTES)
+            ..caller_driven_options(SEGMENT_BYTES)
         },
     );
     assert!(matches!(
-        text.map(|_| ()).unwrap_err(),
+        result.map(|_| ()).unwrap_err(),
         OpenError::OtherLog {
             found: 0xfeed,
             expected: 1,
@@ -221,8 +235,10 @@ fn a_missing_oldest_segment_is_noticed_unless_all_of_it_was_purged() {
     }
     while wal.drive() == kv_wal::Driven::Worked {}
     wal.close();
-    let first = used(&disk).into_keys().next().unwrap();
+
+    let first = record_ends(&disk).into_keys().next().unwrap();
     disk.remove(&first).unwrap();
+
     let text = open(&disk).map(|_| ()).unwrap_err().to_string();
     assert!(
         text.contains("were never purged, but their segments are missing"),
@@ -234,12 +250,15 @@ fn a_missing_oldest_segment_is_noticed_unless_all_of_it_was_purged() {
 fn a_newer_format_is_refused_with_its_version() {
     let disk = SimDisk::new();
     open(&disk).unwrap().0.close();
-    let name = used(&disk).into_keys().next().unwrap();
+    let name = record_ends(&disk).into_keys().next().unwrap();
+
+    // Change the format version in the header, and correct its checksum.
     let mut block = disk.contents(&name).unwrap()[..4096].to_vec();
     block[12] = 9;
     let crc = crc32c::crc32c(&block[12..]);
     block[8..12].copy_from_slice(&crc.to_le_bytes());
     disk.open(&name).unwrap().write_all_at(&block, 0).unwrap();
+
     let text = open(&disk).map(|_| ()).unwrap_err().to_string();
     assert!(
         text.contains("has format 9, this binary reads up to format 1"),
@@ -248,10 +267,10 @@ fn a_newer_format_is_refused_with_its_version() {
 }
 
 #[test]
-fn damage_under_a_running_log_is_found_when_it_is_read() {
+fn read_detects_corruption_in_a_running_log() {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk).unwrap();
-    let (done, result) = reply();
+    let (done, result) = callback_channel();
     wal.append(
         (0..20)
             .map(|index| entry(1, index, &[index as u8; 400]))
@@ -260,8 +279,10 @@ fn damage_under_a_running_log_is_found_when_it_is_read() {
     );
     assert_eq!(wal.drive(), kv_wal::Driven::Worked);
     result.recv().unwrap().unwrap();
-    let name = used(&disk).into_keys().next().unwrap();
+
+    let name = record_ends(&disk).into_keys().next().unwrap();
     disk.flip_bit(&name, (4096 + 100) * 8);
+
     let error = wal.read(0..20, 1 << 20).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::InvalidData);
     assert!(

@@ -5,7 +5,7 @@ use kv_wal::{Entry, Position, Wal};
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence;
 
-use crate::support::{Change, Model, entry, reply, small};
+use crate::support::{Change, Model, callback_channel, entry, small_options};
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -21,7 +21,7 @@ enum Step {
     Kill,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn arbitrary_step() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => (0..8u64, prop_oneof![0..50usize, 0..2000usize]).prop_map(|(count, bytes)| Step::Append { count, bytes }),
         2 => any::<u8>().prop_map(Step::Vote),
@@ -36,18 +36,19 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-struct Pair {
+/// A log, and the model that it must match.
+struct Fixture {
     disk: SimDisk,
     wal: Wal,
     model: Model,
     term: u64,
 }
 
-impl Pair {
-    fn new() -> Pair {
+impl Fixture {
+    fn new() -> Fixture {
         let disk = SimDisk::new();
         let wal = Self::open(&disk);
-        Pair {
+        Fixture {
             disk,
             wal,
             model: Model::default(),
@@ -56,41 +57,29 @@ impl Pair {
     }
 
     fn open(disk: &SimDisk) -> Wal {
-        Wal::open(disk.mount(), small(12 << 10))
+        Wal::open(disk.mount(), small_options(12 << 10))
             .expect("it opens")
             .0
     }
 
-    fn run(&mut self, step: &Step) {
+    fn run_step(&mut self, step: &Step) {
         let last = self.model.last();
         match step {
-            Step::Append { count, bytes } => {
-                let next = last.map_or(3, |last| last.index + 1);
-                let fill = |index: u64| {
-                    vec![(index + self.term) as u8; bytes / 2 + index as usize % (bytes / 2 + 1)]
-                };
-                let entries: Vec<Entry> = (next..next + count)
-                    .map(|index| entry(self.term, index, &fill(index)))
-                    .collect();
-                for entry in &entries {
-                    self.model.apply(&Change::Entry(entry.clone()));
-                }
-                self.wal.append(entries, good);
-            }
+            Step::Append { count, bytes } => self.append(*count, *bytes),
             Step::Vote(vote) => {
                 let vote = bytes::Bytes::from(vec![*vote; 5]);
                 self.model.apply(&Change::Vote(vote.clone()));
-                self.wal.save_vote(vote, good);
+                self.wal.save_vote(vote, expect_success);
             }
             Step::Truncate { back } => {
                 let upto = last.map_or(0, |last| last.index).checked_sub(*back);
                 self.term += 1;
                 self.model.apply(&Change::Truncate(upto));
-                self.wal.truncate_after(upto, good);
+                self.wal.truncate_after(upto, expect_success);
             }
             Step::TruncateAll => {
                 self.model.apply(&Change::Truncate(None));
-                self.wal.truncate_after(None, good);
+                self.wal.truncate_after(None, expect_success);
             }
             Step::Purge { back } => {
                 if let Some(last) = last
@@ -98,23 +87,23 @@ impl Pair {
                 {
                     let upto = kept.position;
                     self.model.apply(&Change::Purge(upto));
-                    self.wal.purge(upto, good);
+                    self.wal.purge(upto, expect_success);
                 }
             }
             Step::PurgeBeyond { ahead } => {
                 let upto = Position::new(self.term, last.map_or(0, |last| last.index) + ahead);
                 self.model.apply(&Change::Purge(upto));
-                self.wal.purge(upto, good);
+                self.wal.purge(upto, expect_success);
             }
             Step::Sync => self.sync(),
             Step::Recycle => {
                 // Enough to fill a segment, purge it, and need another one.
                 for _ in 0..2 {
-                    self.run(&Step::Append {
+                    self.run_step(&Step::Append {
                         count: 7,
                         bytes: 1999,
                     });
-                    self.run(&Step::Purge { back: 1 });
+                    self.run_step(&Step::Purge { back: 1 });
                     self.sync();
                 }
             }
@@ -129,22 +118,39 @@ impl Pair {
                 self.wal = Self::open(&self.disk);
             }
         }
+
         assert_eq!(
-            Model::of(&self.wal).expect("it can be read"),
+            Model::from_wal(&self.wal).expect("it can be read"),
             self.model,
             "after {step:?}"
         );
     }
 
+    /// Appends `count` entries whose payloads have between `bytes / 2` and `bytes` bytes.
+    fn append(&mut self, count: u64, bytes: usize) {
+        let next = self.model.last().map_or(3, |last| last.index + 1);
+        let mut entries = Vec::new();
+        for index in next..next + count {
+            let length = bytes / 2 + index as usize % (bytes / 2 + 1);
+            let payload = vec![(index + self.term) as u8; length];
+            entries.push(entry(self.term, index, &payload));
+        }
+
+        for entry in &entries {
+            self.model.apply(&Change::Entry(entry.clone()));
+        }
+        self.wal.append(entries, expect_success);
+    }
+
     /// Waits until all requests are durable.
     fn sync(&self) {
-        let (done, result) = reply();
+        let (done, result) = callback_channel();
         self.wal.truncate_after(Some(u64::MAX), done);
         result.recv().expect("an answer").expect("durable");
     }
 }
 
-fn good(result: std::io::Result<()>) {
+fn expect_success(result: std::io::Result<()>) {
     // Requests may only fail if the log is killed while they are queued, which does not happen
     // here.
     result.expect("acknowledged");
@@ -158,33 +164,35 @@ proptest! {
     })]
 
     #[test]
-    fn the_log_is_its_model(steps in prop::collection::vec(step(), 1..60)) {
-        let mut pair = Pair::new();
+    fn log_matches_model(steps in prop::collection::vec(arbitrary_step(), 1..60)) {
+        let mut fixture = Fixture::new();
         for step in &steps {
-            pair.run(step);
+            fixture.run_step(step);
         }
-        pair.run(&Step::Kill);
+        fixture.run_step(&Step::Kill);
     }
 
     #[test]
-    fn a_read_is_the_part_of_the_log_that_was_asked_for(
-        steps in prop::collection::vec(step(), 1..30),
+    fn read_returns_the_requested_range_up_to_max_bytes(
+        steps in prop::collection::vec(arbitrary_step(), 1..30),
         start in 0..60u64,
         count in 0..40u64,
         max_bytes in 0..5000usize,
     ) {
-        let mut pair = Pair::new();
+        let mut fixture = Fixture::new();
         for step in &steps {
-            pair.run(step);
+            fixture.run_step(step);
         }
-        let all: Vec<Entry> = pair.model.entries.range(start..start + count).map(|(_, e)| e.clone()).collect();
-        let read = pair.wal.read(start..start + count, max_bytes).expect("it can be read");
-        prop_assert_eq!(&read[..], &all[..read.len()]);
-        prop_assert_eq!(read.is_empty(), all.is_empty());
-        let bytes = |entries: &[Entry]| entries.iter().map(|e| e.payload.len().max(1)).sum::<usize>();
-        prop_assert!(read.len() <= 1 || bytes(&read) <= max_bytes + read.len());
-        if read.len() < all.len() {
-            prop_assert!(bytes(&all[..read.len() + 1]) > max_bytes, "one more would have fit");
+
+        let expected: Vec<Entry> = fixture.model.entries.range(start..start + count).map(|(_, e)| e.clone()).collect();
+        let read = fixture.wal.read(start..start + count, max_bytes).expect("it can be read");
+        prop_assert_eq!(&read[..], &expected[..read.len()]);
+        prop_assert_eq!(read.is_empty(), expected.is_empty());
+
+        let total_bytes = |entries: &[Entry]| entries.iter().map(|e| e.payload.len().max(1)).sum::<usize>();
+        prop_assert!(read.len() <= 1 || total_bytes(&read) <= max_bytes + read.len());
+        if read.len() < expected.len() {
+            prop_assert!(total_bytes(&expected[..read.len() + 1]) > max_bytes, "one more would have fit");
         }
     }
 }

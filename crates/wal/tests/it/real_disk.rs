@@ -6,7 +6,7 @@ use std::thread;
 
 use kv_wal::{Options, Position, RealDisk, Wal};
 
-use crate::support::{Model, Run, entry, reply, small};
+use crate::support::{Model, Workload, callback_channel, entry, small_options};
 
 fn open(path: &std::path::Path, options: Options) -> (Wal, kv_wal::Recovery) {
     let disk = RealDisk::new(path).expect("a directory");
@@ -18,22 +18,24 @@ fn random_requests_survive_reopening() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("new").join("wal");
     let mut model = Model::default();
-    for life in 0..6 {
-        let (wal, recovery) = open(&path, small(16 << 10));
-        assert_eq!(recovery.created, life == 0);
+    for restart in 0..6 {
+        let (wal, recovery) = open(&path, small_options(16 << 10));
+        assert_eq!(recovery.created, restart == 0);
         assert_eq!(recovery.torn, None);
         assert_eq!(recovery.entries, model.entries.len() as u64);
-        let mut run = Run::new(wal, model.clone(), life);
-        assert_eq!(run.check_recovered(&run.wal), model);
+
+        let mut workload = Workload::new(wal, model.clone(), restart);
+        assert_eq!(workload.check_recovered(&workload.wal), model);
+
         for _ in 0..100 {
-            run.request();
+            workload.send_random_request();
         }
-        run.wal.close();
+        workload.wal.close();
         assert_eq!(
-            run.acked.load(std::sync::atomic::Ordering::SeqCst),
-            run.history.len() - 1
+            workload.acked.load(std::sync::atomic::Ordering::SeqCst),
+            workload.history.len() - 1
         );
-        model = run.model().clone();
+        model = workload.model().clone();
     }
 }
 
@@ -47,6 +49,7 @@ fn a_log_of_full_size_is_written_read_and_purged() {
             ..Options::default()
         },
     );
+
     let (sender, receiver) = channel();
     for batch in 0..80u64 {
         let sender = sender.clone();
@@ -60,6 +63,7 @@ fn a_log_of_full_size_is_written_read_and_purged() {
     for _ in 0..80 {
         receiver.recv().unwrap().unwrap();
     }
+
     assert_eq!(wal.stats().segments, 2);
     assert!(wal.stats().cached_bytes <= 1 << 20);
     let old = wal.read(3..9, 350_000).unwrap();
@@ -69,10 +73,12 @@ fn a_log_of_full_size_is_written_read_and_purged() {
             .collect::<Vec<_>>(),
         [(3, 3), (4, 4), (5, 5)]
     );
-    let (done, result) = reply();
+
+    let (done, result) = callback_channel();
     wal.purge(Position::new(1, 790), done);
     result.recv().unwrap().unwrap();
     wal.close();
+
     let (wal, recovery) = open(directory.path(), Options::default());
     assert_eq!((recovery.segments, recovery.entries), (1, 9));
     assert_eq!(wal.read(0..1000, usize::MAX).unwrap().len(), 9);
@@ -84,18 +90,20 @@ fn a_log_of_full_size_is_written_read_and_purged() {
 fn many_threads_share_syncs() {
     let directory = tempfile::tempdir().unwrap();
     let (wal, _) = open(directory.path(), Options::default());
+
     thread::scope(|scope| {
         for writer in 0..8u8 {
             let wal = wal.clone();
             scope.spawn(move || {
                 for n in 0..50u8 {
-                    let (done, result) = reply();
+                    let (done, result) = callback_channel();
                     wal.save_vote(vec![writer, n].into(), done);
                     result.recv().expect("an answer").expect("durable");
                 }
             });
         }
     });
+
     let vote = wal.vote().unwrap();
     assert!(wal.stats().syncs <= 400);
     drop(wal);

@@ -5,20 +5,22 @@ use std::sync::atomic::Ordering;
 use kv_wal::sim::{Crash, Fault, SimDisk};
 use kv_wal::{Disk, Driven, OpenError, Options, Position, Wal};
 
-use crate::support::{Model, Run, driven, entry, has_leftovers, records_end, segments};
+use crate::support::{
+    Model, Workload, caller_driven_options, entry, has_trailing_data, records_end, segment_names,
+};
 
 const SEGMENT_BYTES: u64 = 20 << 10;
 
 fn open(disk: &SimDisk) -> (Wal, kv_wal::Recovery) {
-    Wal::open(disk.mount(), driven(SEGMENT_BYTES)).expect("it opens")
+    Wal::open(disk.mount(), caller_driven_options(SEGMENT_BYTES)).expect("it opens")
 }
 
 /// A log that ends in a recycled segment.
-fn recycled(seed: u64) -> (SimDisk, Run) {
+fn recycled_log(seed: u64) -> (SimDisk, Workload) {
     let disk = SimDisk::new();
-    let mut run = Run::new(open(&disk).0, Model::default(), seed);
-    run.recycle(&disk);
-    (disk, run)
+    let mut workload = Workload::new(open(&disk).0, Model::default(), seed);
+    workload.run_until_recycled(&disk);
+    (disk, workload)
 }
 
 /// Appends entries of 1,000 bytes, each in a batch of its own.
@@ -35,21 +37,22 @@ fn purge_all(wal: &Wal) {
     assert_eq!(wal.drive(), Driven::Worked);
 }
 
-fn spares(disk: &SimDisk) -> usize {
-    disk.list().expect("a directory").len() - segments(disk).len()
+fn spare_count(disk: &SimDisk) -> usize {
+    disk.list().expect("a directory").len() - segment_names(disk).len()
 }
 
 #[test]
 fn old_records_are_not_reported_as_a_torn_write() {
     for seed in 0..100 {
-        let (disk, mut run) = recycled(seed);
-        run.drive(seed as usize % 20);
+        let (disk, mut workload) = recycled_log(seed);
+        workload.run_requests(seed as usize % 20);
+
         for crash in [Crash::KeepAll, Crash::LoseAll] {
             let crashed = disk.fork();
             crashed.crash(crash);
             let (wal, recovery) = open(&crashed);
             assert_eq!(recovery.torn, None, "seed {seed}");
-            assert_eq!(&Model::of(&wal).unwrap(), run.model());
+            assert_eq!(&Model::from_wal(&wal).unwrap(), workload.model());
         }
     }
 }
@@ -59,62 +62,69 @@ fn old_records_are_not_reported_as_a_torn_write() {
 fn a_power_cut_or_an_error_at_any_operation_loses_nothing_acknowledged() {
     let mut torn = 0;
     for seed in 0..2 {
-        let (whole, mut run) = recycled(seed);
-        let first = whole.operations() + 1;
-        let newest = segments(&whole).pop();
-        run.drive(70);
+        let (baseline, mut workload) = recycled_log(seed);
+        let first = baseline.operations() + 1;
+        let newest = segment_names(&baseline).pop();
+        workload.run_requests(70);
         assert!(
-            segments(&whole).first() > newest.as_ref(),
+            segment_names(&baseline).first() > newest.as_ref(),
             "nothing was recycled"
         );
-        for operation in first..=whole.operations() {
+
+        for operation in first..=baseline.operations() {
             for fault in [Fault::PowerOff, Fault::Error(std::io::ErrorKind::Other)] {
-                let (disk, mut run) = recycled(seed);
+                let (disk, mut workload) = recycled_log(seed);
                 disk.fail_at(operation, fault);
-                run.drive(70);
+                workload.run_requests(70);
+
                 for crash in [Crash::LoseAll, Crash::KeepAll, Crash::Random(operation)] {
                     let crashed = disk.fork();
                     crashed.crash(crash);
                     let (wal, recovery) = open(&crashed);
-                    run.check_recovered(&wal);
+                    workload.check_recovered(&wal);
                     torn += u64::from(recovery.torn.is_some());
-                    assert!(!has_leftovers(&crashed), "a torn write could come back");
-                    assert_eq!(spares(&crashed), 0);
+                    assert!(!has_trailing_data(&crashed), "a torn write could come back");
+                    assert_eq!(spare_count(&crashed), 0);
                 }
             }
         }
     }
+
     assert!(torn > 10, "{torn}");
 }
 
 /// A disk that loses a write shows zeros or old records in its place.
 #[test]
-fn a_lost_write_is_damage_or_reported() {
+fn lost_write_is_reported_as_damage_or_as_torn() {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk);
-    while !has_leftovers(&disk) {
+    while !has_trailing_data(&disk) {
         append(&wal, 1);
         purge_all(&wal);
     }
-    let name = segments(&disk).pop().unwrap();
+
+    let name = segment_names(&disk).pop().unwrap();
     let before = disk.contents(&name).unwrap();
     let next = wal.last().unwrap().index + 1;
     let batch = (next..next + 10).map(|index| entry(1, index, &[7; 1000]));
     wal.append(batch.collect(), |_| {});
     assert_eq!(wal.drive(), Driven::Worked);
-    let lose = |crash| {
+
+    let open_with_lost_write = |crash| {
         let crashed = disk.fork();
         crashed.crash(crash);
         let file = crashed.open(&name).unwrap();
         file.write_all_at(&before[..12 << 10], 0).unwrap();
-        Wal::open(crashed.mount(), driven(SEGMENT_BYTES)).map(|(_, recovery)| recovery)
+        Wal::open(crashed.mount(), caller_driven_options(SEGMENT_BYTES))
+            .map(|(_, recovery)| recovery)
     };
+
     assert!(matches!(
-        lose(Crash::KeepAll),
+        open_with_lost_write(Crash::KeepAll),
         Err(OpenError::Damaged { .. })
     ));
     // Without the durability mark, nothing proves that the batch was acknowledged.
-    let torn = lose(Crash::LoseAll).unwrap().torn.unwrap();
+    let torn = open_with_lost_write(Crash::LoseAll).unwrap().torn.unwrap();
     assert_eq!(torn.offset, records_end(&before) as u64);
 }
 
@@ -124,21 +134,23 @@ fn a_log_that_is_purged_needs_no_new_space() {
     let (wal, _) = open(&disk);
     append(&wal, 100);
     purge_all(&wal);
-    assert_eq!((segments(&disk).len(), spares(&disk)), (1, 3));
+    assert_eq!((segment_names(&disk).len(), spare_count(&disk)), (1, 3));
+
     disk.set_capacity(Some(0));
     for _ in 0..20 {
         append(&wal, 25);
         purge_all(&wal);
     }
     assert!(!wal.stats().no_room_ahead);
+
     wal.close();
-    assert!(spares(&disk) <= 1, "earlier releases delete only one");
+    assert!(spare_count(&disk) <= 1, "earlier releases delete only one");
 }
 
 #[test]
 fn a_segment_in_which_an_entry_imitates_a_record_is_not_recycled() {
-    let imitation = [&[0; 8][..], b"\x06qWr", &[0; 12]].concat();
-    for (payload, is_recycled) in [(&imitation[..], false), (&imitation[1..], true)] {
+    let fake_record = [&[0; 8][..], b"\x06qWr", &[0; 12]].concat();
+    for (payload, is_recycled) in [(&fake_record[..], false), (&fake_record[1..], true)] {
         for is_reopened in [false, true] {
             let disk = SimDisk::new();
             let mut wal = open(&disk).0;
@@ -148,12 +160,16 @@ fn a_segment_in_which_an_entry_imitates_a_record_is_not_recycled() {
                 wal.close();
                 wal = open(&disk).0;
             }
+
             append(&wal, 20);
             purge_all(&wal);
+
             let files = disk.list().unwrap();
-            let has_it =
-                |name: &String| disk.contents(name).unwrap()[4096 + 40..].starts_with(payload);
-            assert_eq!(files.iter().any(has_it), is_recycled, "{files:?}");
+            // The first payload follows the header block, a record header and a position.
+            let has_payload = files
+                .iter()
+                .any(|name| disk.contents(name).unwrap()[4096 + 40..].starts_with(payload));
+            assert_eq!(has_payload, is_recycled, "{files:?}");
         }
     }
 }
@@ -165,30 +181,36 @@ fn spares_are_deleted_if_overwriting_needs_space() {
     append(&wal, 100);
     purge_all(&wal);
     append(&wal, 16);
-    assert!(has_leftovers(&disk) && spares(&disk) == 2);
-    let start = Model::of(&wal).unwrap();
-    let mut run = Run::new(wal, start, 1);
+    assert!(has_trailing_data(&disk) && spare_count(&disk) == 2);
+
+    let start = Model::from_wal(&wal).unwrap();
+    let mut workload = Workload::new(wal, start, 1);
     disk.refuse_writes(true);
     for _ in 0..20 {
-        run.request();
+        workload.send_random_request();
     }
-    assert_eq!(run.wal.drive(), Driven::Full);
-    assert_eq!(spares(&disk), 1, "only the newly allocated one stays");
+    assert_eq!(workload.wal.drive(), Driven::Full);
+    assert_eq!(spare_count(&disk), 1, "only the newly allocated one stays");
     assert!(
         disk.contents("spare")
             .unwrap()
             .iter()
             .all(|byte| *byte == 0)
     );
+
     let crashed = disk.fork();
     crashed.refuse_writes(false);
     crashed.crash(Crash::Random(1));
-    run.check_recovered(&open(&crashed).0);
+    workload.check_recovered(&open(&crashed).0);
+
     disk.refuse_writes(false);
-    while run.wal.drive() == Driven::Worked {}
-    assert_eq!(run.acked.load(Ordering::SeqCst), run.history.len() - 1);
+    while workload.wal.drive() == Driven::Worked {}
+    assert_eq!(
+        workload.acked.load(Ordering::SeqCst),
+        workload.history.len() - 1
+    );
     disk.crash(Crash::LoseAll);
-    assert_eq!(&Model::of(&open(&disk).0).unwrap(), run.model());
+    assert_eq!(&Model::from_wal(&open(&disk).0).unwrap(), workload.model());
 }
 
 #[test]
@@ -197,9 +219,10 @@ fn a_segment_of_another_size_is_deleted() {
     let (wal, _) = open(&disk);
     append(&wal, 20);
     wal.close();
+
     let options = Options {
         segment_bytes: 2 * SEGMENT_BYTES,
-        ..driven(SEGMENT_BYTES)
+        ..caller_driven_options(SEGMENT_BYTES)
     };
     let (wal, _) = Wal::open(disk.mount(), options.clone()).unwrap();
     for _ in 0..10 {
@@ -207,6 +230,7 @@ fn a_segment_of_another_size_is_deleted() {
         purge_all(&wal);
     }
     wal.close();
+
     let (wal, _) = Wal::open(disk.mount(), options).unwrap();
     assert_eq!(wal.last(), Some(Position::new(1, 219)));
     assert_eq!(wal.stats().disk_bytes, 2 * SEGMENT_BYTES);
@@ -216,27 +240,33 @@ fn a_segment_of_another_size_is_deleted() {
 fn an_entry_that_exceeds_a_segment_gets_a_larger_one() {
     let options = Options {
         max_record_bytes: 100_000,
-        ..driven(SEGMENT_BYTES)
+        ..caller_driven_options(SEGMENT_BYTES)
     };
+
     // The first size fills a usual segment exactly.
     for bytes in [16_344, 16_345, 100_000] {
         // There is no spare, a new one, or several recycled ones.
-        for before in [1, 10, 100] {
+        for entries_before in [1, 10, 100] {
             let disk = SimDisk::new();
             let (wal, _) = Wal::open(disk.mount(), options.clone()).unwrap();
-            append(&wal, before);
+            append(&wal, entries_before);
             purge_all(&wal);
-            let large = entry(1, before, &vec![9; bytes]);
+
+            let large = entry(1, entries_before, &vec![9; bytes]);
             wal.append(vec![large.clone()], |_| {});
-            disk.refuse_writes(before == 10);
+            disk.refuse_writes(entries_before == 10);
             wal.drive();
             disk.refuse_writes(false);
             wal.drive();
             append(&wal, 20);
+
             disk.crash(Crash::LoseAll);
             let (wal, recovery) = Wal::open(disk.mount(), options.clone()).unwrap();
             assert_eq!((recovery.entries, recovery.torn), (21, None));
-            assert_eq!(wal.read(before..before + 1, 0).unwrap(), [large]);
+            assert_eq!(
+                wal.read(entries_before..entries_before + 1, 0).unwrap(),
+                [large]
+            );
         }
     }
 }

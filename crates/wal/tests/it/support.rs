@@ -11,7 +11,7 @@ use kv_wal::sim::SimDisk;
 use kv_wal::{Disk, Driven, Entry, Options, Position, Wal};
 
 /// Small segments, so that a short run uses many of them.
-pub(crate) fn small(segment_bytes: u64) -> Options {
+pub(crate) fn small_options(segment_bytes: u64) -> Options {
     Options {
         log_id: 0xfeed,
         segment_bytes,
@@ -23,16 +23,16 @@ pub(crate) fn small(segment_bytes: u64) -> Options {
     }
 }
 
-/// As `small`, driven by the test.
-pub(crate) fn driven(segment_bytes: u64) -> Options {
+/// As `small_options`, driven by the test.
+pub(crate) fn caller_driven_options(segment_bytes: u64) -> Options {
     Options {
         drive: kv_wal::Drive::Caller,
-        ..small(segment_bytes)
+        ..small_options(segment_bytes)
     }
 }
 
 /// A callback, and the receiver of its result.
-pub(crate) fn reply() -> (
+pub(crate) fn callback_channel() -> (
     impl FnOnce(io::Result<()>) + Send + 'static,
     Receiver<io::Result<()>>,
 ) {
@@ -55,16 +55,16 @@ pub(crate) fn read_all(wal: &Wal) -> io::Result<Vec<Entry>> {
     let mut entries: Vec<Entry> = Vec::new();
     loop {
         let next = entries.last().map_or(0, |last| last.position.index + 1);
-        let more = wal.read(next..u64::MAX, 3000)?;
-        if more.is_empty() {
+        let batch = wal.read(next..u64::MAX, 3000)?;
+        if batch.is_empty() {
             return Ok(entries);
         }
-        entries.extend(more);
+        entries.extend(batch);
     }
 }
 
 /// The names of the segments on a disk, oldest first.
-pub(crate) fn segments(disk: &SimDisk) -> Vec<String> {
+pub(crate) fn segment_names(disk: &SimDisk) -> Vec<String> {
     let mut names = disk.list().expect("a directory");
     names.retain(|name| name.ends_with(".wal"));
     names.sort();
@@ -73,6 +73,7 @@ pub(crate) fn segments(disk: &SimDisk) -> Vec<String> {
 
 /// Where the records of an undamaged segment end.
 pub(crate) fn records_end(segment: &[u8]) -> usize {
+    // Records follow the header block. Each has a header of 24 bytes with its length and a magic.
     let mut end = 4096;
     while segment.get(end + 9..end + 12) == Some(b"qWr") {
         let length = segment[end + 4..end + 8].try_into().expect("4 bytes");
@@ -83,15 +84,17 @@ pub(crate) fn records_end(segment: &[u8]) -> usize {
 
 /// Whether something follows the records of the newest segment. Without a crash, it is left from an
 /// earlier use.
-pub(crate) fn has_leftovers(disk: &SimDisk) -> bool {
-    let newest = segments(disk).pop().and_then(|name| disk.contents(&name));
+pub(crate) fn has_trailing_data(disk: &SimDisk) -> bool {
+    let newest = segment_names(disk)
+        .pop()
+        .and_then(|name| disk.contents(&name));
     newest.is_some_and(|bytes| bytes[records_end(&bytes)..].iter().any(|byte| *byte != 0))
 }
 
-pub(crate) struct Random(pub(crate) u64);
+pub(crate) struct SeededRng(pub(crate) u64);
 
-impl Random {
-    pub(crate) fn below(&mut self, limit: u64) -> u64 {
+impl SeededRng {
+    pub(crate) fn next_below(&mut self, limit: u64) -> u64 {
         // xorshift64*, seeded away from zero.
         let mut x = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15) | 1;
         x ^= x >> 12;
@@ -120,7 +123,7 @@ pub(crate) struct Model {
 }
 
 impl Model {
-    pub(crate) fn of(wal: &Wal) -> io::Result<Model> {
+    pub(crate) fn from_wal(wal: &Wal) -> io::Result<Model> {
         let entries = read_all(wal)?
             .into_iter()
             .map(|entry| (entry.position.index, entry))
@@ -130,6 +133,7 @@ impl Model {
             purged: wal.purged(),
             vote: wal.vote(),
         };
+
         assert_eq!(wal.last(), model.last());
         for entry in model.entries.values() {
             assert_eq!(wal.position(entry.position.index), Some(entry.position));
@@ -165,29 +169,29 @@ impl Model {
 }
 
 /// A log and its model, which receive the same requests.
-pub(crate) struct Run {
+pub(crate) struct Workload {
     pub(crate) wal: Wal,
-    pub(crate) random: Random,
+    pub(crate) random: SeededRng,
     /// The model after each change, beginning with its initial state.
     pub(crate) history: Vec<Model>,
     /// How many changes are acknowledged.
     pub(crate) acked: Arc<AtomicUsize>,
     /// For each committed mark: how many changes were requested before it.
-    pub(crate) marks: Vec<usize>,
+    pub(crate) committed_marks: Vec<usize>,
     seed: u64,
     term: u64,
 }
 
-impl Run {
-    pub(crate) fn new(wal: Wal, start: Model, seed: u64) -> Run {
-        let term = start.last().map_or(1, |last| last.term);
+impl Workload {
+    pub(crate) fn new(wal: Wal, initial: Model, seed: u64) -> Workload {
+        let term = initial.last().map_or(1, |last| last.term);
         let acked = Arc::new(AtomicUsize::new(0));
-        Run {
+        Workload {
             wal,
-            random: Random(seed),
-            history: vec![start],
+            random: SeededRng(seed),
+            history: vec![initial],
             acked,
-            marks: Vec::new(),
+            committed_marks: Vec::new(),
             seed,
             term,
         }
@@ -197,14 +201,14 @@ impl Run {
         &self.history[self.history.len() - 1]
     }
 
-    fn change(&mut self, change: &Change) {
+    fn record_change(&mut self, change: &Change) {
         let mut next = self.model().clone();
         next.apply(change);
         self.history.push(next);
     }
 
     /// The callback of a request whose changes are the last ones in `history`.
-    fn ack(&self) -> impl FnOnce(io::Result<()>) + Send + 'static {
+    fn ack_callback(&self) -> impl FnOnce(io::Result<()>) + Send + 'static {
         let acked = Arc::clone(&self.acked);
         let upto = self.history.len() - 1;
         move |result| {
@@ -218,18 +222,18 @@ impl Run {
     }
 
     /// One random request.
-    pub(crate) fn request(&mut self) {
-        match self.random.below(12) {
+    pub(crate) fn send_random_request(&mut self) {
+        match self.random.next_below(12) {
             0..=5 => self.append(),
             6..=7 => {
                 let vote: Bytes = format!("vote {}", self.history.len()).into();
-                self.change(&Change::Vote(vote.clone()));
-                self.wal.save_vote(vote, self.ack());
+                self.record_change(&Change::Vote(vote.clone()));
+                self.wal.save_vote(vote, self.ack_callback());
             }
             8 => self.truncate(),
             9 => self.purge(),
             _ => {
-                self.marks.push(self.history.len() - 1);
+                self.committed_marks.push(self.history.len() - 1);
                 let changes = self.history.len() as u64 - 1;
                 let mark = [self.seed.to_le_bytes(), changes.to_le_bytes()]
                     .concat()
@@ -243,40 +247,43 @@ impl Run {
     fn append(&mut self) {
         let next = self.model().last().map_or(0, |last| last.index + 1);
         let mut entries = Vec::new();
-        for index in next..next + self.random.below(6) {
-            let bytes = match self.random.below(10) {
+        for index in next..next + self.random.next_below(6) {
+            let bytes = match self.random.next_below(10) {
                 0 => 0,
                 1 => 2000,
-                _ => self.random.below(600),
+                _ => self.random.next_below(600),
             };
-            let fill = self.random.below(256) as u8;
+            let fill = self.random.next_below(256) as u8;
             let entry = entry(self.term, index, &vec![fill; bytes as usize]);
-            self.change(&Change::Entry(entry.clone()));
+            self.record_change(&Change::Entry(entry.clone()));
             entries.push(entry);
         }
-        self.wal.append(entries, self.ack());
+
+        self.wal.append(entries, self.ack_callback());
     }
 
     fn truncate(&mut self) {
-        let back = self.random.below(10);
+        let removed_count = self.random.next_below(10);
         let last = self
             .model()
             .last()
             .map_or(0, |last| last.index)
-            .checked_sub(back);
+            .checked_sub(removed_count);
+
         self.term += 1;
-        self.change(&Change::Truncate(last));
-        self.wal.truncate_after(last, self.ack());
+        self.record_change(&Change::Truncate(last));
+        self.wal.truncate_after(last, self.ack_callback());
     }
 
     fn purge(&mut self) {
         let Some(last) = self.model().last() else {
             return;
         };
-        let upto = match self.random.below(5) {
-            0 => Position::new(self.term, last.index + self.random.below(4)),
+
+        let upto = match self.random.next_below(5) {
+            0 => Position::new(self.term, last.index + self.random.next_below(4)),
             _ => {
-                let index = last.index.saturating_sub(self.random.below(20));
+                let index = last.index.saturating_sub(self.random.next_below(20));
                 Position::new(
                     self.model()
                         .entries
@@ -286,18 +293,19 @@ impl Run {
                 )
             }
         };
-        self.change(&Change::Purge(upto));
-        self.wal.purge(upto, self.ack());
+
+        self.record_change(&Change::Purge(upto));
+        self.wal.purge(upto, self.ack_callback());
     }
 
     /// Appends and purges until the newest segment is a recycled one with some records, and with
     /// old ones after them. Everything is acknowledged then.
-    pub(crate) fn recycle(&mut self, disk: &SimDisk) {
+    pub(crate) fn run_until_recycled(&mut self, disk: &SimDisk) {
         loop {
             self.append();
             self.purge();
             while self.wal.drive() == Driven::Worked {}
-            if has_leftovers(disk) {
+            if has_trailing_data(disk) {
                 return;
             }
         }
@@ -305,10 +313,10 @@ impl Run {
 
     /// Sends `count` random requests, or fewer if the log fails, and drives the log after every few
     /// of them.
-    pub(crate) fn drive(&mut self, count: usize) {
+    pub(crate) fn run_requests(&mut self, count: usize) {
         for _ in 0..count {
-            self.request();
-            if self.random.below(2) == 0 {
+            self.send_random_request();
+            if self.random.next_below(2) == 0 {
                 match self.wal.drive() {
                     Driven::Failed => return,
                     Driven::Full => panic!("the disk is not full"),
@@ -316,54 +324,59 @@ impl Run {
                 }
             }
         }
+
         while self.wal.drive() == Driven::Worked {}
     }
 
     /// Checks a log that was opened after a crash: it must contain all acknowledged changes, then
     /// some of the following ones, in order. Returns its contents.
     pub(crate) fn check_recovered(&self, wal: &Wal) -> Model {
-        let found = Model::of(wal).expect("what was recovered can be read");
+        let recovered = Model::from_wal(wal).expect("what was recovered can be read");
         let acked = self.acked.load(Ordering::SeqCst);
+
         // If several states in a row are equal (a vote saved twice, an empty truncation), the last
         // one allows the most.
-        let at = (acked..self.history.len())
+        let recovered_changes = (acked..self.history.len())
             .rev()
-            .find(|at| self.history[*at] == found);
-        let Some(at) = at else {
+            .find(|recovered_changes| self.history[*recovered_changes] == recovered);
+        let Some(recovered_changes) = recovered_changes else {
             panic!(
-                "after {acked} acknowledged changes, found {found:?}, expected {:?}",
+                "after {acked} acknowledged changes, found {recovered:?}, expected {:?}",
                 self.history[acked]
             );
         };
-        self.check_mark(wal, acked, at);
-        found
+
+        self.check_committed_mark(wal, acked, recovered_changes);
+        recovered
     }
 
     /// Checks the committed mark: it must not be older than the last one requested before an
     /// acknowledged change, nor refer to lost changes.
-    fn check_mark(&self, wal: &Wal, acked: usize, at: usize) {
+    fn check_committed_mark(&self, wal: &Wal, acked: usize, recovered_changes: usize) {
         let mark = wal.committed().map(|bytes| {
-            let (run, changes) = bytes.split_at(8);
-            let number = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("8 bytes"));
-            (number(run), number(changes) as usize)
+            let (seed, changes) = bytes.split_at(8);
+            let parse_u64 = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("8 bytes"));
+            (parse_u64(seed), parse_u64(changes) as usize)
         });
+
         // A mark of an earlier run says nothing about this one.
-        let mine = mark
-            .filter(|(run, _)| *run == self.seed)
+        let marked_changes = mark
+            .filter(|(seed, _)| *seed == self.seed)
             .map(|(_, changes)| changes);
         assert!(
-            mine.is_none_or(|changes| changes <= at),
-            "the mark {mine:?} refers to lost changes: {at}"
+            marked_changes.is_none_or(|changes| changes <= recovered_changes),
+            "the mark {marked_changes:?} refers to lost changes: {recovered_changes}"
         );
-        let at_least = self
-            .marks
+
+        let oldest_allowed = self
+            .committed_marks
             .iter()
             .rev()
             .find(|changes| **changes < acked)
             .copied();
         assert!(
-            mine >= at_least,
-            "the mark {mine:?} is older than {at_least:?}"
+            marked_changes >= oldest_allowed,
+            "the mark {marked_changes:?} is older than {oldest_allowed:?}"
         );
     }
 }

@@ -4,36 +4,39 @@ use std::io::ErrorKind;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use kv_wal::internals::{Loss, Salvaged, open_with_watermark};
+use kv_wal::internals::{RewriteError, SalvagedLog, open_with_watermark};
 use kv_wal::sim::{Crash, Fault, SimDisk};
 use kv_wal::{Disk, Driven, OpenError, Wal};
 
 use crate::repair::overwrite;
-use crate::support::{Model, Run, driven, entry, records_end, segments, small};
+use crate::support::{
+    Model, Workload, caller_driven_options, entry, records_end, segment_names, small_options,
+};
 
 const SEGMENT_BYTES: u64 = 12 << 10;
-const FILE: &str = "watermark";
-const NEVER: Duration = Duration::from_secs(3600);
+const WATERMARK_FILE: &str = "watermark";
+const LONG_INTERVAL: Duration = Duration::from_secs(3600);
 
 fn open(disk: &SimDisk, interval: Duration) -> Result<Wal, OpenError> {
-    open_with_watermark(disk.mount(), driven(SEGMENT_BYTES), interval).map(|(wal, _)| wal)
+    open_with_watermark(disk.mount(), caller_driven_options(SEGMENT_BYTES), interval)
+        .map(|(wal, _)| wal)
 }
 
 /// The newest segment, and where its records end.
-fn end(disk: &SimDisk) -> (String, usize) {
-    let name = segments(disk).pop().expect("a segment");
+fn log_end(disk: &SimDisk) -> (String, usize) {
+    let name = segment_names(disk).pop().expect("a segment");
     let end = records_end(&disk.contents(&name).expect("a file"));
     (name, end)
 }
 
 /// A copy of the disk as a killed process leaves it, with the segment zeroed from `offset` on.
-fn cut(disk: &SimDisk, (name, offset): &(String, usize)) -> SimDisk {
+fn fork_with_zeroed_tail(disk: &SimDisk, name: &str, offset: usize) -> SimDisk {
     let disk = disk.fork();
     disk.crash(Crash::KeepAll);
     overwrite(
         &disk,
         name,
-        *offset as u64,
+        offset as u64,
         &vec![0; SEGMENT_BYTES as usize - offset],
     );
     disk
@@ -45,17 +48,23 @@ fn append(wal: &Wal, index: u64) {
 }
 
 #[test]
-fn zeros_in_place_of_any_acknowledged_end_are_damage_and_are_left_alone() {
+fn zeroed_acknowledged_tail_is_reported_as_damage_and_left_unchanged() {
     for seed in 0..20 {
         let disk = SimDisk::new();
-        let mut run = Run::new(open(&disk, Duration::ZERO).unwrap(), Model::default(), seed);
-        run.drive(40);
-        let (name, end) = end(&disk);
+        let mut workload =
+            Workload::new(open(&disk, Duration::ZERO).unwrap(), Model::default(), seed);
+        workload.run_requests(40);
+
+        let (name, end) = log_end(&disk);
         for offset in (4096..end).step_by(40) {
-            let disk = cut(&disk, &(name.clone(), offset));
+            let disk = fork_with_zeroed_tail(&disk, &name, offset);
             let before = disk.contents(&name);
             match open(&disk, Duration::ZERO) {
-                Ok(wal) => assert_eq!(&Model::of(&wal).unwrap(), run.model(), "{seed} {offset}"),
+                Ok(wal) => assert_eq!(
+                    &Model::from_wal(&wal).unwrap(),
+                    workload.model(),
+                    "{seed} {offset}"
+                ),
                 Err(error) => {
                     assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
                     assert!(disk.contents(&name) == before);
@@ -66,46 +75,58 @@ fn zeros_in_place_of_any_acknowledged_end_are_damage_and_are_left_alone() {
 }
 
 #[test]
-fn a_vote_is_covered_at_once_and_cannot_be_mended_away() {
+fn lost_acknowledged_vote_is_detected_and_cannot_be_repaired() {
     let disk = SimDisk::new();
-    let wal = open(&disk, NEVER).unwrap();
+    let wal = open(&disk, LONG_INTERVAL).unwrap();
     append(&wal, 0);
-    let before_vote = end(&disk);
+    let (name, before_vote) = log_end(&disk);
+
     let (sender, acknowledged) = mpsc::channel();
-    let live = disk.clone();
-    wal.save_vote("vote".into(), move |_| sender.send(live.fork()).unwrap());
+    let live_disk = disk.clone();
+    wal.save_vote("vote".into(), move |_| {
+        sender.send(live_disk.fork()).unwrap()
+    });
     wal.drive();
-    let disk = cut(&acknowledged.recv().unwrap(), &before_vote);
-    assert!(matches!(open(&disk, NEVER), Err(OpenError::Damaged { .. })));
-    let log = Salvaged::read(&disk, driven(SEGMENT_BYTES).log_id).unwrap();
+
+    let disk = fork_with_zeroed_tail(&acknowledged.recv().unwrap(), &name, before_vote);
+    assert!(matches!(
+        open(&disk, LONG_INTERVAL),
+        Err(OpenError::Damaged { .. })
+    ));
+    let log = SalvagedLog::read(&disk, caller_driven_options(SEGMENT_BYTES).log_id).unwrap();
     assert!(!log.is_end_certain);
-    assert_eq!(log.plan(log.last, None).err(), Some(Loss::End));
+    assert_eq!(
+        log.plan_rewrite(log.last, None).err(),
+        Some(RewriteError::UnknownEnd)
+    );
 }
 
 #[test]
-fn the_last_entries_are_covered_when_the_log_closes_or_has_been_idle() {
+fn watermark_covers_the_last_entries_after_close_or_idle_interval() {
     let disk = SimDisk::new();
-    let wal = open(&disk, NEVER).unwrap();
+    let wal = open(&disk, LONG_INTERVAL).unwrap();
     append(&wal, 0);
-    let before = end(&disk);
+    let (name, before) = log_end(&disk);
     append(&wal, 1);
     wal.close();
-    assert!(open(&cut(&disk, &before), NEVER).is_err());
+    assert!(open(&fork_with_zeroed_tail(&disk, &name, before), LONG_INTERVAL).is_err());
 
     let disk = SimDisk::new();
     let interval = Duration::from_millis(50);
-    let (wal, _) = open_with_watermark(disk.mount(), small(SEGMENT_BYTES), interval).unwrap();
+    let (wal, _) =
+        open_with_watermark(disk.mount(), small_options(SEGMENT_BYTES), interval).unwrap();
     let (sender, ends) = mpsc::channel();
     for index in 0..2 {
         let sender = sender.clone();
-        let live = disk.clone();
+        let live_disk = disk.clone();
         wal.append(vec![entry(1, index, b"value")], move |_| {
-            sender.send(end(&live)).unwrap();
+            sender.send(log_end(&live_disk)).unwrap();
         });
+
         // The last bytes of the entry.
         let (name, end) = ends.recv().unwrap();
         let deadline = Instant::now() + Duration::from_secs(60);
-        while open(&cut(&disk, &(name.clone(), end - 8)), NEVER).is_ok() {
+        while open(&fork_with_zeroed_tail(&disk, &name, end - 8), LONG_INTERVAL).is_ok() {
             assert!(Instant::now() < deadline, "entry {index} is never covered");
             std::thread::yield_now();
         }
@@ -113,39 +134,42 @@ fn the_last_entries_are_covered_when_the_log_closes_or_has_been_idle() {
 }
 
 #[test]
-fn no_power_cut_and_no_error_leaves_a_watermark_ahead_of_its_log() {
+fn watermark_is_never_ahead_of_the_log_after_a_fault() {
     let run_until = |operation, fault| {
         let disk = SimDisk::new();
-        let mut run = Run::new(open(&disk, Duration::ZERO).unwrap(), Model::default(), 1);
+        let mut workload = Workload::new(open(&disk, Duration::ZERO).unwrap(), Model::default(), 1);
         disk.fail_at(operation, fault);
-        run.drive(60);
-        (disk, run)
+        workload.run_requests(60);
+        (disk, workload)
     };
+
     for operation in 1..=run_until(u64::MAX, Fault::PowerOff).0.operations() {
         for fault in [Fault::PowerOff, Fault::Error(ErrorKind::Other)] {
-            let (disk, run) = run_until(operation, fault);
+            let (disk, workload) = run_until(operation, fault);
             for crash in [Crash::KeepAll, Crash::LoseAll, Crash::Random(operation)] {
                 let disk = disk.fork();
                 disk.crash(crash);
-                run.check_recovered(&open(&disk, Duration::ZERO).unwrap());
+                workload.check_recovered(&open(&disk, Duration::ZERO).unwrap());
             }
         }
     }
 }
 
 #[test]
-fn a_damaged_watermark_or_that_of_an_earlier_log_counts_as_none() {
+fn corrupt_or_stale_watermark_is_ignored() {
     let disk = SimDisk::new();
-    let wal = open(&disk, NEVER).unwrap();
+    let wal = open(&disk, LONG_INTERVAL).unwrap();
     append(&wal, 0);
     wal.close();
-    for bit in 0..disk.contents(FILE).unwrap().len() as u64 * 8 {
+
+    for bit in 0..disk.contents(WATERMARK_FILE).unwrap().len() as u64 * 8 {
         let disk = disk.fork();
-        disk.flip_bit(FILE, bit);
-        assert_eq!(open(&disk, NEVER).unwrap().last(), wal.last());
+        disk.flip_bit(WATERMARK_FILE, bit);
+        assert_eq!(open(&disk, LONG_INTERVAL).unwrap().last(), wal.last());
     }
-    disk.remove(&end(&disk).0).unwrap();
+
+    disk.remove(&log_end(&disk).0).unwrap();
     for _ in 0..2 {
-        assert_eq!(open(&disk, NEVER).unwrap().last(), None);
+        assert_eq!(open(&disk, LONG_INTERVAL).unwrap().last(), None);
     }
 }

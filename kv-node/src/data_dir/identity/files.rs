@@ -39,7 +39,7 @@ fn read(dir: &Path, name: &str) -> Result<Option<Found>, DirError> {
         format: u32,
     }
     let path = dir.join(name);
-    let text = match incidents::noted(&path, "read", fs::read(&path)) {
+    let text = match incidents::record_if_failed(&path, "read", fs::read(&path)) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(DirError::Io { path, source }),

@@ -12,7 +12,7 @@ use std::{
 
 use kv_core::{Command, Compact};
 use kv_process::private;
-use kv_wal::internals::incidents::noted;
+use kv_wal::internals::incidents::record_if_failed;
 use tokio::time::Instant;
 
 use super::retention::Retention;
@@ -142,10 +142,15 @@ pub(crate) async fn run(node: Node, retention: Retention, dir: PathBuf, unix_tim
 /// The recorded revisions; none if there is no file, or if it cannot be read.
 async fn load(file: &Path) -> RecordedRevisions {
     let path = file.to_owned();
-    let read = spawn_blocking(move || match noted(&path, "read", std::fs::read(&path)) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(RecordedRevisions::new()),
-        content => Ok::<_, std::io::Error>(serde_json::from_slice(&content?)?),
-    });
+    let read =
+        spawn_blocking(
+            move || match record_if_failed(&path, "read", std::fs::read(&path)) {
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                    Ok(RecordedRevisions::new())
+                }
+                content => Ok::<_, std::io::Error>(serde_json::from_slice(&content?)?),
+            },
+        );
     read.await.map_err(Into::into).flatten().unwrap_or_else(|error| {
         let file = file.display();
         tracing::warn!(%error, %file, "cannot read the revision timestamps; auto-compaction starts from now");

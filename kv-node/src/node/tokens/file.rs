@@ -21,7 +21,7 @@ const SAVED_BYTES_PER_SECOND: usize = 64 << 10;
 pub(crate) fn load(node: &Node, data_dir: &Path) {
     let path = data_dir.join(FILE);
     let read = kv_input::read(&path, blake3::OUT_LEN + EXTENSIONS_BYTES_MAX);
-    let content = match incidents::noted(&path, "read", read) {
+    let content = match incidents::record_if_failed(&path, "read", read) {
         Ok(content) => content,
         Err(error) if error.kind() == ErrorKind::NotFound => return,
         Err(error) => {
@@ -45,7 +45,7 @@ pub(crate) fn save(node: &Node, data_dir: &Path) -> usize {
     if version != *saved_version {
         let path = data_dir.join(FILE);
         let content = [&blake3::hash(&table).as_bytes()[..], &table].concat();
-        match incidents::noted(
+        match incidents::record_if_failed(
             &path,
             "write",
             kv_process::private::replace(&path, &content),

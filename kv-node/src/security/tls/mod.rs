@@ -8,7 +8,7 @@ use kv_process::words::with_causes;
 use kv_tls::{
     Allowed, CipherSuite, ClientFiles, ClientTls, Flags, Protocols, RevocationFile, ServerFiles,
     ServerName, ServerTls, TlsError, Version, cipher_suite,
-    internals::{InUse, client_files, server_files},
+    internals::{CertificateStatus, client_certificate_status, server_certificate_status},
 };
 
 use crate::runtime::urls::{self, Listen};
@@ -484,9 +484,13 @@ pub(crate) struct Loaded {
 
 impl Loaded {
     /// The files for each kind of connection, as they are now.
-    pub(crate) fn in_use(&self) -> impl Iterator<Item = InUse> {
-        let servers = self.client.iter().chain(&self.peer).map(server_files);
-        servers.chain(self.dial.iter().map(client_files))
+    pub(crate) fn in_use(&self) -> impl Iterator<Item = CertificateStatus> {
+        let servers = self
+            .client
+            .iter()
+            .chain(&self.peer)
+            .map(server_certificate_status);
+        servers.chain(self.dial.iter().map(client_certificate_status))
     }
 }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use kv_store::{Scrub, Store, StoreFault};
 use kv_wal::{
     OpenError, RealDisk, Wal,
-    internals::{Loss, Salvaged, salvage_of},
+    internals::{RewriteError, SalvagedLog, salvage_with_id},
 };
 
 use super::{Running, error::RunError};
@@ -39,7 +39,7 @@ const VERIFIED_BYTES: u64 = 16 << 20;
 #[derive(Debug, thiserror::Error)]
 enum RepairError {
     #[error(transparent)]
-    Loss(#[from] Loss),
+    Loss(#[from] RewriteError),
     #[error("the store is damaged or incomplete as well")]
     StoreDamaged,
     /// A storage error, which may not recur at the next start.
@@ -150,10 +150,12 @@ fn repair_log(
     open_store: &OpenStore,
 ) -> Result<(), RepairError> {
     let dir = data_dir.join(log_dir::LOG);
-    let log = salvage_of(&dir, identity.node_id).map_err(StorageError::Log)?;
+    let log = salvage_with_id(&dir, identity.node_id).map_err(StorageError::Log)?;
     let disk = RealDisk::new(&dir).map_err(StorageError::LogDisk)?;
     if log.damage.is_empty() {
-        let corrected_bits = log.correct(&disk).map_err(StorageError::LogDisk)?;
+        let corrected_bits = log
+            .write_corrections(&disk)
+            .map_err(StorageError::LogDisk)?;
         tracing::error!(
             corrected_bits,
             "the log did not open, but has lost nothing: check the disk"
@@ -170,7 +172,7 @@ fn repair_log(
     if store.damage().is_some() || applied.map(|at| at.index) < log.purged.map(|at| at.index) {
         return Err(RepairError::StoreDamaged);
     }
-    let rewrite = log.plan(applied, spare_vote(&log, &point, identity)?)?;
+    let rewrite = log.plan_rewrite(applied, spare_vote(&log, &point, identity)?)?;
     verify_and_sync(&store)?;
     rewrite.run(&disk).map_err(StorageError::LogDisk)?;
     tracing::error!(
@@ -208,7 +210,7 @@ fn applied_term(point: &RaftPoint) -> u64 {
 
 /// A vote that can replace a lost one, which only the sole member of a cluster has.
 fn spare_vote(
-    log: &Salvaged,
+    log: &SalvagedLog,
     point: &RaftPoint,
     identity: &Identity,
 ) -> Result<Option<Bytes>, StorageError> {

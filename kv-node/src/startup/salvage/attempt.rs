@@ -13,7 +13,7 @@ use kv_backup::{
 };
 use kv_core::{MetadataEntry, internals::role};
 use kv_store::internals::salvage::{Candidate, Losses, Salvage, SalvageError};
-use kv_wal::internals::Salvaged;
+use kv_wal::internals::SalvagedLog;
 use openraft::EntryPayload;
 
 use super::{error::Error, progress::Progress};
@@ -27,7 +27,7 @@ use crate::node::maintenance::backup;
 /// What all attempts have in common.
 #[derive(Clone, Copy)]
 pub(super) struct Context<'a> {
-    pub(super) log: Option<&'a Salvaged>,
+    pub(super) log: Option<&'a SalvagedLog>,
     /// The highest index that any store is known to have applied.
     pub(super) reached: u64,
     pub(super) scratch: &'a Path,
@@ -90,7 +90,7 @@ impl Attempt {
     }
 
     /// Whether the log has another entry than the one that the store has applied last.
-    fn contradicts(&self, log: &Salvaged) -> bool {
+    fn contradicts(&self, log: &SalvagedLog) -> bool {
         self.point
             .last_applied
             .as_ref()
@@ -103,11 +103,11 @@ impl Attempt {
             })
     }
 
-    fn replay(&mut self, log: &Salvaged, progress: &mut Progress) -> Result<(), SalvageError> {
+    fn replay(&mut self, log: &SalvagedLog, progress: &mut Progress) -> Result<(), SalvageError> {
         let first = self.next;
         let all = log.last.map_or(0, |last| last.index.saturating_sub(first));
         progress.say(format_args!("Applying the log from entry {first}"));
-        if log.doubtful.iter().any(|range| range.end > first) {
+        if log.uncertain.iter().any(|range| range.end > first) {
             self.problems
                 .push("a later leader may have replaced some entries of the log".into());
             self.salvage.skip();
@@ -158,7 +158,7 @@ impl Attempt {
         is_gap
     }
 
-    fn conclude(&mut self, log: Option<&Salvaged>, reached: u64) {
+    fn conclude(&mut self, log: Option<&SalvagedLog>, reached: u64) {
         let last = log.and_then(|log| log.last).map_or(0, |last| last.index);
         let lacks_end = self.miss_until(last.max(reached).saturating_add(1));
         // With other members, a snapshot or their quorum can put the store ahead of the log.

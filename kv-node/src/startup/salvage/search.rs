@@ -4,7 +4,7 @@
 use std::{cmp::Reverse, path::Path};
 
 use kv_store::internals::salvage::{Candidate, Remains, SalvageError};
-use kv_wal::internals::Salvaged;
+use kv_wal::internals::SalvagedLog;
 
 use super::{
     attempt::{Attempt, Context},
@@ -26,7 +26,7 @@ struct Search<'a> {
 /// The best state that can be recovered from a site.
 pub(crate) fn best(
     site: &Site,
-    log: Option<&Salvaged>,
+    log: Option<&SalvagedLog>,
     scratch: &Path,
     progress: &mut Progress,
 ) -> Result<Attempt, Error> {
@@ -41,7 +41,7 @@ pub(crate) fn best(
 
 fn search(
     site: &Site,
-    log: Option<&Salvaged>,
+    log: Option<&SalvagedLog>,
     scratch: &Path,
     progress: &mut Progress,
 ) -> Result<Attempt, Error> {

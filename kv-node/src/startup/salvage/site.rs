@@ -12,7 +12,7 @@ use std::{
 use kv_backup::{RESTORE_FILE, internals::PendingRestore};
 use kv_wal::{
     OpenError,
-    internals::{Salvaged, log_id, salvage_of},
+    internals::{SalvagedLog, log_id, salvage_with_id},
 };
 
 use super::{error::Error, progress::Progress};
@@ -90,7 +90,7 @@ impl Site {
     }
 
     /// `None` if there is no log.
-    pub(crate) fn read_log(&self, progress: &mut Progress) -> Result<Option<Salvaged>, Error> {
+    pub(crate) fn read_log(&self, progress: &mut Progress) -> Result<Option<SalvagedLog>, Error> {
         let Some(dir) = &self.log else {
             return Ok(None);
         };
@@ -104,7 +104,7 @@ impl Site {
                 member,
             });
         }
-        match salvage_of(dir, owner) {
+        match salvage_with_id(dir, owner) {
             Err(OpenError::Missing) => Ok(None),
             read => read.map(Some).map_err(Error::Log),
         }

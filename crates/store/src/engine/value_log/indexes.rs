@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use kv_wal::internals::incidents::noted;
+use kv_wal::internals::incidents::record_if_failed;
 use parking_lot::Mutex;
 
 use crate::engine::{Engine, EngineError, SledEngine, SledOptions, sled_engine::check_space};
@@ -81,7 +81,7 @@ impl SledIndexDirs {
     fn list_dirs(&self) -> io::Result<Vec<(u64, PathBuf)>> {
         let mut dirs = Vec::new();
         let entries = fs::read_dir(&self.dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-        for entry in noted(&self.dir, "list", entries)? {
+        for entry in record_if_failed(&self.dir, "list", entries)? {
             let name = entry.file_name();
             if let Some(number) = name
                 .to_str()
@@ -98,7 +98,7 @@ impl SledIndexDirs {
     /// The last index that is marked as complete.
     fn find_live_dir(&self) -> io::Result<Option<(u64, PathBuf)>> {
         for (number, dir) in self.list_dirs()?.into_iter().rev() {
-            if noted(&dir, "examine", dir.join(COMPLETE_MARKER).try_exists())? {
+            if record_if_failed(&dir, "examine", dir.join(COMPLETE_MARKER).try_exists())? {
                 return Ok(Some((number, dir)));
             }
         }
@@ -115,8 +115,8 @@ impl SledIndexDirs {
         open_indexes.discard_next();
 
         let dir = self.dir.join(format!("{DIR_PREFIX}{}", last_number + 1));
-        noted(&dir, "create", fs::create_dir(&dir))?;
-        let opened = noted(&dir, "fill", populate(&dir))
+        record_if_failed(&dir, "create", fs::create_dir(&dir))?;
+        let opened = record_if_failed(&dir, "fill", populate(&dir))
             .map_err(EngineError::from)
             .and_then(|()| SledEngine::open(&dir, &self.options));
         // If this fails too, `remove_unused` does it later.
@@ -148,7 +148,7 @@ impl Drop for OpenIndexes {
 }
 
 fn remove_index_dir(dir: &Path) -> io::Result<()> {
-    noted(dir, "remove", fs::remove_dir_all(dir))
+    record_if_failed(dir, "remove", fs::remove_dir_all(dir))
 }
 
 /// Copies sled's files durably.
@@ -180,14 +180,14 @@ impl IndexDirs for SledIndexDirs {
         check_space(&dir, FREE_BYTES_TO_OPEN)?;
 
         let marker = dir.join(OPENING_MARKER);
-        let opened = match noted(&marker, "create", File::create_new(&marker)) {
+        let opened = match record_if_failed(&marker, "create", File::create_new(&marker)) {
             Ok(_) => SledEngine::open(&dir, &self.options),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(
                 EngineError::Stopped("the last start ended while sled opened its files".into()),
             ),
             Err(error) => return Err(error.into()),
         };
-        noted(&marker, "remove", fs::remove_file(&marker))?;
+        record_if_failed(&marker, "remove", fs::remove_file(&marker))?;
 
         let live = Arc::new(opened?);
         self.open_indexes.lock().live = Some((live.clone(), dir));
@@ -247,7 +247,7 @@ impl IndexDirs for SledIndexDirs {
             ));
         };
 
-        noted(&dir, "complete", self.mark_complete(&dir))?;
+        record_if_failed(&dir, "complete", self.mark_complete(&dir))?;
         if let Some((old, dir)) = open_indexes.live.replace((next, dir)) {
             open_indexes.retired = Some(dir);
             old.remove_when_dropped();

@@ -14,7 +14,7 @@
 use std::{fs::File, io, os::unix::fs::FileExt, path::Path};
 
 use bytes::Buf;
-use kv_wal::internals::wrong_bit::{self, CRC32, flip};
+use kv_wal::internals::bit_flip::{self, CRC32, flip};
 
 const SEGMENT_BYTES: usize = 512 << 10;
 const SEGMENT_HEADER_BYTES: usize = 20;
@@ -59,7 +59,7 @@ fn correct_message(bytes: &mut [u8]) -> Option<usize> {
         end,
         syndrome,
     } = SledMessage::parse(bytes)?;
-    let bit = wrong_bit::find(CRC32, syndrome, end - CHECKSUM_BYTES)
+    let bit = bit_flip::find(CRC32, syndrome, end - CHECKSUM_BYTES)
         .filter(|bit| body_start + bit / 8 < end)?;
     flip(&mut bytes[body_start..], bit);
     Some(end)

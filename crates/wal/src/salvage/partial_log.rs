@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use crate::correction::SHORT_RECORD_BYTES;
 use crate::format::{
-    ENTRY_PREFIX_BYTES, Kind, LogState, MAX_STATE_BYTES, NUMBER_MAX, RECORD_HEADER_BYTES,
+    ENTRY_PREFIX_BYTES, LogState, MAX_STATE_BYTES, NUMBER_MAX, RECORD_HEADER_BYTES, RecordKind,
     decode_position,
 };
 use crate::scan::ScannedRecord;
@@ -21,123 +21,131 @@ use crate::types::{Location, Position};
 
 /// Whether lost records may have replaced the last known vote.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum VoteDoubt {
+pub(super) enum VoteUncertainty {
     #[default]
     None,
     /// The next anchor may show that the lost record was an entry.
     SinceAnchor,
+    /// An anchor has not ruled out a lost vote. Only a later vote or header removes the doubt.
     BeforeAnchor,
 }
 
 /// What is known about a log.
 #[derive(Default)]
-pub(super) struct Trace {
+pub(super) struct PartialLog {
     pub(super) state: LogState,
     /// The entries that can be read, by ascending index.
     pub(super) slots: VecDeque<(Position, Location)>,
     /// The number of records that are lost since the last anchor.
-    pub(super) lost: u64,
-    pub(super) vote_doubt: VoteDoubt,
+    pub(super) lost_records: u64,
+    pub(super) vote_uncertainty: VoteUncertainty,
     /// Entries below this index may have been replaced.
-    pub(super) doubtful_end: u64,
+    pub(super) uncertain_end: u64,
     /// Whether intact records contradict each other. Nothing is certain then.
     pub(super) is_contradictory: bool,
     /// The index of the first entry, if the log was never purged.
-    first: u64,
+    first_index: u64,
 }
 
 /// The index after a position.
-pub(super) fn after(position: Option<Position>) -> u64 {
+pub(super) fn index_after(position: Option<Position>) -> u64 {
     position.map_or(0, |position| position.index + 1)
 }
 
-impl Trace {
-    /// Continues at the record with this number. `bytes` have been skipped, if that is known.
-    /// Returns whether records are lost.
-    pub(super) fn skip_to(&mut self, sequence: u64, bytes: Option<u32>) -> bool {
+impl PartialLog {
+    /// Continues at the record with this number. `skipped_bytes` have been skipped, if that is
+    /// known. Returns whether records are lost.
+    pub(super) fn skip_to(&mut self, sequence: u64, skipped_bytes: Option<u32>) -> bool {
         let expected = std::mem::replace(&mut self.state.next_sequence, sequence.min(NUMBER_MAX));
-        let count = self.state.next_sequence.saturating_sub(expected);
-        self.is_contradictory |=
-            sequence < expected || bytes.is_some_and(|bytes| (bytes == 0) != (count == 0));
-        if count == 0 {
+        let lost_count = self.state.next_sequence.saturating_sub(expected);
+        self.is_contradictory |= sequence < expected
+            || skipped_bytes.is_some_and(|skipped_bytes| (skipped_bytes == 0) != (lost_count == 0));
+        if lost_count == 0 {
             return false;
         }
-        let is_entry = count == 1 && bytes > Some(SHORT_RECORD_BYTES);
-        let are_empty =
-            bytes.map(u64::from) == Some(count.saturating_mul(RECORD_HEADER_BYTES.into()));
+
+        // The size can rule out a vote: only entries are long, and a vote has a payload.
+        let is_entry = lost_count == 1 && skipped_bytes > Some(SHORT_RECORD_BYTES);
+        let are_empty = skipped_bytes.map(u64::from)
+            == Some(lost_count.saturating_mul(RECORD_HEADER_BYTES.into()));
         if !is_entry && !are_empty {
-            self.vote_doubt = self.vote_doubt.max(VoteDoubt::SinceAnchor);
+            self.vote_uncertainty = self.vote_uncertainty.max(VoteUncertainty::SinceAnchor);
         }
+
         match &mut self.state.last {
-            Some(last) if is_entry && self.lost == 0 => last.index += 1,
-            _ => self.lost = self.lost.saturating_add(count),
+            Some(last) if is_entry && self.lost_records == 0 => last.index += 1,
+            _ => self.lost_records = self.lost_records.saturating_add(lost_count),
         }
         true
     }
 
     /// Continues with the state in the header of a segment.
-    pub(super) fn header(&mut self, state: &LogState) {
-        self.is_contradictory |= self.lost == 0 && after(state.last) != after(self.state.last);
-        self.anchor(state.last, after(state.last));
+    pub(super) fn apply_header(&mut self, state: &LogState) {
+        self.is_contradictory |=
+            self.lost_records == 0 && index_after(state.last) != index_after(self.state.last);
+        self.apply_anchor(state.last, index_after(state.last));
         self.state = state.clone();
-        self.vote_doubt = VoteDoubt::None;
+        self.vote_uncertainty = VoteUncertainty::None;
         self.drop_purged();
     }
 
     /// Replays an intact record.
-    pub(super) fn record(&mut self, segment: u32, offset: u32, record: &ScannedRecord<'_>) {
+    pub(super) fn apply_record(&mut self, segment: u32, offset: u32, record: &ScannedRecord<'_>) {
         self.state.next_sequence += 1;
+
         let payload = record.payload;
         let is_short = payload.len() <= MAX_STATE_BYTES;
         match (record.kind, decode_position(payload)) {
-            (Kind::Entry, Some(position)) => {
+            (RecordKind::Entry, Some(position)) => {
                 let location = Location {
                     segment,
                     offset,
                     payload_bytes: payload.len() as u32 - ENTRY_PREFIX_BYTES,
                 };
-                self.entry(position, location);
+                self.apply_entry(position, location);
             }
-            (Kind::Vote, _) if is_short => {
+            (RecordKind::Vote, _) if is_short => {
                 self.state.vote = Some(Bytes::copy_from_slice(payload));
-                self.vote_doubt = VoteDoubt::None;
+                self.vote_uncertainty = VoteUncertainty::None;
             }
-            (Kind::Committed, _) if is_short => {
+            (RecordKind::Committed, _) if is_short => {
                 self.state.committed = Some(Bytes::copy_from_slice(payload))
             }
-            (Kind::Truncate, last) if last.is_some() || payload.is_empty() => {
-                self.anchor(last, after(last))
+            (RecordKind::Truncate, last) if last.is_some() || payload.is_empty() => {
+                self.apply_anchor(last, index_after(last))
             }
-            (Kind::Purge, Some(upto)) => {
+            (RecordKind::Purge, Some(upto)) => {
                 self.state.purged = Some(upto);
-                if after(self.state.last) <= after(Some(upto)) {
+                if index_after(self.state.last) <= index_after(Some(upto)) {
                     self.state.last = Some(upto);
                 }
                 self.drop_purged();
             }
-            (Kind::Durable, _) => {}
+            (RecordKind::Durable, _) => {}
             _ => self.is_contradictory = true,
         }
     }
 
-    fn entry(&mut self, position: Position, location: Location) {
-        match (self.lost, self.state.last) {
-            (0, None) => self.first = position.index,
-            (0, last) => self.is_contradictory |= position.index != after(last),
+    fn apply_entry(&mut self, position: Position, location: Location) {
+        match (self.lost_records, self.state.last) {
+            (0, None) => self.first_index = position.index,
+            (0, last) => self.is_contradictory |= position.index != index_after(last),
             (1, last @ Some(_))
-                if position.index != after(last) && self.vote_doubt == VoteDoubt::SinceAnchor =>
+                if position.index != index_after(last)
+                    && self.vote_uncertainty == VoteUncertainty::SinceAnchor =>
             {
                 // The lost record has moved the end of the log, which a vote does not.
-                self.vote_doubt = VoteDoubt::None;
+                self.vote_uncertainty = VoteUncertainty::None;
             }
             _ => {}
         }
-        self.anchor(Some(position), position.index);
+
+        self.apply_anchor(Some(position), position.index);
         self.slots.push_back((position, location));
     }
 
     /// The log ends at `last`. Of the entries so far, those below `kept_end` remain.
-    fn anchor(&mut self, last: Option<Position>, kept_end: u64) {
+    fn apply_anchor(&mut self, last: Option<Position>, kept_end: u64) {
         while self
             .slots
             .back()
@@ -145,20 +153,22 @@ impl Trace {
         {
             self.slots.pop_back();
         }
-        self.doubtful_end = self.doubtful_end.min(kept_end);
+
+        self.uncertain_end = self.uncertain_end.min(kept_end);
         let kept = self.slots.back().map(|(kept, _)| *kept);
-        if self.lost > 1 && kept.map(|kept| kept.term) != last.map(|last| last.term) {
-            self.doubtful_end = after(kept);
+        if self.lost_records > 1 && kept.map(|kept| kept.term) != last.map(|last| last.term) {
+            self.uncertain_end = index_after(kept);
         }
-        if self.vote_doubt == VoteDoubt::SinceAnchor {
-            self.vote_doubt = VoteDoubt::BeforeAnchor;
+        if self.vote_uncertainty == VoteUncertainty::SinceAnchor {
+            self.vote_uncertainty = VoteUncertainty::BeforeAnchor;
         }
+
         self.state.last = last;
-        self.lost = 0;
+        self.lost_records = 0;
     }
 
     fn drop_purged(&mut self) {
-        let start = after(self.state.purged);
+        let start = index_after(self.state.purged);
         let purged = self
             .slots
             .partition_point(|(position, _)| position.index < start);
@@ -167,9 +177,11 @@ impl Trace {
 
     /// The indexes of all entries, whether they can be read or not.
     pub(super) fn indexes(&self) -> Range<u64> {
-        self.state
-            .purged
-            .map_or(self.first, |purged| purged.index + 1)..after(self.state.last)
+        let start = match self.state.purged {
+            Some(purged) => purged.index + 1,
+            None => self.first_index,
+        };
+        start..index_after(self.state.last)
     }
 
     /// The indexes of the entries that cannot be read.

@@ -6,14 +6,14 @@ pub const CRC32: u32 = 0xedb8_8320;
 /// The reflected polynomial of CRC-32C.
 pub const CRC32C: u32 = 0x82f6_3b78;
 
-/// The bit of a message of length `bytes` whose flip explains `syndrome`, the XOR of the stored and
-/// the computed checksum.
-pub fn find(polynomial: u32, syndrome: u32, bytes: usize) -> Option<usize> {
+/// The bit of a message of length `length_bytes` whose flip explains `syndrome`, the XOR of the
+/// stored and the computed checksum.
+pub fn find(polynomial: u32, syndrome: u32, length_bytes: usize) -> Option<usize> {
     // A CRC is linear: the effect of a bit depends only on its distance from the end.
-    let mut change = 1_u32;
-    (0..8 * bytes).rev().find(|_| {
-        change = (change >> 1) ^ ((change & 1) * polynomial);
-        change == syndrome
+    let mut bit_syndrome = 1_u32;
+    (0..8 * length_bytes).rev().find(|_| {
+        bit_syndrome = (bit_syndrome >> 1) ^ ((bit_syndrome & 1) * polynomial);
+        bit_syndrome == syndrome
     })
 }
 

@@ -1,7 +1,7 @@
 //! Records the number of the newest segment. Its loss would otherwise go unnoticed, because the
 //! earlier segments form a valid log.
 //!
-//! The note is the name of an empty file. It names only segments whose names are durable, and may
+//! The marker is the name of an empty file. It names only segments whose names are durable, and may
 //! lag behind, as it does after a crash or an earlier release. So it needs no sync, and an error is
 //! no reason to stop the log.
 
@@ -11,29 +11,30 @@ use std::sync::Arc;
 use crate::disk::{Disk, DiskFile};
 use crate::names::parse_name;
 
-const PREFIX: &str = "newest-";
+const MARKER_PREFIX: &str = "newest-";
 
-/// The note among these names, and the segment that it names.
-pub(crate) fn noted(names: &[String]) -> Option<(u32, &String)> {
-    let notes = names
+/// Finds the marker among these file names. Returns its segment number and its name.
+pub(crate) fn find_newest_marker(names: &[String]) -> Option<(u32, &String)> {
+    let markers = names
         .iter()
-        .filter_map(|name| Some((name.strip_prefix(PREFIX)?.parse().ok()?, name)));
-    notes.max()
+        .filter_map(|name| Some((name.strip_prefix(MARKER_PREFIX)?.parse().ok()?, name)));
+    markers.max()
 }
 
-/// A disk that keeps the note up to date.
-pub struct NotingNewest<D>(pub D);
+/// A disk that keeps the marker up to date.
+pub struct NewestSegmentTracker<D>(pub D);
 
-impl<D: Disk> NotingNewest<D> {
-    fn note(&self) -> io::Result<()> {
+impl<D: Disk> NewestSegmentTracker<D> {
+    fn update_marker(&self) -> io::Result<()> {
         let names = self.0.list()?;
         let newest = names.iter().filter_map(|name| parse_name(name)).max();
         // Without the first segment, there is no log at all.
         let Some(newest) = newest.filter(|newest| *newest > 1) else {
             return Ok(());
         };
-        let name = format!("{PREFIX}{newest}");
-        match noted(&names) {
+
+        let name = format!("{MARKER_PREFIX}{newest}");
+        match find_newest_marker(&names) {
             None => self.0.create(&name).map(drop),
             Some((number, old)) if number < newest => self.0.rename(old, &name),
             Some(_) => Ok(()),
@@ -42,7 +43,7 @@ impl<D: Disk> NotingNewest<D> {
 }
 
 #[doc(hidden)]
-impl<D: Disk> Disk for NotingNewest<D> {
+impl<D: Disk> Disk for NewestSegmentTracker<D> {
     fn list(&self) -> io::Result<Vec<String>> {
         self.0.list()
     }
@@ -65,7 +66,7 @@ impl<D: Disk> Disk for NotingNewest<D> {
 
     fn sync_dir(&self) -> io::Result<()> {
         self.0.sync_dir()?;
-        if let Err(error) = self.note() {
+        if let Err(error) = self.update_marker() {
             tracing::warn!(%error, "cannot record which segment of the log is the newest");
         }
         Ok(())

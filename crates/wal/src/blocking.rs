@@ -8,19 +8,19 @@ use std::fs::File;
 use std::sync::OnceLock;
 
 /// Calls its argument, which may block for a long time.
-pub type Wait = fn(&mut dyn FnMut());
+pub type BlockingHook = fn(&mut dyn FnMut());
 
-static WAIT: OnceLock<Wait> = OnceLock::new();
+static BLOCKING_HOOK: OnceLock<BlockingHook> = OnceLock::new();
 
 /// From now on, reads of real files that may have to wait go through `wait`. Only the first call
 /// counts.
-pub fn wait_through(wait: Wait) {
-    WAIT.get_or_init(|| wait);
+pub fn set_blocking_hook(wait: BlockingHook) {
+    BLOCKING_HOOK.get_or_init(|| wait);
 }
 
 /// Calls `work`, which may wait for the disk.
-pub(crate) fn waiting<T>(mut work: impl FnMut() -> T) -> T {
-    let Some(wait) = WAIT.get() else {
+pub(crate) fn run_blocking<T>(mut work: impl FnMut() -> T) -> T {
+    let Some(wait) = BLOCKING_HOOK.get() else {
         return work();
     };
     let mut result = None;
@@ -57,8 +57,8 @@ mod tests {
     thread_local!(static WAITS: Cell<u32> = const { Cell::new(0) });
 
     #[test]
-    fn a_read_that_needs_the_disk_is_announced() {
-        wait_through(|work| {
+    fn uncached_read_calls_the_blocking_hook() {
+        set_blocking_hook(|work| {
             WAITS.set(WAITS.get() + 1);
             work();
         });
@@ -67,14 +67,16 @@ mod tests {
         let bytes = b"0123456".repeat(4 << 20);
         file.write_all_at(&bytes, 0).unwrap();
         file.sync_data().unwrap();
+
         // Asking the cache starts readahead. If the disk is quick, or this thread is preempted,
         // that read finds all pages cached.
-        let misses_the_cache = |_| {
+        let has_missed_cache = (0..100).any(|_| {
             file.evict_from(0);
             assert!(file.read_vec_at(bytes.len() - 3, 3).unwrap() == bytes[3..]);
             WAITS.get() > 0
-        };
-        assert!((0..100).any(misses_the_cache), "no read was announced");
+        });
+
+        assert!(has_missed_cache, "no read was announced");
         assert_eq!(WAITS.get(), 1);
         assert_eq!(file.read_vec_at(4, 8).unwrap(), b"1234");
         assert!(file.read_vec_at(4, bytes.len() as u64 - 3).is_err());

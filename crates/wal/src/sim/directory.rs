@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use super::Crash;
-use super::random::Random;
+use super::random::SeededRng;
 
 #[derive(Clone)]
 pub(super) enum NameChange {
@@ -15,13 +15,13 @@ pub(super) enum NameChange {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Names {
+pub(super) struct SimDirectory {
     visible: BTreeMap<String, u64>,
     durable: BTreeMap<String, u64>,
     unsynced: Vec<NameChange>,
 }
 
-impl Names {
+impl SimDirectory {
     pub(super) fn get(&self, name: &str) -> Option<u64> {
         self.visible.get(name).copied()
     }
@@ -31,12 +31,12 @@ impl Names {
     }
 
     /// Files that have a name.
-    pub(super) fn all(&self) -> impl Iterator<Item = u64> + '_ {
+    pub(super) fn file_ids(&self) -> impl Iterator<Item = u64> + '_ {
         self.visible.values().copied()
     }
 
     pub(super) fn apply(&mut self, change: NameChange) -> io::Result<()> {
-        if !carry_out(&mut self.visible, &change) {
+        if !apply_change(&mut self.visible, &change) {
             return Err(io::ErrorKind::NotFound.into());
         }
         self.unsynced.push(change);
@@ -48,24 +48,25 @@ impl Names {
         self.unsynced.clear();
     }
 
-    pub(super) fn crash(&mut self, crash: Crash, random: &mut Random) {
+    pub(super) fn crash(&mut self, crash: Crash, random: &mut SeededRng) {
         for change in self.unsynced.drain(..) {
-            let kept = match crash {
+            let is_kept = match crash {
                 Crash::LoseAll => false,
                 Crash::KeepAll => true,
-                Crash::Random(_) => random.coin(),
+                Crash::Random(_) => random.next_bool(),
             };
-            if kept {
+            if is_kept {
                 // A change that depends on a lost one is lost too.
-                carry_out(&mut self.durable, &change);
+                apply_change(&mut self.durable, &change);
             }
         }
+
         self.visible = self.durable.clone();
     }
 }
 
 /// Applies a change. Returns `false` if the name to remove does not exist.
-fn carry_out(names: &mut BTreeMap<String, u64>, change: &NameChange) -> bool {
+fn apply_change(names: &mut BTreeMap<String, u64>, change: &NameChange) -> bool {
     match change {
         NameChange::Create { name, id } => {
             names.insert(name.clone(), *id);

@@ -26,37 +26,39 @@ impl RevocationFile {
         &self,
         trusted: &[CertificateDer<'_>],
     ) -> Result<Vec<CertRevocationList<'static>>, TlsError> {
-        let lists = files::named(self.flag, &self.path, pem::revocation_lists)?;
+        let lists = files::load_file(self.flag, &self.path, pem::revocation_lists)?;
         let trusted = trusted
             .iter()
             .filter_map(|der| X509Certificate::from_der(der).ok());
         let trusted: Vec<_> = trusted.map(|(_, parsed)| parsed).collect();
-        let checked = lists.iter().map(|list| checked(list, &trusted));
-        checked
+
+        let verified = lists.iter().map(|list| verify_list(list, &trusted));
+        verified
             .collect::<Result<_, _>>()
-            .map_err(|what| self.wrong(what))
+            .map_err(|reason| self.content_error(reason))
     }
 
-    fn wrong(&self, what: String) -> TlsError {
+    fn content_error(&self, reason: String) -> TlsError {
         TlsError::Content {
             flag: self.flag,
             path: self.path.clone(),
-            what,
+            what: reason,
         }
     }
 }
 
-fn checked(
+fn verify_list(
     der: &[u8],
     trusted: &[X509Certificate<'_>],
 ) -> Result<CertRevocationList<'static>, String> {
     let (_, list) = CertificateRevocationList::from_der(der)
         .map_err(|_| "it contains an invalid revocation list")?;
+
     let issuer = list.issuer();
-    let has_signed = |ca: &X509Certificate<'_>| {
+    let is_trusted = trusted.iter().any(|ca| {
         ca.subject().as_raw() == issuer.as_raw() && list.verify_signature(ca.public_key()).is_ok()
-    };
-    if !trusted.iter().any(has_signed) {
+    });
+    if !is_trusted {
         return Err(format!(
             "none of the trusted CAs has signed the revocation list of {issuer}"
         ));
@@ -64,6 +66,7 @@ fn checked(
     if list.version().is_none() {
         return Err("a revocation list has version 1: create it with version 2, which openssl does if there are crl_extensions".to_owned());
     }
+
     let list = OwnedCertRevocationList::from_der(der);
     list.map(Into::into)
         .map_err(|error| format!("the revocation list of {issuer} cannot be used: {error}"))

@@ -10,28 +10,37 @@ use crate::der;
 const RSA_BITS_MIN: usize = 2048;
 
 /// Describes a public key if it is weak.
-pub(crate) fn public_key(key: &SubjectPublicKeyInfo<'_>) -> Option<String> {
+pub(crate) fn public_key_weakness(key: &SubjectPublicKeyInfo<'_>) -> Option<String> {
     match key.parsed().ok()? {
-        PublicKey::RSA(key) => modulus(key.modulus),
+        PublicKey::RSA(key) => modulus_weakness(key.modulus),
         _ => None,
     }
 }
 
 /// Describes a private key if it is weak.
-pub(crate) fn private_key(key: &PrivateKeyDer<'_>) -> Option<String> {
+pub(crate) fn private_key_weakness(key: &PrivateKeyDer<'_>) -> Option<String> {
     let pkcs1 = match key {
-        PrivateKeyDer::Pkcs8(key) => der::fields(key.secret_pkcs8_der())?.get(2)?.contents,
+        PrivateKeyDer::Pkcs8(key) => {
+            der::parse_sequence(key.secret_pkcs8_der())?
+                .get(2)?
+                .contents
+        }
         other => other.secret_der(),
     };
+
     // Keys of other kinds have no number in this place.
-    let second = *der::fields(pkcs1)?.get(1)?;
-    modulus((second.tag == der::INTEGER).then_some(second.contents)?)
+    let modulus = *der::parse_sequence(pkcs1)?.get(1)?;
+    if modulus.tag != der::INTEGER {
+        return None;
+    }
+    modulus_weakness(modulus.contents)
 }
 
 /// Describes the RSA key with this modulus if it is weak.
-pub(crate) fn modulus(number: &[u8]) -> Option<String> {
-    let first = number.iter().position(|byte| *byte != 0)?;
-    let bits = 8 * (number.len() - first) - number[first].leading_zeros() as usize;
+pub(crate) fn modulus_weakness(modulus: &[u8]) -> Option<String> {
+    let first_nonzero = modulus.iter().position(|byte| *byte != 0)?;
+    let bits =
+        8 * (modulus.len() - first_nonzero) - modulus[first_nonzero].leading_zeros() as usize;
     (bits < RSA_BITS_MIN)
         .then(|| format!("a weak RSA key of {bits} bits: use at least {RSA_BITS_MIN}"))
 }

@@ -13,22 +13,22 @@ use std::time::Duration;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
+use crate::blocking::{read_cached, run_blocking};
 use crate::disk::{Disk, DiskFile};
 use crate::format::PAGE_BYTES;
-use crate::incidents::noted;
-use crate::waiting::{read_cached, waiting};
+use crate::incidents::record_if_failed;
 
 /// The errors of a file system that lacks an operation. The first two are equal on Linux, but not
 /// on macOS.
-const UNSUPPORTED: [Errno; 3] = [Errno::OPNOTSUPP, Errno::NOTSUP, Errno::NOSYS];
+const UNSUPPORTED_ERRORS: [Errno; 3] = [Errno::OPNOTSUPP, Errno::NOTSUP, Errno::NOSYS];
 /// How much of a removed file is freed at once, and the pause after it. With the mount option
 /// `discard`, the disk is notified of every free block and does nothing else meanwhile: for 50 to
 /// 100 ms after a segment of 64 MiB.
-const GIVEN_BACK_BYTES: u64 = 4 << 20;
-const GIVE_BACK_PAUSE: Duration = Duration::from_millis(50);
+const RECLAIM_STEP_BYTES: u64 = 4 << 20;
+const RECLAIM_PAUSE: Duration = Duration::from_millis(50);
 /// If more removed files than this are waiting, they are freed without pauses. Otherwise a log that
 /// is written very fast could fill its disk with removed segments.
-const GIVING_BACK_MAX: usize = 16;
+const RECLAIM_BACKLOG_MAX: usize = 16;
 
 /// A directory in the file system. Nothing else may write to it: the owner of the data directory
 /// must keep other processes out.
@@ -36,7 +36,7 @@ const GIVING_BACK_MAX: usize = 16;
 pub struct RealDisk {
     directory: PathBuf,
     is_writable: bool,
-    removed: Arc<Removed>,
+    reclaimer: Arc<SpaceReclaimer>,
 }
 
 impl RealDisk {
@@ -46,21 +46,24 @@ impl RealDisk {
     /// If it cannot be created or synced.
     pub fn new(path: impl AsRef<Path>) -> io::Result<RealDisk> {
         let directory = path.as_ref().to_path_buf();
-        if !noted(&directory, "examine", directory.metadata()).is_ok_and(|found| found.is_dir()) {
-            noted(&directory, "create", fs::create_dir_all(&directory))?;
+        if !record_if_failed(&directory, "examine", directory.metadata())
+            .is_ok_and(|stat| stat.is_dir())
+        {
+            record_if_failed(&directory, "create", fs::create_dir_all(&directory))?;
             // The new directory must survive a power cut, or acknowledged entries are lost with it.
             let parent = directory.parent().filter(|p| !p.as_os_str().is_empty());
             let parent = parent.unwrap_or(Path::new("."));
-            noted(
+            record_if_failed(
                 parent,
                 "sync",
                 File::open(parent).and_then(|parent| parent.sync_all()),
             )?;
         }
+
         Ok(RealDisk {
             directory,
             is_writable: true,
-            removed: Arc::default(),
+            reclaimer: Arc::default(),
         })
     }
 
@@ -69,19 +72,22 @@ impl RealDisk {
         RealDisk {
             directory: path.to_path_buf(),
             is_writable: false,
-            removed: Arc::default(),
+            reclaimer: Arc::default(),
         }
     }
 
-    fn file(&self, name: &str, options: &mut OpenOptions) -> io::Result<Arc<dyn DiskFile>> {
+    fn open_file(&self, name: &str, options: &mut OpenOptions) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.directory.join(name);
-        let file = noted(&path, "open", options.read(true).open(&path))?;
-        let metadata = || noted(&path, "examine", file.metadata());
+        let file = record_if_failed(&path, "open", options.read(true).open(&path))?;
+        let had_link = self.is_writable
+            && record_if_failed(&path, "examine", file.metadata())
+                .is_ok_and(|metadata| metadata.nlink() > 0);
+
         Ok(Arc::new(RealFile {
-            had_name: self.is_writable && metadata().is_ok_and(|metadata| metadata.nlink() > 0),
+            had_link,
             file,
             path,
-            removed: Arc::clone(&self.removed),
+            reclaimer: Arc::clone(&self.reclaimer),
         }))
     }
 }
@@ -90,7 +96,8 @@ impl Disk for RealDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let entries =
             fs::read_dir(&self.directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-        let entries = noted(&self.directory, "list", entries)?;
+        let entries = record_if_failed(&self.directory, "list", entries)?;
+
         // Names that are not UTF-8 do not belong to the log.
         let names = entries
             .iter()
@@ -99,65 +106,63 @@ impl Disk for RealDisk {
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        self.file(name, OpenOptions::new().write(true).create_new(true))
+        self.open_file(name, OpenOptions::new().write(true).create_new(true))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        self.file(name, OpenOptions::new().write(self.is_writable))
+        self.open_file(name, OpenOptions::new().write(self.is_writable))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let from = self.directory.join(from);
-        noted(&from, "rename", fs::rename(&from, self.directory.join(to)))
+        record_if_failed(&from, "rename", fs::rename(&from, self.directory.join(to)))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let path = self.directory.join(name);
-        noted(&path, "remove", fs::remove_file(&path))
+        record_if_failed(&path, "remove", fs::remove_file(&path))
     }
 
     fn sync_dir(&self) -> io::Result<()> {
         let synced = File::open(&self.directory).and_then(|directory| directory.sync_all());
-        noted(&self.directory, "sync", synced)
+        record_if_failed(&self.directory, "sync", synced)
     }
 }
 
-/// Removed files. A thread frees their space gradually.
+/// Frees the space of removed files gradually, on a thread of its own.
 #[derive(Debug, Default)]
-struct Removed {
+struct SpaceReclaimer {
     queue: OnceLock<mpsc::Sender<File>>,
     /// Number of files that are not completely freed yet.
-    waiting: Arc<AtomicUsize>,
+    backlog: Arc<AtomicUsize>,
 }
 
-impl Removed {
+impl SpaceReclaimer {
     /// Frees the space of a file that has been deleted and is not open anywhere else.
-    fn give_back(&self, file: File) {
-        self.waiting.fetch_add(1, Ordering::Relaxed);
+    fn reclaim(&self, file: File) {
+        self.backlog.fetch_add(1, Ordering::Relaxed);
         // If the thread could not be started, this closes the file, which frees its space at once.
-        drop(self.queue.get_or_init(|| self.start()).send(file));
+        drop(self.queue.get_or_init(|| self.spawn_thread()).send(file));
     }
 
-    fn start(&self) -> mpsc::Sender<File> {
+    fn spawn_thread(&self) -> mpsc::Sender<File> {
         let (queue, files) = mpsc::channel::<File>();
-        let waiting = Arc::clone(&self.waiting);
+        let backlog = Arc::clone(&self.backlog);
         let started = thread::Builder::new()
             .name("wal-removal".to_string())
             .spawn(move || {
                 for file in files {
-                    let too_many = waiting.load(Ordering::Relaxed) > GIVING_BACK_MAX;
-                    shorten(
-                        &file,
-                        if too_many {
-                            Duration::ZERO
-                        } else {
-                            GIVE_BACK_PAUSE
-                        },
-                    );
+                    let pause = if backlog.load(Ordering::Relaxed) > RECLAIM_BACKLOG_MAX {
+                        Duration::ZERO
+                    } else {
+                        RECLAIM_PAUSE
+                    };
+                    truncate_gradually(&file, pause);
                     drop(file);
-                    waiting.fetch_sub(1, Ordering::Relaxed);
+                    backlog.fetch_sub(1, Ordering::Relaxed);
                 }
             });
+
         if let Err(error) = started {
             tracing::warn!(%error, "cannot start a thread to free removed segments gradually; deleting them at once");
         }
@@ -165,11 +170,11 @@ impl Removed {
     }
 }
 
-/// Shortens a file in steps, until at most [`GIVEN_BACK_BYTES`] are left.
-fn shorten(file: &File, pause: Duration) {
+/// Shortens a file in steps, until at most [`RECLAIM_STEP_BYTES`] are left.
+fn truncate_gradually(file: &File, pause: Duration) {
     let mut bytes = file.metadata().map_or(0, |metadata| metadata.len());
-    while bytes > GIVEN_BACK_BYTES {
-        bytes -= GIVEN_BACK_BYTES;
+    while bytes > RECLAIM_STEP_BYTES {
+        bytes -= RECLAIM_STEP_BYTES;
         if let Err(error) = file.set_len(bytes) {
             tracing::warn!(%error, "cannot free a removed segment gradually; deleting it at once");
             return;
@@ -180,34 +185,35 @@ fn shorten(file: &File, pause: Duration) {
 
 struct RealFile {
     file: File,
-    /// Under which it was opened.
+    /// The path under which the file was opened.
     path: PathBuf,
     /// Whether the file had a link when it was opened for writing. Some file systems do not count
     /// links.
-    had_name: bool,
-    removed: Arc<Removed>,
+    had_link: bool,
+    reclaimer: Arc<SpaceReclaimer>,
 }
 
 impl RealFile {
     fn metadata(&self) -> io::Result<fs::Metadata> {
-        noted(&self.path, "examine", self.file.metadata())
+        record_if_failed(&self.path, "examine", self.file.metadata())
     }
 
-    /// The number of its names. Once somebody has asked for the times of a file as well, Linux
-    /// updates its inode with the next write.
-    fn links(&self) -> io::Result<u64> {
+    /// The number of hard links. Avoids a full `stat`: once the times of a file have been queried,
+    /// Linux updates its inode with the next write.
+    fn link_count(&self) -> io::Result<u64> {
         #[cfg(target_os = "linux")]
         {
             use rustix::fs::{AtFlags, StatxFlags, statx};
             match statx(&self.file, c"", AtFlags::EMPTY_PATH, StatxFlags::NLINK) {
-                Ok(found) if found.stx_mask & StatxFlags::NLINK.bits() != 0 => {
-                    return Ok(found.stx_nlink.into());
+                Ok(stat) if stat.stx_mask & StatxFlags::NLINK.bits() != 0 => {
+                    return Ok(stat.stx_nlink.into());
                 }
                 // An old kernel, or a sandbox.
                 Ok(_) | Err(Errno::NOSYS | Errno::PERM) => {}
-                Err(error) => return noted(&self.path, "examine", Err(error.into())),
+                Err(error) => return record_if_failed(&self.path, "examine", Err(error.into())),
             }
         }
+
         Ok(self.metadata()?.nlink())
     }
 }
@@ -216,12 +222,12 @@ impl Drop for RealFile {
     fn drop(&mut self) {
         let is_removed = self
             .metadata()
-            .is_ok_and(|metadata| metadata.nlink() == 0 && metadata.len() > GIVEN_BACK_BYTES);
-        if self.had_name
+            .is_ok_and(|metadata| metadata.nlink() == 0 && metadata.len() > RECLAIM_STEP_BYTES);
+        if self.had_link
             && is_removed
             && let Ok(file) = self.file.try_clone()
         {
-            self.removed.give_back(file);
+            self.reclaimer.reclaim(file);
         }
     }
 }
@@ -232,20 +238,20 @@ impl DiskFile for RealFile {
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        noted(&self.path, "read", self.file.read_exact_at(buffer, offset))
+        record_if_failed(&self.path, "read", self.file.read_exact_at(buffer, offset))
     }
 
     /// Values and entries are read with this, also on threads that serve requests.
     fn read_vec_at(&self, bytes: usize, offset: u64) -> io::Result<Vec<u8>> {
         let mut buffer = vec![0; bytes];
         if !read_cached(&self.file, &mut buffer, offset) {
-            waiting(|| self.read_exact_at(&mut buffer, offset))?;
+            run_blocking(|| self.read_exact_at(&mut buffer, offset))?;
         }
         Ok(buffer)
     }
 
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        noted(&self.path, "write", self.file.write_all_at(data, offset))
+        record_if_failed(&self.path, "write", self.file.write_all_at(data, offset))
     }
 
     fn allocate(&self, size: u64) -> io::Result<()> {
@@ -254,11 +260,12 @@ impl DiskFile for RealFile {
                 Err(Errno::INTR) => {}
                 // If the file system cannot allocate space, the file is sparse, and only a write
                 // notices a full disk.
-                Err(error) if UNSUPPORTED.contains(&error) => break self.file.set_len(size),
-                done => break done.map_err(io::Error::from),
+                Err(error) if UNSUPPORTED_ERRORS.contains(&error) => break self.file.set_len(size),
+                result => break result.map_err(io::Error::from),
             }
         };
-        noted(&self.path, "extend", allocated).inspect_err(|_| {
+
+        record_if_failed(&self.path, "extend", allocated).inspect_err(|_| {
             // The allocated part occupies the last free blocks of a full disk.
             if let Err(error) = self.file.set_len(0) {
                 tracing::warn!(%error, "cannot free a partly allocated segment");
@@ -294,9 +301,10 @@ impl DiskFile for RealFile {
         // On macOS, `fsync` leaves the data in the drive's cache. The standard library uses
         // `F_FULLFSYNC` there, here and in `sync_all`, which is why clippy.toml forbids other ways
         // to sync.
-        noted(&self.path, "sync", self.file.sync_data())?;
+        record_if_failed(&self.path, "sync", self.file.sync_data())?;
+
         // A deleted file is lost when this process ends, and acknowledged entries with it.
-        if self.had_name && self.links()? == 0 {
+        if self.had_link && self.link_count()? == 0 {
             return Err(io::Error::new(
                 ErrorKind::NotFound,
                 "the file has been deleted",
@@ -312,7 +320,7 @@ mod tests {
 
     use super::*;
 
-    const BYTES: u64 = 4 * GIVEN_BACK_BYTES + 1;
+    const FILE_BYTES: u64 = 4 * RECLAIM_STEP_BYTES + 1;
 
     /// Whether an open file in `dir` has no links once it is deleted. On fuse-overlayfs, a storage
     /// driver of Docker and Podman, it keeps one.
@@ -321,6 +329,7 @@ mod tests {
             what: "a file system that reports the deletion of an open file",
             cure: "set TMPDIR to a directory on ext4, XFS or tmpfs",
         };
+
         let path = dir.join("probe");
         let file = File::create(&path).unwrap();
         fs::remove_file(&path).unwrap();
@@ -328,26 +337,29 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_deleted_is_not_durable() {
+    fn sync_of_a_deleted_file_fails() {
         let dir = tempfile::tempdir().unwrap();
         if !reports_deletions(dir.path()) {
             return;
         }
+
         let file = RealDisk::new(dir.path())
             .unwrap()
             .create("segment")
             .unwrap();
         file.write_all_at(b"entry", 0).unwrap();
         file.sync_data().unwrap();
+
         fs::remove_file(dir.path().join("segment")).unwrap();
         assert_eq!(file.sync_data().unwrap_err().kind(), ErrorKind::NotFound);
     }
 
     #[test]
-    fn a_read_into_a_new_buffer_is_exact() {
+    fn read_vec_at_returns_the_exact_range_or_fails() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk::new(dir.path()).unwrap().create("values").unwrap();
         file.write_all_at(b"a value", 0).unwrap();
+
         assert_eq!(file.read_vec_at(3, 2).unwrap(), b"val");
         assert_eq!(
             file.read_vec_at(6, 2).unwrap_err().kind(),
@@ -360,32 +372,39 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::new(dir.path()).unwrap();
         let file = disk.create("segment").unwrap();
-        file.allocate(BYTES).unwrap();
-        file.write_all_at(b"end", BYTES - 3).unwrap();
-        let room = File::open(dir.path().join("segment")).unwrap();
+        file.allocate(FILE_BYTES).unwrap();
+        file.write_all_at(b"end", FILE_BYTES - 3).unwrap();
+        let probe = File::open(dir.path().join("segment")).unwrap();
         let reader = Arc::clone(&file);
+
         disk.remove("segment").unwrap();
         drop(file);
         let mut end = [0; 3];
-        reader.read_exact_at(&mut end, BYTES - 3).unwrap();
+        reader.read_exact_at(&mut end, FILE_BYTES - 3).unwrap();
         assert_eq!(&end, b"end");
+
         if !reports_deletions(dir.path()) {
             return;
         }
+
         drop(reader);
-        let until = Instant::now() + Duration::from_secs(30);
-        while room.metadata().unwrap().len() > GIVEN_BACK_BYTES {
-            assert!(Instant::now() < until, "{:?}", room.metadata());
-            thread::sleep(GIVE_BACK_PAUSE);
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while probe.metadata().unwrap().len() > RECLAIM_STEP_BYTES {
+            assert!(Instant::now() < deadline, "{:?}", probe.metadata());
+            thread::sleep(RECLAIM_PAUSE);
         }
     }
 
     #[test]
-    fn a_file_that_has_a_name_keeps_its_room() {
+    fn linked_file_is_not_truncated_on_close() {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::new(dir.path()).unwrap();
-        disk.create("segment").unwrap().allocate(BYTES).unwrap();
-        assert!(disk.removed.queue.get().is_none());
-        assert_eq!(disk.open("segment").unwrap().size().unwrap(), BYTES);
+        disk.create("segment")
+            .unwrap()
+            .allocate(FILE_BYTES)
+            .unwrap();
+
+        assert!(disk.reclaimer.queue.get().is_none());
+        assert_eq!(disk.open("segment").unwrap().size().unwrap(), FILE_BYTES);
     }
 }
