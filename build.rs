@@ -18,6 +18,7 @@ fn main() {
         }
         commit::head(root).unwrap_or_default()
     });
+
     let commit = commit.trim();
     assert!(
         !commit.contains(char::is_control),

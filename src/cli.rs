@@ -19,8 +19,8 @@ use loadbalancer::commands;
 
 use crate::{
     certs, health,
-    services::{self, WithClient},
-    usage::{self, Usage},
+    services::{self, WithClientFlags},
+    usage::{self, UsageError},
     variables, version,
 };
 
@@ -31,20 +31,20 @@ const PROGRAM: &str = "quorate";
 const CONFIG_FILE_BYTES_MAX: usize = 1 << 20;
 
 /// Display order of the client's commands in the reference, after all of ours.
-const CLIENT_COMMANDS_FROM: usize = 100;
+const CLIENT_DISPLAY_ORDER: usize = 100;
 
 /// Replicated, strongly consistent key-value store that any etcd v3 client can use.
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version = version::text(), arg_required_else_help = true)]
-struct Own {
+#[current_command(name = "quorate", version = version::text(), arg_required_else_help = true)]
+struct MainCli {
     #[command(subcommand)]
-    command: OwnCommand,
+    command: MainCommand,
 }
 
 /// The subcommands that are not the client's.
 #[derive(Debug, Subcommand)]
 #[allow(clippy::large_enum_variant)] // There is only one value, so its size does not matter.
-pub(crate) enum OwnCommand {
+pub(crate) enum MainCommand {
     /// Start nodes, a balancer and two web apps on this machine
     #[command(
         after_help = "With --tls or --user, the console has no guided tour, no load and no faults."
@@ -58,16 +58,16 @@ pub(crate) enum OwnCommand {
     /// Create a backup from the readable parts of a damaged data directory
     Salvage(kv_node::internals::SalvageArgs),
     /// Run the load balancer
-    Balancer(Server<loadbalancer::internals::AllFlags>),
+    Balancer(ServerArgs<loadbalancer::internals::AllFlags>),
     /// Run any HTTP or gRPC server, and announce it to the balancers
     #[command(after_help = services::ANNOUNCE_HELP, mut_arg("write_out", |flag| flag.hide(true)))]
-    Announce(Server<WithClient<commands::announce::Args>>),
+    Announce(ServerArgs<WithClientFlags<commands::announce::Args>>),
     /// List the announced services, their instances and their health
     #[command(after_help = services::SERVICES_HELP)]
     #[command(mut_arg("write_out", |flag| flag.help("Output format: table or json [default: table]").hide_possible_values(true)))]
-    Services(WithClient<commands::ProbeArgs>),
+    Services(WithClientFlags<commands::ProbeArgs>),
     /// Run the web app
-    Web(Server<webapp::cli::Args>),
+    Web(ServerArgs<webapp::cli::Args>),
     /// Inject faults into a cluster under load, and check its guarantees
     #[cfg(feature = "demo")]
     Chaos(quorate_chaos::cli::Args),
@@ -84,7 +84,7 @@ pub(crate) enum OwnCommand {
 
 /// The arguments of a server, with a flag for logging, which the binary sets up.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Server<A: clap::Args> {
+pub(crate) struct ServerArgs<A: clap::Args> {
     /// The server's own arguments.
     #[command(flatten)]
     pub(crate) args: A,
@@ -102,11 +102,11 @@ pub(crate) struct Server<A: clap::Args> {
 /// The command that accepts etcd's command lines.
 pub(crate) const NODE: &str = "node";
 /// Our commands that have the client's global flags.
-const WITH_CLIENT_FLAGS: [&str; 2] = ["announce", "services"];
+const COMMANDS_WITH_CLIENT_FLAGS: [&str; 2] = ["announce", "services"];
 /// The first words that ask for help.
 const HELP_WORDS: [&str; 3] = ["help", "--help", "-h"];
 /// Names of links to this program, and the commands that they run.
-const LINKS: [(&str, &str); 4] = [
+const SERVER_LINKS: [(&str, &str); 4] = [
     ("etcd", NODE),
     ("kv-node", NODE),
     ("loadbalancer", "balancer"),
@@ -118,11 +118,10 @@ const CLIENT: &str = "kv-client";
 const ETCDCTL: &str = "etcdctl";
 
 /// The arguments of this process, starting with the command that its name stands for.
-fn arguments() -> Vec<OsString> {
+fn process_arguments() -> Vec<OsString> {
     let mut arguments: Vec<OsString> = std::env::args_os().collect();
-    let link = LINKS.iter().find(|(name, _)| is_called(&arguments, name));
     let wants_completion = arguments.get(1).is_some_and(|word| word == "completion");
-    if let Some((_, command)) = link
+    if let Some((_, command)) = server_link(&arguments)
         && !wants_completion
     {
         arguments.insert(1, command.into());
@@ -130,66 +129,73 @@ fn arguments() -> Vec<OsString> {
     arguments
 }
 
-/// Whether this program was called through a link named `etcdctl`.
-pub(crate) fn is_etcdctl() -> bool {
-    is_called(&arguments(), ETCDCTL)
+/// The entry of [`SERVER_LINKS`] through which this program was called, if any.
+fn server_link(arguments: &[OsString]) -> Option<(&'static str, &'static str)> {
+    SERVER_LINKS
+        .into_iter()
+        .find(|(name, _)| is_invoked_as(arguments, name))
 }
 
-fn is_called(arguments: &[OsString], name: &str) -> bool {
+/// Whether this program was called through a link named `etcdctl`.
+pub(crate) fn is_etcdctl() -> bool {
+    is_invoked_as(&process_arguments(), ETCDCTL)
+}
+
+fn is_invoked_as(arguments: &[OsString], name: &str) -> bool {
     let program = arguments.first().map(Path::new);
     program
         .and_then(Path::file_name)
-        .is_some_and(|called| called == name)
+        .is_some_and(|file_name| file_name == name)
 }
 
 /// A parsed command line.
 pub(crate) enum Invocation {
     /// One of our own commands, and warnings about its command line, for the log.
-    Own(Box<OwnCommand>, Vec<String>),
+    Main(Box<MainCommand>, Vec<String>),
     /// One of the client's commands.
     Client(Box<Cli>),
 }
 
 /// Parses this process's arguments. Prints help and errors, and then exits.
 pub(crate) fn parse() -> Invocation {
-    let mut arguments = arguments();
-    if let Some(link) = link_asked_for_version(&arguments) {
+    let mut arguments = process_arguments();
+    if let Some(link) = link_name_if_version_requested(&arguments) {
         outln!("{link} {}", version::text());
         std::process::exit(0);
     }
 
-    let program = client_name(&arguments).unwrap_or(PROGRAM);
+    let program = client_link_name(&arguments).unwrap_or(PROGRAM);
     if program != CLIENT {
-        put_command_first(&mut arguments);
+        move_command_to_front(&mut arguments);
     }
 
     let wants_help = arguments
         .get(1)
         .is_some_and(|word| HELP_WORDS.iter().any(|help| word == help));
     let is_client = program == CLIENT || (program == ETCDCTL && wants_help);
-    if !is_client && is_own(arguments.get(1)) {
+    if !is_client && is_main_command(arguments.get(1)) {
         let mut warnings = Vec::new();
-        let command = parse_own(&arguments, &mut warnings);
-        return Invocation::Own(Box::new(command), warnings);
+        let command = parse_main_command(&arguments, &mut warnings);
+        return Invocation::Main(Box::new(command), warnings);
     }
 
-    let line = parse_client(program, &arguments);
-    match line.completion_shell() {
-        Some(shell) => Invocation::Own(Box::new(OwnCommand::Completion { shell }), Vec::new()),
-        None => Invocation::Client(Box::new(line)),
+    let client = parse_client_command(program, &arguments);
+    match client.completion_shell() {
+        Some(shell) => Invocation::Main(Box::new(MainCommand::Completion { shell }), Vec::new()),
+        None => Invocation::Client(Box::new(client)),
     }
 }
 
 /// The name of the link, if it stands for the client.
-fn client_name(arguments: &[OsString]) -> Option<&'static str> {
+fn client_link_name(arguments: &[OsString]) -> Option<&'static str> {
     [CLIENT, ETCDCTL]
         .into_iter()
-        .find(|name| is_called(arguments, name))
+        .find(|name| is_invoked_as(arguments, name))
 }
 
-fn parse_client(program: &str, arguments: &[OsString]) -> Cli {
+fn parse_client_command(program: &str, arguments: &[OsString]) -> Cli {
     let mut error = match Cli::read(program, &version::text(), arguments) {
-        Ok(line) => return line,
+        Ok(client) => return client,
         Err(error) => error,
     };
 
@@ -197,36 +203,34 @@ fn parse_client(program: &str, arguments: &[OsString]) -> Cli {
     // know.
     if program == PROGRAM
         && error.kind() == ErrorKind::InvalidSubcommand
-        && let Err(better) = whole().try_get_matches_from(arguments)
-        && better.kind() == ErrorKind::InvalidSubcommand
+        && let Err(full_error) = full_parser().try_get_matches_from(arguments)
+        && full_error.kind() == ErrorKind::InvalidSubcommand
     {
-        error = with_safe_suggestions(better, &whole(), &arguments[1..]);
+        error = with_safe_suggestions(full_error, &full_parser(), &arguments[1..]);
     }
 
     Cli::mark_rejected_restore(arguments);
-    usage::exit(&command(), &error)
+    usage::print_and_exit(&current_command(), &error)
 }
 
 /// The commands and flags that a shell should complete for the name under which this program was
 /// called.
-pub(crate) fn for_completion() -> Command {
-    let arguments = arguments();
-    if let Some(name) = client_name(&arguments) {
+pub(crate) fn completion_parser() -> Command {
+    let arguments = process_arguments();
+    if let Some(name) = client_link_name(&arguments) {
         return Cli::parser(name);
     }
 
-    let whole = whole();
-    if let Some((name, command)) = LINKS
-        .into_iter()
-        .find(|(name, _)| is_called(&arguments, name))
-        && let Some(server) = whole.find_subcommand(command)
+    let parser = full_parser();
+    if let Some((name, command)) = server_link(&arguments)
+        && let Some(server) = parser.find_subcommand(command)
     {
         return server.clone().name(name);
     }
 
     // The client's flags can come before its commands, but servers must not inherit them.
     let client = Cli::parser(PROGRAM);
-    whole.args(
+    parser.args(
         client
             .get_arguments()
             .map(|flag| flag.clone().global(false)),
@@ -235,47 +239,51 @@ pub(crate) fn for_completion() -> Command {
 
 /// The name of the link, if it is asked for its version. Its subcommand has no such flag, except
 /// for a node, which answers like etcd.
-fn link_asked_for_version(arguments: &[OsString]) -> Option<&'static str> {
-    let (name, command) = LINKS
-        .into_iter()
-        .find(|(name, _)| is_called(arguments, name))?;
+fn link_name_if_version_requested(arguments: &[OsString]) -> Option<&'static str> {
+    let (name, command) = server_link(arguments)?;
     let flag = arguments.get(2)?;
-    (command != NODE && (flag == "--version" || flag == "-V")).then_some(name)
+    let wants_version = flag == "--version" || flag == "-V";
+    (wants_version && command != NODE).then_some(name)
 }
 
-/// Moves a command of [`WITH_CLIENT_FLAGS`] to the front. As with the client's commands, these
-/// flags can come before it.
-fn put_command_first(arguments: &mut [OsString]) {
-    let is_command = |at: &usize| {
-        WITH_CLIENT_FLAGS.iter().any(|name| arguments[*at] == *name)
-            // The word could also be a value, or a key.
-            && Cli::parser(PROGRAM)
-                .try_get_matches_from(&arguments[..*at])
-                .is_ok_and(|before| before.subcommand().is_none())
-    };
-    if let Some(at) = (2..arguments.len()).find(is_command) {
-        arguments[1..=at].rotate_right(1);
+/// Moves a command of [`COMMANDS_WITH_CLIENT_FLAGS`] to the front. As with the client's commands,
+/// these flags can come before it.
+fn move_command_to_front(arguments: &mut [OsString]) {
+    for index in 2..arguments.len() {
+        if !COMMANDS_WITH_CLIENT_FLAGS
+            .iter()
+            .any(|name| arguments[index] == *name)
+        {
+            continue;
+        }
+
+        // The word could also be a value, or a key.
+        let preceding = Cli::parser(PROGRAM).try_get_matches_from(&arguments[..index]);
+        if preceding.is_ok_and(|matches| matches.subcommand().is_none()) {
+            arguments[1..=index].rotate_right(1);
+            return;
+        }
     }
 }
 
 /// Whether a command line that starts with this word is parsed here: one of our subcommands, or a
 /// global flag.
-fn is_own(word: Option<&OsString>) -> bool {
+fn is_main_command(word: Option<&OsString>) -> bool {
     let Some(word) = word.and_then(|word| word.to_str()) else {
         return true;
     };
     HELP_WORDS.contains(&word)
         || matches!(word, "--version" | "-V")
-        || Own::command().find_subcommand(word).is_some()
+        || MainCli::command().find_subcommand(word).is_some()
 }
 
 /// Rewrites the command line of a node to the form that clap expects.
-fn node_arguments(
+fn translate_node_arguments(
     arguments: &[OsString],
     warnings: &mut Vec<String>,
 ) -> anyhow::Result<Vec<OsString>> {
-    let (before, of_node) = arguments.split_at(2);
-    if of_node
+    let (prefix, node_flags) = arguments.split_at(2);
+    if node_flags
         .iter()
         .any(|word| word == "--version" || word == "-version")
     {
@@ -285,59 +293,79 @@ fn node_arguments(
         }
         std::process::exit(0);
     }
-    variables::check_those_of_etcd(&command(), warnings)?;
-    // As in etcd, an empty variable counts as missing.
-    let variable = |name: &str| {
-        let value = std::env::var_os(name)?.to_string_lossy().into_owned();
-        let is_name = name == "ETCD_NAME" && !value.is_empty();
-        (is_name || !settings::is_blank(&value)).then_some(value)
-    };
-    let read = |path: &Path| kv_input::read_text(path, CONFIG_FILE_BYTES_MAX);
-    let of_node = like_etcd::translate(
-        &command(),
-        of_node.to_vec(),
-        variable,
-        read,
+
+    variables::check_etcd_variables(&current_command(), warnings)?;
+    let node_flags = like_etcd::translate(
+        &current_command(),
+        node_flags.to_vec(),
+        read_variable,
+        |path: &Path| kv_input::read_text(path, CONFIG_FILE_BYTES_MAX),
         &mut |warning| warnings.push(warning),
     )?;
-    Ok([before, &of_node].concat())
+    Ok([prefix, &node_flags].concat())
 }
 
-fn parse_own(arguments: &[OsString], warnings: &mut Vec<String>) -> OwnCommand {
+/// Reads an environment variable of a node. As in etcd, an empty one counts as missing.
+fn read_variable(name: &str) -> Option<String> {
+    let value = std::env::var_os(name)?.to_string_lossy().into_owned();
+    let is_node_name = name == "ETCD_NAME" && !value.is_empty();
+    if settings::is_blank(&value) && !is_node_name {
+        return None;
+    }
+    Some(value)
+}
+
+fn parse_main_command(arguments: &[OsString], warnings: &mut Vec<String>) -> MainCommand {
     let is_node = arguments.get(1).is_some_and(|command| command == NODE);
-    warnings.extend(variables::unknown(&Own::command(), &command(), is_node));
+    warnings.extend(variables::unknown_variables_warning(
+        &MainCli::command(),
+        &current_command(),
+        is_node,
+    ));
+
     let arguments = if is_node {
-        match node_arguments(arguments, warnings) {
+        match translate_node_arguments(arguments, warnings) {
             Ok(arguments) => arguments,
             Err(error) => {
-                usage::report(&command(), &Usage(error).into());
+                usage::report_error(&current_command(), &UsageError(error).into());
                 std::process::exit(usage::EXIT_CODE.into());
             }
         }
     } else {
         arguments.to_vec()
     };
-    // A node needs its name as it is written, to find the directory that a release before 0.1.2 has
-    // named after it.
-    let is_setting = |arg: &Arg| !(is_node && arg.get_id() == "name");
+
     // Parses with all commands, so that the help contains the client's. Only ours can get here.
-    let parser = with_concise_help(whole());
+    let parser = with_concise_help(full_parser());
     #[cfg(feature = "demo")]
     let parser = with_fault_help(parser, &arguments);
-    let matches = match settings::matches(parser, &arguments, is_setting, &mut |warning| {
-        warnings.push(warning)
-    }) {
+
+    let result = settings::matches(
+        parser,
+        &arguments,
+        // A node needs its name as it is written, to find the directory that a release before 0.1.2
+        // has named after it.
+        |arg: &Arg| !(is_node && arg.get_id() == "name"),
+        &mut |warning| warnings.push(warning),
+    );
+    let matches = match result {
         Ok(matches) => matches,
         Err(error) => {
             // The warnings may explain why a flag is missing.
-            warnings.iter().for_each(|warning| errln!("{warning}"));
+            for warning in warnings.iter() {
+                errln!("{warning}");
+            }
             let words = arguments.get(1..).unwrap_or_default();
-            usage::exit(&command(), &with_safe_suggestions(error, &whole(), words))
+            usage::print_and_exit(
+                &current_command(),
+                &with_safe_suggestions(error, &full_parser(), words),
+            )
         }
     };
-    match <Own as clap::FromArgMatches>::from_arg_matches(&matches) {
-        Ok(own) => own.command,
-        Err(error) => usage::exit(&command(), &error),
+
+    match <MainCli as clap::FromArgMatches>::from_arg_matches(&matches) {
+        Ok(cli) => cli.command,
+        Err(error) => usage::print_and_exit(&current_command(), &error),
     }
 }
 
@@ -353,36 +381,34 @@ fn with_fault_help(parser: Command, arguments: &[OsString]) -> Command {
 }
 
 /// The subcommand that this process runs, or the whole command if it is not one of ours.
-pub(crate) fn command() -> Command {
-    let own = Own::command();
-    let word = arguments().into_iter().nth(1).unwrap_or_default();
-    own.find_subcommand(word).cloned().unwrap_or(own)
+pub(crate) fn current_command() -> Command {
+    let parser = MainCli::command();
+    let word = process_arguments().into_iter().nth(1).unwrap_or_default();
+    parser.find_subcommand(word).cloned().unwrap_or(parser)
 }
 
 /// Our command with the client's subcommands, each of which has the client's global options.
-pub(crate) fn whole() -> Command {
+pub(crate) fn full_parser() -> Command {
     let client = Cli::parser(PROGRAM);
-    let own = kv_cli::without_empty_variables(Own::command());
+    let main_parser = kv_cli::without_empty_variables(MainCli::command());
     let about_client =
         |text: &str| format!("For the client's commands, such as get, put and status:\n\n{text}");
-    let mut whole = own
+    let mut parser = main_parser
         .after_help(about_client(kv_cli::after_help()))
         .after_long_help(about_client(&kv_cli::after_long_help(PROGRAM)));
-    for command in client.get_subcommands() {
-        if whole.find_subcommand(command.get_name()).is_none() && command.get_name() != "help" {
-            let globals = client
-                .get_arguments()
-                .filter(|argument| argument.is_global_set())
-                .cloned();
-            whole = whole.subcommand(
-                command
-                    .clone()
-                    .args(globals)
-                    .display_order(CLIENT_COMMANDS_FROM),
-            );
+
+    for subcommand in client.get_subcommands() {
+        let name = subcommand.get_name();
+        if parser.find_subcommand(name).is_some() || name == "help" {
+            continue;
         }
+
+        let global_flags = client.get_arguments().filter(|flag| flag.is_global_set());
+        let subcommand = subcommand.clone().args(global_flags.cloned());
+        parser = parser.subcommand(subcommand.display_order(CLIENT_DISPLAY_ORDER));
     }
-    kv_cli::internals::with_grouped_help(whole)
+
+    kv_cli::internals::with_grouped_help(parser)
 }
 
 #[cfg(test)]
@@ -390,8 +416,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_whole_command_is_well_formed() {
-        whole().debug_assert();
+    fn full_parser_is_well_formed() {
+        full_parser().debug_assert();
     }
 
     /// See tests/surface/README.md. This test is here because no other crate can see the commands.
@@ -399,10 +425,11 @@ mod tests {
     fn commands_flags_and_their_variables_remain() {
         use quorate_surface::{CommandLine, Kind, check};
 
-        let line = CommandLine::of(PROGRAM, whole());
+        let surface = CommandLine::of(PROGRAM, full_parser());
+
         // etcd's variables are not in clap's tree, but a node asks for each of them.
-        let variables = std::cell::RefCell::new(line.variables);
-        let asked = |name: &str| {
+        let variables = std::cell::RefCell::new(surface.variables);
+        let record_variable = |name: &str| {
             if name.starts_with("ETCD_") {
                 variables
                     .borrow_mut()
@@ -410,10 +437,11 @@ mod tests {
             }
             None
         };
-        let node = whole().find_subcommand(NODE).cloned().unwrap();
-        like_etcd::rewrite(&node, [], asked, |_| Ok(String::new())).unwrap();
-        check(Kind::Commands, &line.commands).unwrap();
-        check(Kind::Flags, &line.flags).unwrap();
+        let node = full_parser().find_subcommand(NODE).cloned().unwrap();
+        like_etcd::rewrite(&node, [], record_variable, |_| Ok(String::new())).unwrap();
+
+        check(Kind::Commands, &surface.commands).unwrap();
+        check(Kind::Flags, &surface.flags).unwrap();
         check(Kind::FlagVariables, &variables.into_inner()).unwrap();
     }
 
@@ -421,7 +449,7 @@ mod tests {
     fn the_help_lists_every_command_once_in_a_group() {
         let client = Cli::read(CLIENT, "1", &[CLIENT.into(), "--help".into()]);
         for (mut command, help) in [
-            (whole(), whole().render_help().to_string()),
+            (full_parser(), full_parser().render_help().to_string()),
             (Cli::parser(CLIENT), client.unwrap_err().to_string()),
         ] {
             let (_, groups) = help.split_once("Usage:").unwrap();
@@ -431,30 +459,32 @@ mod tests {
                 "add them to GROUPS: {help}"
             );
             assert!(groups.contains("\nKeys:\n  get "), "{help}");
-            let name = |line| str::strip_prefix(line, "  ")?.split(' ').next();
+
             let mut listed: Vec<_> = groups
                 .lines()
-                .filter_map(name)
+                .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
                 .filter(|name| !name.is_empty())
                 .collect();
             listed.sort_unstable();
+
             command.build();
-            let mut all: Vec<_> = command.get_subcommands().map(Command::get_name).collect();
-            all.sort_unstable();
-            assert_eq!(listed, all);
+            let mut expected: Vec<_> = command.get_subcommands().map(Command::get_name).collect();
+            expected.sort_unstable();
+            assert_eq!(listed, expected);
         }
     }
 
     #[test]
     fn the_help_has_the_exit_codes_of_the_clients_commands() {
-        let help = whole().render_long_help().to_string();
+        let help = full_parser().render_long_help().to_string();
         assert!(
             help.contains("\n  7  ") && help.contains("  quorate put greeting hello"),
             "{help}"
         );
         assert!(!help.contains("kv-client"), "{help}");
+
         assert!(
-            whole()
+            full_parser()
                 .render_help()
                 .to_string()
                 .contains("7 outcome unknown")
@@ -463,42 +493,48 @@ mod tests {
 
     #[test]
     fn the_clients_flags_can_come_before_our_commands_that_have_them() {
-        let moved = |line: &str| {
+        let reorder = |line: &str| {
             let mut words: Vec<_> = line.split(' ').map(OsString::from).collect();
-            put_command_first(&mut words);
+            move_command_to_front(&mut words);
             words.join(" ".as_ref())
         };
+
         assert_eq!(
-            moved("q --user services -w json services"),
+            reorder("q --user services -w json services"),
             "q services --user services -w json"
         );
+
         for line in [
             "q get services",
             "q -w json get services",
             "q announce services",
             "q",
         ] {
-            assert_eq!(moved(line), line);
+            assert_eq!(reorder(line), line);
         }
     }
 
     #[test]
     fn links_to_servers_have_a_version() {
-        let asked = |words: [&str; 3]| link_asked_for_version(&words.map(OsString::from));
-        assert_eq!(asked(["/bin/webapp", "web", "--version"]), Some("webapp"));
+        let link_name =
+            |words: [&str; 3]| link_name_if_version_requested(&words.map(OsString::from));
         assert_eq!(
-            asked(["loadbalancer", "balancer", "-V"]),
+            link_name(["/bin/webapp", "web", "--version"]),
+            Some("webapp")
+        );
+        assert_eq!(
+            link_name(["loadbalancer", "balancer", "-V"]),
             Some("loadbalancer")
         );
-        assert_eq!(asked(["loadbalancer", "balancer", "-h"]), None);
-        assert_eq!(asked(["etcd", "node", "--version"]), None);
+        assert_eq!(link_name(["loadbalancer", "balancer", "-h"]), None);
+        assert_eq!(link_name(["etcd", "node", "--version"]), None);
     }
 
     #[test]
-    fn the_first_word_decides_whose_command_line_it_is() {
-        let own = |word: &str| is_own(Some(&OsString::from(word)));
-        assert!(own("demo") && own("node") && own("--help") && own("completion"));
-        assert!(!own("get") && !own("--endpoints") && !own("nonsense"));
-        assert!(is_own(None), "no word at all: help");
+    fn first_word_selects_the_parser() {
+        let is_main = |word: &str| is_main_command(Some(&OsString::from(word)));
+        assert!(is_main("demo") && is_main("node") && is_main("--help") && is_main("completion"));
+        assert!(!is_main("get") && !is_main("--endpoints") && !is_main("nonsense"));
+        assert!(is_main_command(None), "no word at all: help");
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kv_process::{errln, outln};
 use kv_tls::ClientTls;
 
-use crate::http_get::get;
+use crate::http_client::get;
 
 /// Arguments of `quorate health`.
 #[derive(Debug, clap::Args)]
@@ -31,12 +31,13 @@ pub(crate) struct Args {
 /// Sends one request, and succeeds if the status is 2xx. Prints the response, for `docker inspect`.
 pub(crate) async fn run(args: Args) -> ExitCode {
     let url = args.url.clone();
-    let within = Duration::from_secs(args.timeout);
-    let answer = match tls(args) {
-        Ok(tls) => get(&url, tls, within).await,
+    let timeout = Duration::from_secs(args.timeout);
+    let response = match load_tls(args) {
+        Ok(tls) => get(&url, tls, timeout).await,
         Err(error) => Err(error),
     };
-    match answer {
+
+    match response {
         Ok((status, text)) => {
             outln!("{status}\n{}", text.trim_end());
             if status.is_success() {
@@ -53,11 +54,12 @@ pub(crate) async fn run(args: Args) -> ExitCode {
 }
 
 /// The TLS settings for https. For http, no files are read.
-fn tls(args: Args) -> anyhow::Result<Option<ClientTls>> {
+fn load_tls(args: Args) -> anyhow::Result<Option<ClientTls>> {
     let url = args.url.parse::<http::Uri>();
     if !url.is_ok_and(|url| url.scheme() == Some(&http::uri::Scheme::HTTPS)) {
         return Ok(None);
     }
+
     let tls = kv_client::Tls {
         ca: args.cacert,
         cert: args.cert,

@@ -11,7 +11,7 @@ mod cli;
 #[cfg(feature = "demo")]
 mod demo;
 mod health;
-mod http_get;
+mod http_client;
 mod image_scripts;
 mod logging;
 #[cfg(test)]
@@ -31,156 +31,194 @@ use kv_process::{
 };
 use tracing_subscriber::filter::LevelFilter;
 
-use cli::{Invocation, OwnCommand, Server};
-use usage::Usage;
+use cli::{Invocation, MainCommand, ServerArgs};
+use usage::UsageError;
+
+/// The number of worker threads with which the runtime runs all tasks on the main thread.
+const MAIN_THREAD_ONLY: usize = 0;
 
 fn main() -> ExitCode {
+    // Two internal modes bypass the parser: the helper process of `quorate announce`, and the
+    // scripts for the container image.
     if let Some(code) = loadbalancer::commands::announce::run_helper() {
         return code;
     }
     if let Some(code) = image_scripts::print_if_requested() {
         return code;
     }
+
     let mut invocation = cli::parse();
     let threads = match &mut invocation {
-        Invocation::Own(command, warnings) => worker_threads(command, warnings),
+        Invocation::Main(command, warnings) => worker_threads(command, warnings),
         Invocation::Client(_) => None,
     };
-    let outcome = kv_process::run(threads, execute(invocation));
+
+    let result = kv_process::run(threads, execute(invocation));
     quorate_trace::shutdown();
     logging::flush();
-    outcome
+
+    result
         .context("cannot start the runtime")
         .flatten()
-        .unwrap_or_else(|error| usage::report(&cli::command(), &error))
+        .unwrap_or_else(|error| usage::report_error(&cli::current_command(), &error))
 }
 
 /// The worker threads of a program, if it does not have one per core. Programs that share their
 /// machine with others have fewer, because more would mostly wake each other up.
-fn worker_threads(command: &OwnCommand, warnings: &mut Vec<String>) -> Option<usize> {
-    // Nodes and balancers up to 0.1.3 ignore the variable, so an invalid value must not prevent
-    // their start.
-    if matches!(command, OwnCommand::Node(_) | OwnCommand::Balancer(_))
+fn worker_threads(command: &MainCommand, warnings: &mut Vec<String>) -> Option<usize> {
+    // Nodes and balancers up to 0.1.3 ignore `TOKIO_WORKER_THREADS`, so an invalid value must not
+    // prevent their start.
+    if matches!(command, MainCommand::Node(_) | MainCommand::Balancer(_))
         && let Err(invalid) = configured_threads()
     {
         warnings.push(invalid.warning());
     }
+
     match command {
-        OwnCommand::Node(_) => Some(kv_node::worker_threads()),
+        MainCommand::Node(_) => Some(kv_node::worker_threads()),
         // Nothing in the balancer blocks, so the main thread can replace a single worker thread.
-        OwnCommand::Balancer(_) => match kv_node::worker_threads() {
-            1 => Some(0),
+        MainCommand::Balancer(_) => match kv_node::worker_threads() {
+            1 => Some(MAIN_THREAD_ONLY),
             threads => Some(threads),
         },
         // An announcer runs beside every instance of a service, and it mostly waits.
-        OwnCommand::Announce(_) => Some(0),
+        MainCommand::Announce(_) => Some(MAIN_THREAD_ONLY),
         _ => None,
     }
 }
 
+/// Runs a parsed command line.
 async fn execute(invocation: Invocation) -> anyhow::Result<ExitCode> {
     match invocation {
-        Invocation::Client(line) => {
-            log(kv_process::log_filter_of_env(line.log_level()));
+        Invocation::Client(client) => {
+            log(kv_process::log_filter_of_env(client.log_level()));
             Ok(if cli::is_etcdctl() {
-                line.run_as_etcdctl().await
+                client.run_as_etcdctl().await
             } else {
-                line.run().await
+                client.run().await
             })
         }
-        Invocation::Own(command, warnings) => Box::pin(run(*command, warnings)).await,
+        Invocation::Main(command, warnings) => Box::pin(run_command(*command, warnings)).await,
     }
 }
 
-async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitCode> {
-    // Catch signals first, so that none is lost, except in commands that can prompt for a
-    // confirmation or a password: Ctrl-C must end those.
-    let caught = match command {
-        OwnCommand::Recover(_) | OwnCommand::Announce(_) | OwnCommand::Services(_) => None,
-        // Salvage never yields, and is safe to interrupt at any point.
-        OwnCommand::Salvage(_) => None,
-        _ => Some(lifeline::shutdown()?),
+/// Runs a server or a tool. The `warnings` are about its command line.
+async fn run_command(command: MainCommand, warnings: Vec<String>) -> anyhow::Result<ExitCode> {
+    // Catch signals first, so that none is lost.
+    let signal = if should_catch_signals(&command) {
+        Some(lifeline::shutdown()?)
+    } else {
+        None
     };
     let shutdown = async move {
-        match caught {
-            Some(asked) => asked.await,
+        match signal {
+            Some(signal) => signal.await,
             None => std::future::pending().await,
         }
     };
-    if !matches!(
-        command,
-        OwnCommand::Node(_)
-            | OwnCommand::Balancer(_)
-            | OwnCommand::Web(_)
-            | OwnCommand::Announce(_)
-    ) {
-        warnings
-            .iter()
-            .for_each(|warning| errln!("warning: {warning}"));
+
+    // Servers write the warnings to their log instead.
+    if !is_server(&command) {
+        for warning in &warnings {
+            errln!("warning: {warning}");
+        }
     }
+
     match command {
         #[cfg(feature = "demo")]
-        OwnCommand::Demo(args) => {
+        MainCommand::Demo(args) => {
             if let Some(warning) = BUILD_WARNING {
                 errln!("note: {warning}");
             }
-            return demo::run(args, or_unread(shutdown)).await;
+            return demo::run(args, shutdown_or_output_closed(shutdown)).await;
         }
-        OwnCommand::Node(args) => {
-            let filter = |_| args.log_filter();
-            start_log(&args.log_level, filter, &args.log, warnings)?;
-            // The demo prints the warning once for all its children.
-            if let Some(warning) = BUILD_WARNING
-                && std::env::var_os(EXIT_WITH_PARENT).is_none()
-            {
-                tracing::warn!("{warning}");
-            }
+        MainCommand::Node(args) => {
+            start_node_log(&args, warnings)?;
             quorate_trace::export_from_env("quorate-node")?;
             kv_node::run(args, shutdown).await?;
         }
-        OwnCommand::Recover(args) => kv_node::recover::run(&args)?,
-        OwnCommand::Salvage(args) => return Ok(kv_node::internals::salvage(&args)?),
-        OwnCommand::Balancer(Server { args, log_level }) => {
+        MainCommand::Recover(args) => kv_node::recover::run(&args)?,
+        MainCommand::Salvage(args) => return Ok(kv_node::internals::salvage(&args)?),
+        MainCommand::Balancer(ServerArgs { args, log_level }) => {
             start_log(&log_level, identity, &LogArgs::default(), warnings)?;
             quorate_trace::export_from_env("quorate-balancer")?;
             args.run(Box::pin(shutdown)).await?;
         }
-        OwnCommand::Web(Server { args, log_level }) => {
+        MainCommand::Web(ServerArgs { args, log_level }) => {
             start_log(&log_level, identity, &LogArgs::default(), warnings)?;
             quorate_trace::export_from_env("quorate-web")?;
             webapp::cli::run(args, Box::pin(shutdown)).await?;
         }
-        OwnCommand::Announce(Server { args, log_level }) => {
+        MainCommand::Announce(ServerArgs { args, log_level }) => {
             start_log(&log_level, identity, &LogArgs::default(), warnings)?;
             return services::announce(args).await;
         }
-        OwnCommand::Services(args) => return services::list(args).await,
-        OwnCommand::Certs(args) => certs::run(&args)?,
+        MainCommand::Services(args) => return services::list(args).await,
+        MainCommand::Certs(args) => certs::run(&args)?,
         #[cfg(feature = "demo")]
-        OwnCommand::Chaos(args) => {
-            return Ok(quorate_chaos::cli::run(args, Box::pin(or_unread(shutdown))).await);
+        MainCommand::Chaos(args) => {
+            let shutdown = Box::pin(shutdown_or_output_closed(shutdown));
+            return Ok(quorate_chaos::cli::run(args, shutdown).await);
         }
-        OwnCommand::Health(args) => return Ok(health::run(args).await),
-        OwnCommand::Completion { shell } => {
-            let script = kv_cli::internals::completion(shell, cli::for_completion());
+        MainCommand::Health(args) => return Ok(health::run(args).await),
+        MainCommand::Completion { shell } => {
+            let script = kv_cli::internals::completion(shell, cli::completion_parser());
             kv_process::output::print(script).context("cannot write to standard output")?;
         }
     }
+
     Ok(ExitCode::SUCCESS)
 }
 
-/// Starts the log of a server with the `warnings` about its command line. `adapt` may change the
-/// filter that follows from `level`.
+/// Whether a command catches the signals that would otherwise end the process at once.
+fn should_catch_signals(command: &MainCommand) -> bool {
+    match command {
+        // These can prompt for a confirmation or a password, and Ctrl-C must end the prompt.
+        MainCommand::Recover(_) | MainCommand::Announce(_) | MainCommand::Services(_) => false,
+        // Salvage never yields, and is safe to interrupt at any point.
+        MainCommand::Salvage(_) => false,
+        _ => true,
+    }
+}
+
+fn is_server(command: &MainCommand) -> bool {
+    matches!(
+        command,
+        MainCommand::Node(_)
+            | MainCommand::Balancer(_)
+            | MainCommand::Web(_)
+            | MainCommand::Announce(_)
+    )
+}
+
+/// Starts the log of a node, which has its own filter and flags for the format and the outputs.
+fn start_node_log(args: &kv_node::cli::Args, warnings: Vec<String>) -> anyhow::Result<()> {
+    start_log(&args.log_level, |_| args.log_filter(), &args.log, warnings)?;
+
+    // The demo prints the warning once for all its children.
+    if let Some(warning) = BUILD_WARNING
+        && std::env::var_os(EXIT_WITH_PARENT).is_none()
+    {
+        tracing::warn!("{warning}");
+    }
+    Ok(())
+}
+
+/// Starts the log of a server with the `warnings` about its command line. `adapt_filter` may change
+/// the filter that follows from `level`.
 fn start_log(
     level: &str,
-    adapt: impl FnOnce(String) -> String,
+    adapt_filter: impl FnOnce(String) -> String,
     flags: &LogArgs,
     mut warnings: Vec<String>,
 ) -> anyhow::Result<()> {
-    let mut warn = |warning| warnings.push(format!("--log-level: {warning}"));
-    let filter = adapt(log_level::normalize(level, LevelFilter::INFO, &mut warn));
-    let filter = filter.parse().context("--log-level").map_err(Usage)?;
+    let filter = log_level::normalize(level, LevelFilter::INFO, &mut |warning| {
+        warnings.push(format!("--log-level: {warning}"));
+    });
+    let filter = adapt_filter(filter);
+    let filter = filter.parse().context("--log-level").map_err(UsageError)?;
     logging::start(filter, flags).context("cannot start the log")?;
+
     if !warnings.is_empty() {
         // In one line, because the log limits how often a warning repeats.
         tracing::warn!("{}", warnings.join(". "));
@@ -190,6 +228,9 @@ fn start_log(
 
 /// Completes when this process is asked to stop, or when its output is closed.
 #[cfg(feature = "demo")]
-async fn or_unread(shutdown: impl Future<Output = ()>) {
-    tokio::select! { () = shutdown => {}, () = kv_process::output::closed() => {} }
+async fn shutdown_or_output_closed(shutdown: impl Future<Output = ()>) {
+    tokio::select! {
+        () = shutdown => {}
+        () = kv_process::output::closed() => {}
+    }
 }

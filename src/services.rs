@@ -10,7 +10,7 @@ use loadbalancer::commands::announce::{self, Announcer, Failure};
 use loadbalancer::commands::services::{self, KEYS_MAX, Listing, Problem, Service};
 use loadbalancer::commands::{Probe, ProbeArgs};
 
-use crate::usage::Usage;
+use crate::usage::UsageError;
 
 pub(crate) const ANNOUNCE_HELP: &str = "\
 Starts COMMAND, and announces it once it passes the balancer's health check. The announcement is restored whenever it is lost, and \
@@ -31,21 +31,23 @@ instances are down; other exit codes are the same as for client commands.";
 
 /// The arguments of a command, with the flags that the client's commands have.
 #[derive(Debug, clap::Args)]
-pub(crate) struct WithClient<A: clap::Args> {
+pub(crate) struct WithClientFlags<A: clap::Args> {
     #[command(flatten)]
     args: A,
     #[command(flatten)]
     global: Global,
 }
 
+/// Runs `quorate announce`.
 pub(crate) async fn announce(
-    WithClient { args, mut global }: WithClient<announce::Args>,
+    WithClientFlags { args, mut global }: WithClientFlags<announce::Args>,
 ) -> anyhow::Result<ExitCode> {
-    let announcer = Announcer::new(args).map_err(|error| Usage(error.into()))?;
+    let announcer = Announcer::new(args).map_err(|error| UsageError(error.into()))?;
     let client = match global.client().await {
         Ok(client) => client,
         Err(exit) => return Ok(exit.into()),
     };
+
     match Box::pin(announcer.run(client)).await {
         Ok(code) => Ok(code.into()),
         Err(Failure::Refused(error)) => Ok(global.report(error).into()),
@@ -53,16 +55,20 @@ pub(crate) async fn announce(
     }
 }
 
+/// Runs `quorate services`.
 pub(crate) async fn list(
-    WithClient { args, mut global }: WithClient<ProbeArgs>,
+    WithClientFlags { args, mut global }: WithClientFlags<ProbeArgs>,
 ) -> anyhow::Result<ExitCode> {
     if matches!(
         global.write_out,
         Some(WriteOut::Fields | WriteOut::Protobuf)
     ) {
-        return Err(Usage(anyhow!("--write-out: this command supports table and json")).into());
+        return Err(
+            UsageError(anyhow!("--write-out: this command supports table and json")).into(),
+        );
     }
-    let probe = Probe::new(args).map_err(|error| Usage(error.into()))?;
+
+    let probe = Probe::new(args).map_err(|error| UsageError(error.into()))?;
     let client = match global.client().await {
         Ok(client) => client,
         Err(exit) => return Ok(exit.into()),
@@ -71,9 +77,10 @@ pub(crate) async fn list(
         Ok(listing) => listing,
         Err(error) => return Ok(global.report(error).into()),
     };
+
     let text = match global.write_out {
         Some(WriteOut::Json) => plain::json(&serde_json::to_string(&listing)?) + "\n",
-        _ => tables(&listing),
+        _ => format_listing(&listing),
     };
     print(text).context("cannot write to standard output")?;
     if listing.more {
@@ -82,15 +89,16 @@ pub(crate) async fn list(
     Ok(ExitCode::SUCCESS)
 }
 
-fn tables(listing: &Listing) -> String {
+fn format_listing(listing: &Listing) -> String {
     let mut text = if listing.services.is_empty() {
         "no services are announced\n".to_owned()
     } else {
         extension::table(
             ["SERVICE", "INSTANCE", "ADDRESS", "PATHS", "HEALTH", "CHECK"],
-            listing.services.iter().flat_map(rows),
+            listing.services.iter().flat_map(service_rows),
         )
     };
+
     let row =
         |problem: &Problem, prefix| [problem.key.clone(), format!("{prefix}{}", problem.reason)];
     let rejected = listing
@@ -105,15 +113,16 @@ fn tables(listing: &Listing) -> String {
     text
 }
 
-fn rows(service: &Service) -> Vec<[String; 6]> {
+fn service_rows(service: &Service) -> Vec<[String; 6]> {
     let mut rows = Vec::new();
     if !service.reserved.is_empty() || service.instances.is_empty() {
-        let paths = paths(service.reserved.iter());
+        let paths = format_paths(service.reserved.iter());
         rows.push([&service.name, "(reserved)", "", &paths, "", ""].map(str::to_owned));
     }
+
     for instance in &service.instances {
         let name = service.name.as_str();
-        let paths = paths(instance.paths.iter());
+        let paths = format_paths(instance.paths.iter());
         let health = if instance.healthy { "up" } else { "down" };
         rows.push(
             [
@@ -131,10 +140,12 @@ fn rows(service: &Service) -> Vec<[String; 6]> {
 }
 
 /// The first few paths. All rows are as wide as the widest.
-fn paths<'a>(all: impl ExactSizeIterator<Item = &'a String>) -> String {
+fn format_paths<'a>(all_paths: impl ExactSizeIterator<Item = &'a String>) -> String {
     const SHOWN_MAX: usize = 6;
-    let more = all.len().saturating_sub(SHOWN_MAX);
-    let mut words: Vec<String> = all.take(SHOWN_MAX).cloned().collect();
-    words.extend((more > 0).then(|| format!("and {more} more")));
+    let omitted = all_paths.len().saturating_sub(SHOWN_MAX);
+    let mut words: Vec<String> = all_paths.take(SHOWN_MAX).cloned().collect();
+    if omitted > 0 {
+        words.push(format!("and {omitted} more"));
+    }
     words.join(" ")
 }

@@ -16,26 +16,27 @@ pub(crate) const EXIT_CODE: u8 = 2;
 /// An invalid flag, or an invalid environment variable that sets one. Nothing has been changed yet.
 #[derive(Debug, thiserror::Error)]
 #[error("{0:#}")]
-pub(crate) struct Usage(pub(crate) anyhow::Error);
+pub(crate) struct UsageError(pub(crate) anyhow::Error);
 
 /// Prints clap's error message, or the help that was requested, and ends the process.
-pub(crate) fn exit(command: &Command, error: &clap::Error) -> ! {
+pub(crate) fn print_and_exit(command: &Command, error: &clap::Error) -> ! {
     // clap repeats what it refuses, which may be a key or a URL with a password.
     let text = error.to_string();
-    let hidden = hide(&error.to_string());
-    if error.use_stderr() && hidden != text {
-        write_stderr(&format!("{}\n", hidden.trim_end()))
+    let redacted = hide(&error.to_string());
+    if error.use_stderr() && redacted != text {
+        write_stderr(&format!("{}\n", redacted.trim_end()))
     } else {
         drop(error.print())
     }
+
     if error.use_stderr() {
-        write_stderr(&origins(command, &text));
+        write_stderr(&environment_notes(command, &text));
     }
     std::process::exit(error.exit_code())
 }
 
 /// Prints why a server stopped, and returns the exit code.
-pub(crate) fn report(command: &Command, error: &anyhow::Error) -> ExitCode {
+pub(crate) fn report_error(command: &Command, error: &anyhow::Error) -> ExitCode {
     // Some errors list several problems, each on its own line.
     let text = hide(&with_causes(error.as_ref()));
     let text = text
@@ -43,11 +44,13 @@ pub(crate) fn report(command: &Command, error: &anyhow::Error) -> ExitCode {
         .map(kv_process::plain::plain)
         .collect::<Vec<_>>()
         .join("\n");
-    let report = format!("{text}\n{}", origins(command, &text));
+
+    let report = format!("{text}\n{}", environment_notes(command, &text));
     if !crate::logging::log_failure(report.trim_end()) {
         write_stderr(&format!("error: {report}"));
     }
-    if error.is::<Usage>() || error.downcast_ref().is_some_and(RunError::is_usage) {
+
+    if error.is::<UsageError>() || error.downcast_ref().is_some_and(RunError::is_usage) {
         ExitCode::from(EXIT_CODE)
     } else {
         ExitCode::FAILURE
@@ -60,32 +63,43 @@ fn write_stderr(text: &str) {
 }
 
 /// A note for each flag that the text mentions and whose value came from the environment.
-fn origins(command: &Command, text: &str) -> String {
-    let given: Vec<String> = std::env::args().collect();
-    lines(command, text, &given, |variable| {
+fn environment_notes(command: &Command, text: &str) -> String {
+    let arguments: Vec<String> = std::env::args().collect();
+    format_environment_notes(command, text, &arguments, |variable| {
         std::env::var_os(variable).is_some()
     })
 }
 
-fn lines(command: &Command, text: &str, given: &[String], is_set: impl Fn(&str) -> bool) -> String {
-    let flags = command.get_arguments().filter_map(|arg| {
-        let long = arg.get_long()?;
-        let variable = arg.get_env()?.to_str()?;
+fn format_environment_notes(
+    command: &Command,
+    text: &str,
+    arguments: &[String],
+    is_set: impl Fn(&str) -> bool,
+) -> String {
+    let mut notes = String::new();
+    for arg in command.get_arguments() {
+        let variable = arg.get_env().and_then(|name| name.to_str());
+        let (Some(long), Some(variable)) = (arg.get_long(), variable) else {
+            continue;
+        };
+
         let flag = format!("--{long}");
-        let is_given = given
+        let is_on_command_line = arguments
             .iter()
-            .any(|word| word.split_once('=').map_or(word.as_str(), |(flag, _)| flag) == flag);
-        (speaks_of(text, &flag) && !is_given && is_set(variable))
-            .then(|| format!("note: {flag} comes from the environment variable {variable}\n"))
-    });
-    flags.collect()
+            .any(|word| word.split('=').next() == Some(flag.as_str()));
+        if mentions_flag(text, &flag) && !is_on_command_line && is_set(variable) {
+            notes += &format!("note: {flag} comes from the environment variable {variable}\n");
+        }
+    }
+    notes
 }
 
 /// Whether the text mentions the flag, and not only a longer one that begins with it.
-fn speaks_of(text: &str, flag: &str) -> bool {
-    let continues_flag = |c: char| c.is_ascii_alphanumeric() || c == '-';
-    text.match_indices(flag)
-        .any(|(at, _)| !text[at + flag.len()..].starts_with(continues_flag))
+fn mentions_flag(text: &str, flag: &str) -> bool {
+    text.match_indices(flag).any(|(start, _)| {
+        let rest = &text[start + flag.len()..];
+        !rest.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '-')
+    })
 }
 
 #[cfg(test)]
@@ -95,16 +109,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_variable_is_named_that_a_flag_came_from() {
+    fn note_names_the_variable_that_set_a_flag() {
         let command = kv_node::cli::Args::augment_args(Command::new("kv-node"));
         let text = "--election-timeout 20 is too short for --heartbeat-interval 50";
-        let timeout = "note: --election-timeout comes from the environment variable QUORATE_ELECTION_TIMEOUT\n";
-        let set = |variable: &str| variable == "QUORATE_ELECTION_TIMEOUT";
-        assert_eq!(lines(&command, text, &[], set), timeout);
-        for given in ["--election-timeout", "--election-timeout=20"] {
-            assert_eq!(lines(&command, text, &[given.to_owned()], set), "");
+        let expected = "note: --election-timeout comes from the environment variable QUORATE_ELECTION_TIMEOUT\n";
+        let is_set = |variable: &str| variable == "QUORATE_ELECTION_TIMEOUT";
+
+        assert_eq!(
+            format_environment_notes(&command, text, &[], is_set),
+            expected
+        );
+        for argument in ["--election-timeout", "--election-timeout=20"] {
+            assert_eq!(
+                format_environment_notes(&command, text, &[argument.to_owned()], is_set),
+                ""
+            );
         }
-        assert_eq!(lines(&command, "--election-timeouts", &[], set), "");
-        assert_eq!(lines(&command, text, &[], |_| false), "");
+        assert_eq!(
+            format_environment_notes(&command, "--election-timeouts", &[], is_set),
+            ""
+        );
+        assert_eq!(format_environment_notes(&command, text, &[], |_| false), "");
     }
 }

@@ -17,15 +17,15 @@ use crate::{Client, Error, Lease, LeaseLoss, WatchItem};
 /// TTL of the lease in seconds: a dead instance stays listed for this long.
 const TTL_S: i64 = 5;
 /// Pause after a failed attempt.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Pause while the store is unavailable. The failed call has already backed off, and visitors may
 /// be waiting.
-const PAUSE_IN_OUTAGE: Duration = Duration::from_millis(50);
+const OUTAGE_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Pause after a refusal, which lasts until an administrator acts. Each attempt may be a login,
 /// which is expensive for the store.
-const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(5);
+const REFUSAL_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Limit for deleting the key when the program stops.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An instance of a service.
 #[derive(Clone, Debug, Serialize)]
@@ -138,7 +138,10 @@ impl Announcement {
     /// lost lease, and retries after every error.
     pub async fn keep(&self, client: Client, stop: impl Future<Output = ()> + Send) {
         // Whatever an interrupted attempt leaves behind expires with its lease.
-        tokio::select! { () = stop => {}, () = self.stay(&client, None) => {} }
+        tokio::select! {
+            () = stop => {}
+            () = self.maintain(&client, None) => {}
+        }
         self.withdraw(&client).await;
     }
 
@@ -153,33 +156,37 @@ impl Announcement {
         client: Client,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<(), Error> {
-        let staying = async {
-            let lease = self.enter(&client, Error::is_refusal).await?;
-            self.stay(&client, Some(lease)).await;
+        let announcing = async {
+            let lease = self.register(&client, Error::is_refusal).await?;
+            self.maintain(&client, Some(lease)).await;
             Ok(())
         };
-        tokio::select! { () = stop => {}, stayed = staying => stayed? }
+        tokio::select! {
+            () = stop => {}
+            result = announcing => result?,
+        }
+
         self.withdraw(&client).await;
         Ok(())
     }
 
     /// Writes the key whenever it is lost. Never returns.
-    async fn stay(&self, client: &Client, mut lease: Option<Lease>) {
+    async fn maintain(&self, client: &Client, mut lease: Option<Lease>) {
         loop {
             lease = match lease {
-                Some(lease) => self.hold(client, lease).await,
-                None => self.enter(client, |_| false).await.ok(),
+                Some(lease) => self.wait_until_lost(client, lease).await,
+                None => self.register(client, |_| false).await.ok(),
             };
         }
     }
 
     /// Waits until the announcement may be lost. Returns its lease if that turns out to have
     /// survived.
-    async fn hold(&self, client: &Client, lease: Lease) -> Option<Lease> {
+    async fn wait_until_lost(&self, client: &Client, lease: Lease) -> Option<Lease> {
         let key = self.key();
         let loss = tokio::select! {
             loss = lease.lost() => loss,
-            () = self.overwritten(client) => {
+            () = self.wait_until_overwritten(client) => {
                 tracing::warn!(key, "the announcement was deleted or changed; writing it again");
                 return None;
             }
@@ -188,13 +195,13 @@ impl Announcement {
         tracing::warn!(key, "{loss}; announcing the instance again");
         match loss {
             LeaseLoss::Ended => None,
-            LeaseLoss::Unconfirmed => self.resume(client, lease.id()).await,
+            LeaseLoss::Unconfirmed => self.resume_lease(client, lease.id()).await,
         }
     }
 
     /// Renews a lease as soon as the store responds. Leases survive an outage of the store, and a
     /// store that is out of space renews them but grants no new ones.
-    async fn resume(&self, client: &Client, id: i64) -> Option<Lease> {
+    async fn resume_lease(&self, client: &Client, id: i64) -> Option<Lease> {
         loop {
             match client.keep_alive(id).await {
                 Ok(lease) => {
@@ -203,27 +210,29 @@ impl Announcement {
                 }
                 Err(Error::LeaseLost(_)) => return None,
                 Err(error) if error.is_refusal() => return None,
-                Err(error) => sleep(pause_after(&error)).await,
+                Err(error) => sleep(retry_delay(&error)).await,
             }
         }
     }
 
+    /// Deletes the key. If that fails, it expires with its lease.
     async fn withdraw(&self, client: &Client) {
         let key = self.key();
         let request = DeleteRangeRequest {
             key: self.key.clone().into(),
             ..DeleteRangeRequest::default()
         };
-        let leave = async {
+        let delete = async {
             loop {
                 match client.delete_range(request.clone()).await {
                     // Nobody else writes this key, so deleting it twice does no harm.
-                    Err(Error::OutcomeUnknown { .. }) => sleep(PAUSE).await,
-                    deleted => return deleted,
+                    Err(Error::OutcomeUnknown { .. }) => sleep(RETRY_DELAY).await,
+                    result => return result,
                 }
             }
         };
-        match timeout(LEAVE_TIMEOUT, leave).await {
+
+        match timeout(WITHDRAW_TIMEOUT, delete).await {
             Ok(Ok(_)) => tracing::info!(key, "withdrew the announcement"),
             Ok(Err(error)) => {
                 tracing::warn!(key, %error, "cannot withdraw the announcement; it expires with its lease")
@@ -236,41 +245,42 @@ impl Announcement {
     }
 
     /// Resolves when the store no longer contains this announcement. Retries after errors.
-    async fn overwritten(&self, client: &Client) {
-        let mut is_reported = false;
+    async fn wait_until_overwritten(&self, client: &Client) {
+        let mut has_warned = false;
         loop {
-            match self.is_announced(client).await {
+            match self.verify_and_watch(client).await {
                 Ok(false) => return,
                 Err(error) if error.is_refusal() => {
-                    if !std::mem::replace(&mut is_reported, true) {
+                    if !has_warned {
+                        has_warned = true;
                         tracing::warn!(key = self.key, %error, "cannot read the announcement, so it is not restored if somebody deletes it");
                     }
-                    sleep(PAUSE_AFTER_REFUSAL).await;
+                    sleep(REFUSAL_RETRY_DELAY).await;
                 }
-                Ok(true) | Err(_) => sleep(PAUSE).await,
+                Ok(true) | Err(_) => sleep(RETRY_DELAY).await,
             }
         }
     }
 
     /// Returns false if the store does not contain this announcement. Otherwise returns true once
     /// the key may have changed.
-    async fn is_announced(&self, client: &Client) -> Result<bool, Error> {
-        let read = client
-            .range(RangeRequest {
-                key: self.key.clone().into(),
-                ..RangeRequest::default()
-            })
-            .await?;
-        if read.kvs.first().is_none_or(|kv| kv.value != self.value()) {
+    async fn verify_and_watch(&self, client: &Client) -> Result<bool, Error> {
+        let request = RangeRequest {
+            key: self.key.clone().into(),
+            ..RangeRequest::default()
+        };
+        let response = client.range(request).await?;
+        let stored = response.kvs.first();
+        if stored.is_none_or(|kv| kv.value != self.value()) {
             return Ok(false);
         }
-        let mut changes = client
-            .watch(WatchCreateRequest {
-                key: self.key.clone().into(),
-                start_revision: read.header.map_or(0, |header| header.revision) + 1,
-                ..WatchCreateRequest::default()
-            })
-            .await?;
+
+        let request = WatchCreateRequest {
+            key: self.key.clone().into(),
+            start_revision: response.header.map_or(0, |header| header.revision) + 1,
+            ..WatchCreateRequest::default()
+        };
+        let mut changes = client.watch(request).await?;
         while let Some(item) = changes.next().await {
             // A store that was restored during an interruption has no event for the keys that it
             // lacks.
@@ -278,14 +288,19 @@ impl Announcement {
                 break;
             }
         }
+
         Ok(true)
     }
 
     /// Retries until the instance is announced, or an error `is_final`.
-    async fn enter(&self, client: &Client, is_final: fn(&Error) -> bool) -> Result<Lease, Error> {
-        let mut reported = None;
+    async fn register(
+        &self,
+        client: &Client,
+        is_final: fn(&Error) -> bool,
+    ) -> Result<Lease, Error> {
+        let mut last_was_refusal = None;
         loop {
-            let error = match self.try_enter(client).await {
+            let error = match self.try_register(client).await {
                 Ok(lease) => {
                     tracing::info!(key = self.key, address = self.instance.address, "announced");
                     return Ok(lease);
@@ -293,19 +308,21 @@ impl Announcement {
                 Err(error) if is_final(&error) => return Err(error),
                 Err(error) => error,
             };
+
             // One warning is enough for an outage, but it must not hide a refusal that follows.
             let is_refusal = error.is_refusal();
-            if reported.replace(is_refusal) == Some(is_refusal) {
+            if last_was_refusal.replace(is_refusal) == Some(is_refusal) {
                 tracing::debug!(%error, "cannot announce this instance yet");
             } else {
                 tracing::warn!(%error, "cannot announce this instance yet");
             }
-            sleep(pause_after(&error)).await;
+
+            sleep(retry_delay(&error)).await;
         }
     }
 
     /// Safe to retry after an unknown outcome: the put is the same, and an unused lease expires.
-    async fn try_enter(&self, client: &Client) -> Result<Lease, Error> {
+    async fn try_register(&self, client: &Client) -> Result<Lease, Error> {
         let lease = client.lease(TTL_S).await?;
         let put = PutRequest {
             key: self.key.clone().into(),
@@ -318,11 +335,11 @@ impl Announcement {
     }
 }
 
-fn pause_after(error: &Error) -> Duration {
+fn retry_delay(error: &Error) -> Duration {
     match error {
-        Error::NoQuorum { .. } | Error::Timeout { .. } => PAUSE_IN_OUTAGE,
-        _ if error.is_refusal() => PAUSE_AFTER_REFUSAL,
-        _ => PAUSE,
+        Error::NoQuorum { .. } | Error::Timeout { .. } => OUTAGE_RETRY_DELAY,
+        _ if error.is_refusal() => REFUSAL_RETRY_DELAY,
+        _ => RETRY_DELAY,
     }
 }
 
@@ -338,11 +355,20 @@ mod tests {
             paths: Vec::new(),
             timeout: None,
         };
-        let plain = Announcement::new("web", instance);
-        assert!(plain.key().starts_with("services/web/"));
-        assert_eq!(plain.value(), r#"{"address":"http://a:1","host":"a"}"#);
+
+        let announcement = Announcement::new("web", instance);
+        assert!(announcement.key().starts_with("services/web/"));
         assert_eq!(
-            plain.name("web-1").health("/up").protocol("http2").value(),
+            announcement.value(),
+            r#"{"address":"http://a:1","host":"a"}"#
+        );
+
+        assert_eq!(
+            announcement
+                .name("web-1")
+                .health("/up")
+                .protocol("http2")
+                .value(),
             r#"{"address":"http://a:1","host":"a","name":"web-1","health":"/up","protocol":"http2"}"#
         );
     }

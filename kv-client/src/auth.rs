@@ -17,14 +17,14 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
 use crate::call;
-use crate::classify::{Failure, Kind};
+use crate::classify::{Failure, FailureKind};
 use crate::config::Credentials;
 use crate::connection::Channel;
 use crate::password_file::PasswordFile;
 
 /// What is known about the token.
 #[derive(Clone)]
-enum Token {
+enum TokenState {
     /// Not fetched yet, or no longer valid.
     Missing,
     /// Authentication is not enabled.
@@ -37,7 +37,7 @@ pub struct Auth {
     credentials: Option<Mutex<Credentials>>,
     pub(crate) password_file: OnceLock<PasswordFile>,
     has_logged_in: AtomicBool,
-    token: Mutex<Token>,
+    token: Mutex<TokenState>,
 }
 
 impl Auth {
@@ -47,57 +47,63 @@ impl Auth {
             credentials: credentials.map(Mutex::new),
             password_file: OnceLock::new(),
             has_logged_in: AtomicBool::new(false),
-            token: Mutex::new(Token::Missing),
+            token: Mutex::new(TokenState::Missing),
         }
     }
 
     /// Adds the token to a channel, and fetches it first if necessary. If this fails, the call
     /// itself was not sent.
-    pub async fn sign(&self, channel: Channel, deadline: Instant) -> Result<Channel, Failure> {
+    pub async fn attach_token(
+        &self,
+        channel: Channel,
+        deadline: Instant,
+    ) -> Result<Channel, Failure> {
         let Some(credentials) = &self.credentials else {
             return Ok(channel);
         };
-        if let Some(token) = self.known() {
+        if let Some(token) = self.cached_token() {
             return Ok(channel.with_token(token));
         }
+
         let fetch = async {
-            let _only_one = channel.login.lock().await;
-            match self.known() {
+            let _login_guard = channel.login_lock.lock().await;
+            match self.cached_token() {
                 Some(token) => Ok(token),
-                None => self.fetch(credentials, &channel).await,
+                None => self.fetch_token(credentials, &channel).await,
             }
         };
         let token = timeout_at(deadline, fetch).await.unwrap_or_else(|_| {
             // Hashing a password takes a while, especially on a busy server.
             Err(Failure {
                 code: Code::DeadlineExceeded,
-                ..not_authenticated("the login timed out")
+                ..login_failure("the login timed out")
             })
         })?;
+
         Ok(channel.with_token(token))
     }
 
     /// Discards the token if the server rejected it. Returns whether a new one may help.
-    pub fn is_outdated(&self, failure: &Failure) -> bool {
-        OUTDATED.contains(&failure.message.as_str()) && self.give_up()
+    pub fn discard_rejected_token(&self, failure: &Failure) -> bool {
+        OUTDATED_TOKEN_MESSAGES.contains(&failure.message.as_str()) && self.discard_token()
     }
 
     /// Discards the token. Returns whether the client can fetch another.
-    pub(crate) fn give_up(&self) -> bool {
-        self.set(Token::Missing);
+    pub(crate) fn discard_token(&self) -> bool {
+        self.set_token(TokenState::Missing);
         self.credentials.is_some()
     }
 
     /// The token to send, if known. `Some(None)`: none is needed.
-    fn known(&self) -> Option<Option<HeaderValue>> {
+    fn cached_token(&self) -> Option<Option<HeaderValue>> {
         match &*self.token.lock().unwrap_or_else(PoisonError::into_inner) {
-            Token::Missing => None,
-            Token::NotNeeded => Some(None),
-            Token::Valid(token) => Some(Some(token.clone())),
+            TokenState::Missing => None,
+            TokenState::NotNeeded => Some(None),
+            TokenState::Valid(token) => Some(Some(token.clone())),
         }
     }
 
-    fn set(&self, token: Token) {
+    fn set_token(&self, token: TokenState) {
         *self.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
     }
 
@@ -105,7 +111,12 @@ impl Auth {
     ///
     /// If the client has logged in before, the file is likely to be updated soon. The error is then
     /// a temporary one, so that watches, leases and announcements keep trying.
-    fn outdated_password(&self, status: &Status, file: &PasswordFile, problem: &str) -> Failure {
+    fn outdated_password_failure(
+        &self,
+        status: &Status,
+        file: &PasswordFile,
+        problem: &str,
+    ) -> Failure {
         let failure = Failure::from(status.clone());
         if !self.has_logged_in.load(Relaxed) {
             return failure;
@@ -123,7 +134,7 @@ impl Auth {
     }
 
     /// Logs in, and once more if the password is rejected and its file has another one.
-    async fn fetch(
+    async fn fetch_token(
         &self,
         credentials: &Mutex<Credentials>,
         channel: &Channel,
@@ -132,62 +143,60 @@ impl Auth {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        let mut answer = authenticate(&current, channel).await;
-        let Some(file) = self
-            .password_file
-            .get()
-            .filter(|_| answer.as_ref().is_err_and(is_wrong_password))
-        else {
-            return self.accept(answer);
+        let mut response = authenticate(&current, channel).await;
+        let file = match self.password_file.get() {
+            Some(file) if response.as_ref().is_err_and(is_wrong_password) => file,
+            _ => return self.store_token(response),
         };
 
         let mut problem = "its password is rejected".to_owned();
-        match file.read_again().await {
+        match file.reload().await {
             Ok(password) if password != current.password => {
                 tracing::info!(file = %file.path.display(), "using the new password");
                 current.password = password;
                 // Stored before it is tried: nodes delay a login after a failed one, so this call
                 // may time out, and the next must not begin with another failure.
                 *credentials.lock().unwrap_or_else(PoisonError::into_inner) = current.clone();
-                answer = authenticate(&current, channel).await;
+                response = authenticate(&current, channel).await;
             }
             Ok(_) => {}
             Err(error) => problem = error.to_string(),
         }
 
-        match answer {
+        match response {
             Err(status) if is_wrong_password(&status) => {
-                Err(self.outdated_password(&status, file, &problem))
+                Err(self.outdated_password_failure(&status, file, &problem))
             }
-            answer => self.accept(answer),
+            response => self.store_token(response),
         }
     }
 
     /// Stores the token from the response to a login.
-    fn accept(
+    fn store_token(
         &self,
-        answer: Result<AuthenticateResponse, Status>,
+        response: Result<AuthenticateResponse, Status>,
     ) -> Result<Option<HeaderValue>, Failure> {
-        match answer {
-            Ok(answer) => {
-                let token = HeaderValue::from_bytes(answer.token.as_bytes());
-                let mut token = token
-                    .map_err(|_| not_authenticated("the server's token is not a valid header"))?;
+        match response {
+            Ok(response) => {
+                let token = HeaderValue::from_bytes(response.token.as_bytes());
+                let mut token =
+                    token.map_err(|_| login_failure("the server's token is not a valid header"))?;
                 token.set_sensitive(true);
-                self.set(Token::Valid(token.clone()));
+
+                self.set_token(TokenState::Valid(token.clone()));
                 self.has_logged_in.store(true, Relaxed);
                 Ok(Some(token))
             }
             Err(status) if ErrorCode::from_status(&status) == Some(ErrorCode::AuthNotEnabled) => {
-                self.set(Token::NotNeeded);
+                self.set_token(TokenState::NotNeeded);
                 Ok(None)
             }
             Err(status) => {
                 let failure = Failure::from(status);
                 Err(match failure.kind {
-                    Kind::Lost | Kind::Unavailable | Kind::Faulty => {
-                        not_authenticated(&failure.message)
-                    }
+                    FailureKind::ResponseLost
+                    | FailureKind::Unavailable
+                    | FailureKind::ServerError => login_failure(&failure.message),
                     _ => failure,
                 })
             }
@@ -203,16 +212,16 @@ async fn authenticate(
         name: credentials.name.clone(),
         password: credentials.password.clone(),
     };
-    let answer = call::send(channel.clone(), &request).await;
+    let response = call::send(channel.clone(), &request).await;
 
     // An editor has put a byte order mark into a password file. It counts only if the user was
     // created with it.
     match credentials.password.strip_prefix('\u{feff}') {
-        Some(unmarked) if answer.as_ref().is_err_and(is_wrong_password) => {
-            request.password = unmarked.to_owned();
+        Some(without_bom) if response.as_ref().is_err_and(is_wrong_password) => {
+            request.password = without_bom.to_owned();
             call::send(channel.clone(), &request).await
         }
-        _ => answer,
+        _ => response,
     }
 }
 
@@ -222,17 +231,17 @@ fn is_wrong_password(status: &Status) -> bool {
 
 /// etcd's responses to an outdated token, or to a missing one if authentication was enabled in the
 /// meantime.
-const OUTDATED: [&str; 3] = [
+const OUTDATED_TOKEN_MESSAGES: [&str; 3] = [
     messages::INVALID_AUTH_TOKEN,
     messages::OLD_AUTH_REVISION,
     messages::USER_EMPTY,
 ];
 
 /// There is no token, so the call was not sent. Another endpoint or a later attempt may succeed.
-fn not_authenticated(why: &str) -> Failure {
+fn login_failure(reason: &str) -> Failure {
     Failure {
-        kind: Kind::NoLeader,
+        kind: FailureKind::NoLeader,
         code: Code::Unavailable,
-        message: format!("no token: {why}"),
+        message: format!("no token: {reason}"),
     }
 }

@@ -22,16 +22,16 @@ use crate::connection::{Channel, SendError};
 use crate::{Client, Error, failover};
 
 /// Maximum size of a response, in bytes.
-const ANSWER_BYTES_MAX: usize = 128 << 20;
+const RESPONSE_BYTES_MAX: usize = 128 << 20;
 /// Timeout for the other endpoints if one reaches no majority. A node needs about a second for its
 /// first report.
-const OTHERS_WITHIN: Duration = Duration::from_secs(2);
+const FALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum age of a member's last response for it to count as reachable, in milliseconds.
-const FRESH_MS: u64 = 3_000;
+const RESPONSE_AGE_MAX_MS: u64 = 3_000;
 
-/// Marks a status, see [`is_turned_away`].
-const TURNED_AWAY: &str = "quorate-turned-away";
+/// Marks a status, see [`is_marked_not_executed`].
+const NOT_EXECUTED_MARKER: &str = "quorate-turned-away";
 
 /// The members as the leader sees them, and its planned changes. IDs are hexadecimal, times in
 /// milliseconds.
@@ -99,7 +99,7 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`] if the server is not Quorate, [`Error::NoQuorum`], [`Error::Timeout`].
     pub async fn autopilot(&self) -> Result<Autopilot, Error> {
-        failover::read(self.pool(), self.limits(), fetch).await
+        failover::read(self.pool(), self.timeouts(), fetch_autopilot).await
     }
 
     /// Returns the state of the whole cluster, as any endpoint that responds sees it. If that one
@@ -130,18 +130,18 @@ impl Client {
     pub async fn make_leader(&self, member: u64) -> Result<(), Error> {
         let path = &format!("v1/cluster/leader/{member:x}");
         let call = async |channel: Channel| {
-            send(channel, Method::POST, path, Bytes::new())
+            request_text(channel, Method::POST, path, Bytes::new())
                 .await
                 .map(drop)
-                .map_err(move_on)
+                .map_err(make_retryable_if_not_executed)
         };
-        failover::write(self.pool(), self.limits(), call).await
+        failover::write(self.pool(), self.timeouts(), call).await
     }
 }
 
-async fn fetch(channel: Channel) -> Result<Autopilot, Status> {
-    let json = json(channel, "v1/cluster/autopilot").await?;
-    let report = decode::<Autopilot>(&json)?;
+async fn fetch_autopilot(channel: Channel) -> Result<Autopilot, Status> {
+    let json = get_text(channel, "v1/cluster/autopilot").await?;
+    let report = decode_json::<Autopilot>(&json)?;
     Ok(Autopilot { json, ..report })
 }
 
@@ -159,21 +159,20 @@ pub struct ClusterReport {
 impl ClusterReport {
     /// The number of voters that have just responded to the reporting member.
     fn responding_voters(&self) -> usize {
-        let voters = self
-            .cluster
+        self.cluster
             .members
             .iter()
-            .filter(|member| member.role != "learner");
-        voters
-            .filter(|member| member.age_ms.is_some_and(|ms| ms <= FRESH_MS))
+            .filter(|member| member.role != "learner")
+            .filter(|member| member.age_ms.is_some_and(|ms| ms <= RESPONSE_AGE_MAX_MS))
             .count()
     }
 
+    /// Orders reports: one that knows a leader is better, and then one that reaches more voters.
     fn rank(&self) -> (bool, usize) {
         (self.cluster.leader.is_some(), self.responding_voters())
     }
 
-    fn is_of_majority(&self) -> bool {
+    fn reaches_majority(&self) -> bool {
         self.cluster.leader.is_some() && self.responding_voters() > self.cluster.voters / 2
     }
 }
@@ -183,33 +182,36 @@ impl ClusterReport {
 /// # Errors
 /// As [`Client::autopilot`].
 pub async fn cluster_report(client: &Client) -> Result<ClusterReport, Error> {
-    let mut best = failover::read(client.pool(), client.limits(), fetch_cluster).await?;
-    if best.is_of_majority() {
+    let mut best = failover::read(client.pool(), client.timeouts(), fetch_cluster).await?;
+    if best.reaches_majority() {
         return Ok(best);
     }
+
     // The member that answered may be cut off from the others. A node that is still joining knows
     // nothing about the cluster, so the others then get the full timeout.
-    let limits = if best.cluster.voters == 0 {
-        client.limits()
+    let timeouts = if best.cluster.voters == 0 {
+        client.timeouts()
     } else {
-        client.limits_within(OTHERS_WITHIN.min(client.limits().request))
+        client.timeouts_for_request(FALLBACK_TIMEOUT.min(client.timeouts().request))
     };
-    let mut others = FuturesUnordered::new();
+    let mut requests = FuturesUnordered::new();
     for connection in client.pool().connections() {
-        others.push(failover::on_one(
+        requests.push(failover::read_from_endpoint(
             client.pool(),
             connection,
-            limits,
+            timeouts,
             fetch_cluster,
         ));
     }
-    while let Some(other) = others.next().await {
-        match other {
-            Ok(other) if other.is_of_majority() => return Ok(other),
-            Ok(other) if other.rank() > best.rank() => best = other,
+
+    while let Some(result) = requests.next().await {
+        match result {
+            Ok(report) if report.reaches_majority() => return Ok(report),
+            Ok(report) if report.rank() > best.rank() => best = report,
             _ => {}
         }
     }
+
     Ok(best)
 }
 
@@ -217,9 +219,9 @@ pub async fn cluster_report(client: &Client) -> Result<ClusterReport, Error> {
 ///
 /// # Errors
 /// As [`Client::autopilot`].
-pub async fn document(client: &Client, path: &str) -> Result<serde_json::Value, Error> {
-    let fetch = async |channel| decode(&json(channel, path).await?);
-    failover::read(client.pool(), client.limits(), fetch).await
+pub async fn fetch_document(client: &Client, path: &str) -> Result<serde_json::Value, Error> {
+    let fetch = async |channel| decode_json(&get_text(channel, path).await?);
+    failover::read(client.pool(), client.timeouts(), fetch).await
 }
 
 async fn fetch_cluster(channel: Channel) -> Result<ClusterReport, Status> {
@@ -228,45 +230,49 @@ async fn fetch_cluster(channel: Channel) -> Result<ClusterReport, Status> {
         #[serde(default)]
         problems: Vec<Finding>,
     }
-    let json = json(channel, "v1/cluster").await?;
+
+    let json = get_text(channel, "v1/cluster").await?;
     Ok(ClusterReport {
-        cluster: decode(&json)?,
-        copies: decode(&json)?,
-        findings: decode::<Diagnosis>(&json)?.problems,
+        cluster: decode_json(&json)?,
+        copies: decode_json(&json)?,
+        findings: decode_json::<Diagnosis>(&json)?.problems,
     })
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(json: &str) -> Result<T, Status> {
-    let wrong = |error| Status::unimplemented(format!("cannot decode the response: {error}"));
-    serde_json::from_str(json).map_err(wrong)
+pub(crate) fn decode_json<T: DeserializeOwned>(json: &str) -> Result<T, Status> {
+    serde_json::from_str(json)
+        .map_err(|error| Status::unimplemented(format!("cannot decode the response: {error}")))
 }
 
 /// Requests a document.
-async fn json(channel: Channel, path: &str) -> Result<String, Status> {
-    send(channel, Method::GET, path, Bytes::new()).await
+async fn get_text(channel: Channel, path: &str) -> Result<String, Status> {
+    request_text(channel, Method::GET, path, Bytes::new()).await
 }
 
-pub(crate) async fn send(
+/// Sends an HTTP request, and returns the body of the response as text.
+pub(crate) async fn request_text(
     channel: Channel,
     method: Method,
     path: &str,
     body: Bytes,
 ) -> Result<String, Status> {
-    let body = exchange(channel, method, path, body).await?;
+    let body = request_bytes(channel, method, path, body).await?;
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
-pub(crate) async fn exchange(
+/// Sends an HTTP request, and returns the body of the response.
+pub(crate) async fn request_bytes(
     channel: Channel,
     method: Method,
     path: &str,
     body: Bytes,
 ) -> Result<Bytes, Status> {
-    whole(begin(channel, method, path, body).await?.into_body()).await
+    let response = send_request(channel, method, path, body).await?;
+    read_body(response.into_body()).await
 }
 
 /// Sends a request, and returns as soon as a successful response begins.
-pub(crate) async fn begin(
+pub(crate) async fn send_request(
     channel: Channel,
     method: Method,
     path: &str,
@@ -278,50 +284,58 @@ pub(crate) async fn begin(
         .uri(uri)
         .body(Body::new(Full::new(body)))
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let response = channel.http(request).await.map_err(|error| match &error {
-        SendError::Broken(cause) if was_no_grpc(cause) => unknown_call(),
-        _ => Status::from_error(Box::new(error)),
-    })?;
+
+    let response = channel
+        .send_http(request)
+        .await
+        .map_err(|error| match &error {
+            SendError::Broken(cause) if was_no_grpc(cause) => unsupported_call_error(),
+            _ => Status::from_error(Box::new(error)),
+        })?;
+
     let status = response.status();
     let response = response.map(Body::new);
     if status.is_success() {
         Ok(response)
     } else {
-        Err(refusal(status, &whole(response.into_body()).await?))
+        let body = read_body(response.into_body()).await?;
+        Err(parse_error_response(status, &body))
     }
 }
 
-pub(crate) async fn whole(body: Body) -> Result<Bytes, Status> {
-    let collected = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+pub(crate) async fn read_body(body: Body) -> Result<Bytes, Status> {
+    let collected = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
     collected
-        .map(|all| all.to_bytes())
+        .map(|chunks| chunks.to_bytes())
         .map_err(|error| Status::unavailable(format!("response lost: {error}")))
 }
 
-fn unknown_call() -> Status {
+fn unsupported_call_error() -> Status {
     Status::unimplemented(
         "this server does not support this call: it runs etcd or an older release",
     )
 }
 
 /// The error in a response that is not a success.
-fn refusal(status: StatusCode, body: &[u8]) -> Status {
+fn parse_error_response(status: StatusCode, body: &[u8]) -> Status {
     #[derive(Deserialize)]
-    struct Problem {
+    struct ErrorBody {
         message: Option<String>,
         /// The name of the error; the text if there is no message, as at the limits for connections
         /// and requests.
         error: Option<String>,
         outcome: Option<String>,
     }
+
     // An etcd with a newer grpc-go refuses everything but gRPC with 415; others reset the stream.
     if matches!(
         status,
         StatusCode::NOT_FOUND | StatusCode::UNSUPPORTED_MEDIA_TYPE
     ) {
-        return unknown_call();
+        return unsupported_call_error();
     }
-    let problem = serde_json::from_slice::<Problem>(body).ok();
+
+    let problem = serde_json::from_slice::<ErrorBody>(body).ok();
     let is_not_executed = problem
         .as_ref()
         .is_some_and(|problem| problem.outcome.as_deref() == Some("not executed"));
@@ -333,35 +347,38 @@ fn refusal(status: StatusCode, body: &[u8]) -> Status {
             String::from_utf8_lossy(body).trim_end()
         )
     });
+
     let code = match status {
         StatusCode::TOO_MANY_REQUESTS | StatusCode::INSUFFICIENT_STORAGE => Code::ResourceExhausted,
         _ if status.is_server_error() => Code::Unavailable,
         _ => Code::FailedPrecondition,
     };
-    let mut refusal = Status::new(code, message);
+    let mut error = Status::new(code, message);
     if is_not_executed && status == StatusCode::SERVICE_UNAVAILABLE {
-        refusal
+        error
             .metadata_mut()
-            .insert(TURNED_AWAY, MetadataValue::from_static("1"));
+            .insert(NOT_EXECUTED_MARKER, MetadataValue::from_static("1"));
     }
-    refusal
+    error
 }
 
 /// Whether a server was unavailable, and has said that it did not execute the request.
-fn is_turned_away(status: &Status) -> bool {
-    status.metadata().contains_key(TURNED_AWAY)
+fn is_marked_not_executed(status: &Status) -> bool {
+    status.metadata().contains_key(NOT_EXECUTED_MARKER)
 }
 
-/// If a server has turned a request away, makes the error one for which the client tries the next.
-pub(crate) fn move_on(status: Status) -> Status {
-    if !is_turned_away(&status) {
+/// If an unavailable server has not executed a request, converts its error into one after which
+/// the client tries the next endpoint.
+pub(crate) fn make_retryable_if_not_executed(status: Status) -> Status {
+    if !is_marked_not_executed(&status) {
         return status;
     }
-    let mut retried = Status::unavailable(messages::NO_LEADER);
+
+    let mut retryable = Status::unavailable(messages::NO_LEADER);
     if let Ok(reason) = status.message().parse() {
-        retried.metadata_mut().insert("quorate-reason", reason);
+        retryable.metadata_mut().insert("quorate-reason", reason);
     }
-    retried
+    retryable
 }
 
 #[cfg(test)]
@@ -369,12 +386,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_etcd_does_not_know_the_call() {
+    fn not_found_and_unsupported_media_type_mean_unimplemented() {
         for status in [StatusCode::NOT_FOUND, StatusCode::UNSUPPORTED_MEDIA_TYPE] {
-            assert_eq!(refusal(status, b"").code(), Code::Unimplemented, "{status}");
+            assert_eq!(
+                parse_error_response(status, b"").code(),
+                Code::Unimplemented,
+                "{status}"
+            );
         }
         assert_eq!(
-            refusal(StatusCode::CONFLICT, b"busy").code(),
+            parse_error_response(StatusCode::CONFLICT, b"busy").code(),
             Code::FailedPrecondition
         );
     }

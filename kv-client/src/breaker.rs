@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 /// A circuit that was closed again this long ago starts with the shortest pause if it opens.
-const FORGIVE_AFTER: Duration = Duration::from_secs(30);
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(30);
 
 /// Decides whether a server may be called.
 ///
@@ -126,20 +126,20 @@ impl Breaker {
         }
     }
 
-    /// Takes note that a call has ended. Only needed for calls without an outcome, such as
+    /// Records that a call has ended. Only needed for calls without an outcome, such as
     /// cancelled ones: in a half-open circuit, the next trial can start.
     pub fn trial_ended(&mut self) {
         self.trial_until = None;
     }
 
-    /// Takes note of a successful call.
+    /// Records a successful call.
     pub fn succeeded(&mut self) {
         self.failures = 0;
         self.is_closed = true;
         self.trial_until = None;
     }
 
-    /// Takes note of a failed call.
+    /// Records a failed call.
     pub fn failed(&mut self, now: Instant) {
         self.failures = self.failures.saturating_add(1);
         if self.failures >= self.rules.failures_max || self.circuit(now) == Circuit::HalfOpen {
@@ -153,18 +153,20 @@ impl Breaker {
             // Calls that were in progress when the circuit opened say nothing new.
             Some(until) if !self.is_closed && now < until => return,
             Some(until)
-                if self.is_closed && now.saturating_duration_since(until) > FORGIVE_AFTER =>
+                if self.is_closed && now.saturating_duration_since(until) > BACKOFF_RESET_AFTER =>
             {
                 self.openings = 0
             }
             _ => {}
         }
+
         let factor = 2u32.saturating_pow(self.openings);
         let pause = self
             .rules
             .pause_min
             .saturating_mul(factor)
             .min(self.rules.pause_max);
+
         self.openings = self.openings.saturating_add(1);
         self.failures = 0;
         self.pause_until = Some(now + pause);
@@ -177,19 +179,20 @@ impl Breaker {
 mod tests {
     use super::*;
 
-    fn after(start: Instant, ms: u64) -> Instant {
+    fn plus_ms(start: Instant, ms: u64) -> Instant {
         start + Duration::from_millis(ms)
     }
 
     #[test]
-    fn failures_must_be_in_a_row() {
+    fn only_consecutive_failures_open_the_circuit() {
         let mut breaker = Breaker::new(BreakerRules::default());
-        let t = Instant::now();
+        let start = Instant::now();
+
         for _ in 0..3 {
             for _ in 0..4 {
-                breaker.failed(t);
+                breaker.failed(start);
             }
-            assert!(breaker.admits(t));
+            assert!(breaker.admits(start));
             breaker.succeeded();
         }
     }
@@ -199,42 +202,48 @@ mod tests {
         let mut breaker = Breaker::new(BreakerRules::default());
         let mut now = Instant::now();
         breaker.open(now);
+
         let mut pauses = Vec::new();
         for _ in 0..7 {
             let until = breaker.admits_from().unwrap();
             pauses.push((until - now).as_secs());
-            assert!(!breaker.admits(after(now, 999)));
+            assert!(!breaker.admits(plus_ms(now, 999)));
             now = until;
             assert!(breaker.admits(now));
             breaker.failed(now);
         }
         assert_eq!(pauses, [1, 2, 4, 8, 16, 30, 30]);
+
         breaker.succeeded();
         now += Duration::from_secs(61);
         breaker.open(now);
-        assert_eq!(breaker.admits_from(), Some(after(now, 1000)));
+        assert_eq!(breaker.admits_from(), Some(plus_ms(now, 1000)));
     }
 
     #[test]
     fn late_failures_do_not_lengthen_a_pause() {
         let mut breaker = Breaker::new(BreakerRules::default());
-        let t = Instant::now();
-        breaker.open(t);
+        let start = Instant::now();
+        breaker.open(start);
+
         for ms in 0..20 {
-            breaker.failed(after(t, ms));
+            breaker.failed(plus_ms(start, ms));
         }
-        assert_eq!(breaker.admits_from(), Some(after(t, 1000)));
+
+        assert_eq!(breaker.admits_from(), Some(plus_ms(start, 1000)));
     }
 
     #[test]
     fn a_trial_without_an_outcome_does_not_block_the_next_one_for_ever() {
         let mut breaker = Breaker::new(BreakerRules::default());
-        let t = Instant::now();
-        breaker.open(t);
-        assert!(breaker.admits(after(t, 1000)));
-        assert!(!breaker.admits(after(t, 5999)));
-        assert!(breaker.admits(after(t, 6000)));
+        let start = Instant::now();
+        breaker.open(start);
+
+        assert!(breaker.admits(plus_ms(start, 1000)));
+        assert!(!breaker.admits(plus_ms(start, 5999)));
+        assert!(breaker.admits(plus_ms(start, 6000)));
+
         breaker.trial_ended();
-        assert!(breaker.admits(after(t, 6000)));
+        assert!(breaker.admits(plus_ms(start, 6000)));
     }
 }

@@ -13,7 +13,7 @@ use crate::connection::Channel;
 
 /// A request that can be sent several times.
 #[derive(Clone)]
-pub(crate) struct Encoded {
+pub(crate) struct EncodedRequest {
     method: Method,
     message: Bytes,
     needs_leader: bool,
@@ -21,9 +21,9 @@ pub(crate) struct Encoded {
     trace: Option<Context>,
 }
 
-impl Encoded {
-    pub(crate) fn new<C: Call>(request: &C, needs_leader: bool) -> Encoded {
-        Encoded {
+impl EncodedRequest {
+    pub(crate) fn new<C: Call>(request: &C, needs_leader: bool) -> EncodedRequest {
+        EncodedRequest {
             method: C::METHOD,
             message: request.encode_to_vec().into(),
             needs_leader,
@@ -32,13 +32,15 @@ impl Encoded {
     }
 
     pub(crate) async fn send(self, channel: Channel) -> Result<Bytes, Status> {
-        let bytes = self.message.len();
+        let request_bytes = self.message.len();
         let bytes_max = channel.options.request_bytes_max;
-        if bytes > bytes_max {
-            let why =
-                format!("the request has {bytes} bytes, but --max-request-bytes is {bytes_max}");
-            return Err(Status::resource_exhausted(why));
+        if request_bytes > bytes_max {
+            let message = format!(
+                "the request has {request_bytes} bytes, but --max-request-bytes is {bytes_max}"
+            );
+            return Err(Status::resource_exhausted(message));
         }
+
         let response_bytes_max = match self.method {
             Method::Range => channel.options.range_bytes_max,
             _ => usize::MAX,
@@ -48,7 +50,8 @@ impl Encoded {
         let origin = channel.origin.clone();
         let mut client =
             Grpc::with_origin(channel, origin).max_decoding_message_size(response_bytes_max);
-        let mut request = with_leader(self.message, self.needs_leader);
+
+        let mut request = request_with_leader_check(self.message, self.needs_leader);
         if let Some(Ok(trace)) = self.trace.map(|trace| trace.header().parse()) {
             request.metadata_mut().insert("traceparent", trace);
         }
@@ -56,19 +59,20 @@ impl Encoded {
             let scope = MetadataValue::from_static("diagnosis");
             request.metadata_mut().insert("quorate-scope", scope);
         }
+
         kv_proto::codec::call_encoded(&mut client, self.method, request).await
     }
 }
 
 /// Sends a request once, on one connection.
 pub(crate) async fn send<C: Call>(channel: Channel, request: &C) -> Result<C::Response, Status> {
-    let response = Encoded::new(request, false).send(channel).await?;
+    let response = EncodedRequest::new(request, false).send(channel).await?;
     C::Response::decode(response).map_err(|error| Status::internal(error.to_string()))
 }
 
 /// Builds a request. With `needs_leader`, it carries etcd's metadata key that makes a member
 /// without a leader reject it at once, instead of holding it until it times out.
-pub(crate) fn with_leader<T>(
+pub(crate) fn request_with_leader_check<T>(
     message: impl tonic::IntoRequest<T>,
     needs_leader: bool,
 ) -> tonic::Request<T> {

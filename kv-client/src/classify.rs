@@ -12,7 +12,7 @@ use crate::connection::{DialError, SendError};
 
 /// What is known about a request after a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum FailureKind {
     /// Not sent or not accepted: there is no connection, or the server is shutting down. Another
     /// endpoint may work.
     Unreachable,
@@ -27,24 +27,24 @@ pub enum Kind {
     /// Rejected because of its content; not executed. It will be rejected again.
     Rejected,
     /// The server is not a working store, and nothing was executed. Another endpoint may be one.
-    Foreign,
+    NotAStore,
     /// No response arrived, or the server does not know the outcome. It may have been executed.
-    Lost,
+    ResponseLost,
     /// The server failed without indicating whether the request was executed.
-    Faulty,
+    ServerError,
 }
 
-impl Kind {
+impl FailureKind {
     /// Whether the request has certainly changed nothing, so that a write can be retried.
     pub fn is_certainly_not_executed(self) -> bool {
         match self {
-            Kind::Unreachable
-            | Kind::NoLeader
-            | Kind::Busy
-            | Kind::Unavailable
-            | Kind::Rejected
-            | Kind::Foreign => true,
-            Kind::Lost | Kind::Faulty => false,
+            FailureKind::Unreachable
+            | FailureKind::NoLeader
+            | FailureKind::Busy
+            | FailureKind::Unavailable
+            | FailureKind::Rejected
+            | FailureKind::NotAStore => true,
+            FailureKind::ResponseLost | FailureKind::ServerError => false,
         }
     }
 }
@@ -53,7 +53,7 @@ impl Kind {
 #[derive(Clone, Debug)]
 pub struct Failure {
     /// What it says about the request.
-    pub kind: Kind,
+    pub kind: FailureKind,
     /// The gRPC status.
     pub code: Code,
     /// The server's message, or a description if there is none.
@@ -63,7 +63,7 @@ pub struct Failure {
 impl From<DialError> for Failure {
     fn from(error: DialError) -> Failure {
         Failure {
-            kind: Kind::Unreachable,
+            kind: FailureKind::Unreachable,
             code: Code::Unavailable,
             message: error.to_string(),
         }
@@ -79,23 +79,24 @@ impl From<Status> for Failure {
                 if status.message().contains(messages::TOO_MANY_CONNECTIONS) =>
             {
                 return Failure {
-                    kind: Kind::Unreachable,
+                    kind: FailureKind::Unreachable,
                     code: Code::Unavailable,
                     message: messages::TOO_MANY_CONNECTIONS.to_owned(),
                 };
             }
-            Some(Some(SendError::NotSent(..) | SendError::Refused(_))) => Kind::Unreachable,
+            Some(Some(SendError::NotSent(..) | SendError::Refused(_))) => FailureKind::Unreachable,
             Some(Some(SendError::NotGrpc(http))) => {
                 return Failure {
-                    kind: of_http(*http),
+                    kind: classify_http_status(*http),
                     code: Code::Unimplemented,
                     message: status.message().to_owned(),
                 };
             }
             // Any other local error occurs after the request was sent: the response was cut off.
-            Some(_) => Kind::Lost,
+            Some(_) => FailureKind::ResponseLost,
             None => classify_response(&status),
         };
+
         // A node that is catching up says "no leader", which every release retries, and adds the
         // real reason.
         let reason = status.metadata().get("quorate-reason");
@@ -110,33 +111,33 @@ impl From<Status> for Failure {
 
 /// Classifies a response that is not gRPC by its HTTP status. It may come from a proxy whose server
 /// has received the request, unless the status blames the request.
-fn of_http(status: StatusCode) -> Kind {
+fn classify_http_status(status: StatusCode) -> FailureKind {
     match status {
         StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
-            Kind::Lost
+            FailureKind::ResponseLost
         }
-        StatusCode::REQUEST_TIMEOUT => Kind::Lost,
-        _ if status.is_client_error() => Kind::Foreign,
-        _ => Kind::Faulty,
+        StatusCode::REQUEST_TIMEOUT => FailureKind::ResponseLost,
+        _ if status.is_client_error() => FailureKind::NotAStore,
+        _ => FailureKind::ServerError,
     }
 }
 
 /// Classifies an error sent by the server itself.
-fn classify_response(status: &Status) -> Kind {
+fn classify_response(status: &Status) -> FailureKind {
     let by_error = ErrorCode::from_status(status).and_then(classify_refusal);
     let by_code = classify_grpc_code(status.code());
 
     match status.metadata().get(OUTCOME_HEADER) {
         Some(outcome) if outcome == NOT_EXECUTED => by_error.unwrap_or(match by_code {
-            Kind::Lost => Kind::Unavailable,
+            FailureKind::ResponseLost => FailureKind::Unavailable,
             // Another node may be able to serve the request.
-            Kind::Faulty if status.code() == Code::Internal => Kind::Foreign,
-            _ => Kind::Rejected,
+            FailureKind::ServerError if status.code() == Code::Internal => FailureKind::NotAStore,
+            _ => FailureKind::Rejected,
         }),
-        Some(_) if by_code == Kind::Lost => Kind::Lost,
-        Some(_) => Kind::Faulty,
+        Some(_) if by_code == FailureKind::ResponseLost => FailureKind::ResponseLost,
+        Some(_) => FailureKind::ServerError,
         // grpc-go reports this after it has executed the request, with the code of a rejection.
-        None if status.message().contains(messages::RESPONSE_TOO_LARGE) => Kind::Faulty,
+        None if status.message().contains(messages::RESPONSE_TOO_LARGE) => FailureKind::ServerError,
         None => by_error.unwrap_or(by_code),
     }
 }
@@ -144,24 +145,24 @@ fn classify_response(status: &Status) -> Kind {
 /// Classifies the errors that exclude execution although their gRPC code does not, or that another
 /// endpoint may not return. etcd's `leader changed` and `server stopped` are not among them,
 /// because they can occur after the proposal.
-fn classify_refusal(error: ErrorCode) -> Option<Kind> {
+fn classify_refusal(error: ErrorCode) -> Option<FailureKind> {
     match error {
         ErrorCode::NoLeader
         | ErrorCode::NotLeader
         | ErrorCode::NotForLearners
         | ErrorCode::CatchingUp
-        | ErrorCode::NoBackend => Some(Kind::NoLeader),
-        ErrorCode::TooManyRequests | ErrorCode::TooManyLogins => Some(Kind::Busy),
+        | ErrorCode::NoBackend => Some(FailureKind::NoLeader),
+        ErrorCode::TooManyRequests | ErrorCode::TooManyLogins => Some(FailureKind::Busy),
         ErrorCode::Unhealthy
         | ErrorCode::NotCapable
         | ErrorCode::Corrupt
-        | ErrorCode::UnsupportedProtocol => Some(Kind::Rejected),
-        ErrorCode::NoWebApp => Some(Kind::Foreign),
+        | ErrorCode::UnsupportedProtocol => Some(FailureKind::Rejected),
+        ErrorCode::NoWebApp => Some(FailureKind::NotAStore),
         _ => None,
     }
 }
 
-fn classify_grpc_code(code: Code) -> Kind {
+fn classify_grpc_code(code: Code) -> FailureKind {
     match code {
         Code::InvalidArgument
         | Code::NotFound
@@ -171,9 +172,11 @@ fn classify_grpc_code(code: Code) -> Kind {
         | Code::FailedPrecondition
         | Code::OutOfRange
         | Code::Unimplemented
-        | Code::Unauthenticated => Kind::Rejected,
-        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => Kind::Lost,
-        Code::Ok | Code::Unknown | Code::Aborted | Code::Internal | Code::DataLoss => Kind::Faulty,
+        | Code::Unauthenticated => FailureKind::Rejected,
+        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => FailureKind::ResponseLost,
+        Code::Ok | Code::Unknown | Code::Aborted | Code::Internal | Code::DataLoss => {
+            FailureKind::ServerError
+        }
     }
 }
 
@@ -181,13 +184,13 @@ fn classify_grpc_code(code: Code) -> Kind {
 mod tests {
     use tonic::{Code, Status};
 
-    use super::{Failure, Kind};
+    use super::{Failure, FailureKind};
     use crate::connection::SendError;
 
     #[test]
-    fn what_a_server_answers() {
-        use Kind::{Busy, Faulty, Foreign, Lost, NoLeader, Rejected};
-        let lost = "etcdserver: request timed out, possibly due to";
+    fn server_errors_are_classified_by_code_and_message() {
+        use FailureKind::{Busy, NoLeader, NotAStore, Rejected, ResponseLost, ServerError};
+        let timed_out = "etcdserver: request timed out, possibly due to";
         for (code, message, expected) in [
             (Code::Unavailable, "etcdserver: no leader", NoLeader),
             (Code::FailedPrecondition, "etcdserver: not leader", NoLeader),
@@ -240,24 +243,44 @@ mod tests {
             (
                 Code::ResourceExhausted,
                 "grpc: trying to send message larger than max (9 vs. 8)",
-                Faulty,
+                ServerError,
             ),
-            (Code::Unavailable, "etcdserver: request timed out", Lost),
             (
                 Code::Unavailable,
-                &format!("{lost} previous leader failure"),
-                Lost,
+                "etcdserver: request timed out",
+                ResponseLost,
             ),
-            (Code::Unavailable, &format!("{lost} connection lost"), Lost),
-            (Code::Unavailable, "etcdserver: leader changed", Lost),
-            (Code::Unavailable, "etcdserver: server stopped", Lost),
+            (
+                Code::Unavailable,
+                &format!("{timed_out} previous leader failure"),
+                ResponseLost,
+            ),
+            (
+                Code::Unavailable,
+                &format!("{timed_out} connection lost"),
+                ResponseLost,
+            ),
+            (
+                Code::Unavailable,
+                "etcdserver: leader changed",
+                ResponseLost,
+            ),
+            (
+                Code::Unavailable,
+                "etcdserver: server stopped",
+                ResponseLost,
+            ),
             (
                 Code::Unavailable,
                 "etcdserver: no leader, or so it seems",
-                Lost,
+                ResponseLost,
             ),
-            (Code::Unavailable, "upstream connect error", Lost),
-            (Code::DeadlineExceeded, "context deadline exceeded", Lost),
+            (Code::Unavailable, "upstream connect error", ResponseLost),
+            (
+                Code::DeadlineExceeded,
+                "context deadline exceeded",
+                ResponseLost,
+            ),
             (
                 Code::Unavailable,
                 "no storage node could take the request: it was not executed",
@@ -266,12 +289,12 @@ mod tests {
             (
                 Code::Unavailable,
                 "no web app could take the request: nothing was changed",
-                Foreign,
+                NotAStore,
             ),
             (
                 Code::Unavailable,
                 "the web app did not answer in time: the request may have been executed",
-                Lost,
+                ResponseLost,
             ),
             (
                 Code::Unimplemented,
@@ -279,35 +302,37 @@ mod tests {
                 Rejected,
             ),
             (Code::Internal, "gRPC needs HTTP/2", Rejected),
-            (Code::Internal, "oops", Faulty),
-            (Code::Unknown, "etcdserver: no", Faulty),
+            (Code::Internal, "oops", ServerError),
+            (Code::Unknown, "etcdserver: no", ServerError),
         ] {
             let failure = Failure::from(Status::new(code, message));
             assert_eq!(failure.kind, expected, "{code:?} {message:?}");
-            let executed_maybe = matches!(expected, Lost | Faulty);
+
+            let may_be_executed = matches!(expected, ResponseLost | ServerError);
             assert_eq!(
                 failure.kind.is_certainly_not_executed(),
-                !executed_maybe,
+                !may_be_executed,
                 "{message:?}"
             );
         }
     }
 
     #[test]
-    fn what_is_not_grpc() {
+    fn non_grpc_responses_are_classified_by_http_status() {
         for (http, expected) in [
-            (404, Kind::Foreign),
-            (405, Kind::Foreign),
-            (415, Kind::Foreign),
-            (408, Kind::Lost),
-            (502, Kind::Lost),
-            (503, Kind::Lost),
-            (504, Kind::Lost),
-            (200, Kind::Faulty),
-            (500, Kind::Faulty),
+            (404, FailureKind::NotAStore),
+            (405, FailureKind::NotAStore),
+            (415, FailureKind::NotAStore),
+            (408, FailureKind::ResponseLost),
+            (502, FailureKind::ResponseLost),
+            (503, FailureKind::ResponseLost),
+            (504, FailureKind::ResponseLost),
+            (200, FailureKind::ServerError),
+            (500, FailureKind::ServerError),
         ] {
             let http = http::StatusCode::from_u16(http).unwrap();
             let failure = Failure::from(Status::from_error(Box::new(SendError::NotGrpc(http))));
+
             assert_eq!(failure.kind, expected, "{http}");
             assert!(
                 failure.message.contains("not a store"),
@@ -318,9 +343,9 @@ mod tests {
     }
 
     #[test]
-    fn a_response_that_broke_off_is_lost() {
+    fn interrupted_response_counts_as_lost() {
         let status = Status::from_error(Box::new(std::io::Error::other("reset by peer")));
-        assert_eq!(Failure::from(status).kind, Kind::Lost);
+        assert_eq!(Failure::from(status).kind, FailureKind::ResponseLost);
     }
 
     #[test]
@@ -332,49 +357,49 @@ mod tests {
                 "reworded",
                 "no_leader",
                 "not-executed",
-                Kind::NoLeader,
+                FailureKind::NoLeader,
             ),
             (
                 Code::Unavailable,
                 no_leader,
                 "no_leader",
                 "unknown",
-                Kind::Lost,
+                FailureKind::ResponseLost,
             ),
             (
                 Code::Unavailable,
                 no_leader,
                 "no_leader",
                 "new-outcome",
-                Kind::Lost,
+                FailureKind::ResponseLost,
             ),
             (
                 Code::Unavailable,
                 "",
                 "stopped",
                 "not-executed",
-                Kind::Unavailable,
+                FailureKind::Unavailable,
             ),
             (
                 Code::Unknown,
                 "",
                 "new_error",
                 "not-executed",
-                Kind::Rejected,
+                FailureKind::Rejected,
             ),
             (
                 Code::Internal,
                 "",
                 "store_failed",
                 "not-executed",
-                Kind::Foreign,
+                FailureKind::NotAStore,
             ),
             (
                 Code::ResourceExhausted,
                 "",
                 "response_too_large",
                 "unknown",
-                Kind::Faulty,
+                FailureKind::ServerError,
             ),
         ] {
             let mut status = Status::new(code, message);
@@ -384,6 +409,7 @@ mod tests {
             status
                 .metadata_mut()
                 .insert("quorate-outcome", outcome.parse().unwrap());
+
             assert_eq!(Failure::from(status).kind, expected, "{name} {outcome}");
         }
     }

@@ -17,13 +17,13 @@ use prost::Message;
 use tonic::Code;
 
 use crate::auth::Auth;
-use crate::call::Encoded;
+use crate::call::EncodedRequest;
 use crate::connection::{Channel, Connection, Dialer};
 use crate::endpoint::Endpoint;
-use crate::failover::{self, Limits};
+use crate::failover::{self, Timeouts};
 use crate::options::Options;
 use crate::password_file::PasswordFile;
-use crate::pool::Pool;
+use crate::pool::EndpointPool;
 use crate::{Config, Error};
 
 /// How many connections to endpoints outside the configuration are kept, for calls like
@@ -41,32 +41,32 @@ pub struct Client {
 }
 
 struct ClientInner {
-    pool: Pool,
-    limits: Limits,
+    pool: EndpointPool,
+    timeouts: Timeouts,
     dialer: Dialer,
-    extra: Mutex<HashMap<String, Arc<Connection>>>,
+    extra_connections: Mutex<HashMap<String, Arc<Connection>>>,
 }
 
 /// Replaces TCP and TLS for a client and its clones. `connect` gets the host of an endpoint.
 ///
 /// # Panics
 /// If they were replaced before.
-pub fn connect_with(
+pub fn set_connector(
     client: &Client,
     connect: impl Fn(&str) -> kv_tls::AnyStream + Send + Sync + 'static,
 ) {
-    let replaced = client.inner.dialer.connector.set(Box::new(connect));
-    assert!(replaced.is_ok(), "a client has one way to connect");
+    let result = client.inner.dialer.connector.set(Box::new(connect));
+    assert!(result.is_ok(), "a client has one way to connect");
 }
 
 /// Makes nodes record this IP address as the author of what a client and its clones write.
 ///
 /// # Panics
 /// If an address was set before, or this one is not a valid header value.
-pub fn forward_for(client: &Client, address: &'static str) {
+pub fn set_forwarded_for(client: &Client, address: &'static str) {
     let header = HeaderValue::from_static(address);
-    let set = client.inner.dialer.forwarded_for.set(header);
-    assert!(set.is_ok(), "a client has one address");
+    let result = client.inner.dialer.forwarded_for.set(header);
+    assert!(result.is_ok(), "a client has one address");
 }
 
 /// Makes a client and its clones read this file whenever their password is rejected.
@@ -75,8 +75,8 @@ pub fn forward_for(client: &Client, address: &'static str) {
 /// If a file was set before.
 pub fn set_password_file(client: &Client, file: Option<PasswordFile>) {
     if let Some(file) = file {
-        let set = client.pool().auth().password_file.set(file);
-        assert!(set.is_ok(), "a client has one password file");
+        let result = client.pool().auth().password_file.set(file);
+        assert!(result.is_ok(), "a client has one password file");
     }
 }
 
@@ -84,8 +84,8 @@ pub fn set_password_file(client: &Client, file: Option<PasswordFile>) {
 ///
 /// # Errors
 /// Those of [`Client::new`].
-pub fn client_with(config: Config, options: Options) -> Result<Client, Error> {
-    Client::with(config, options)
+pub fn client_with_options(config: Config, options: Options) -> Result<Client, Error> {
+    Client::with_options(config, options)
 }
 
 /// A client of the one node at `address`, which shares the settings and the token of `client`.
@@ -93,7 +93,7 @@ pub fn client_with(config: Config, options: Options) -> Result<Client, Error> {
 ///
 /// # Errors
 /// [`Error::InvalidEndpoint`].
-pub fn client_of_node(
+pub fn single_node_client(
     client: &Client,
     endpoint: &str,
     address: SocketAddr,
@@ -101,14 +101,14 @@ pub fn client_of_node(
     let connection =
         Connection::new(Endpoint::parse(endpoint)?, &client.inner.dialer).with_address(address);
     let auth = Arc::clone(client.pool().auth());
-    Ok(client.with_pool(Pool::new(vec![Arc::new(connection)], auth)))
+    Ok(client.with_pool(EndpointPool::new(vec![Arc::new(connection)], auth)))
 }
 
 /// A client with the same connections and no user. A login needs a quorum, even if authentication
 /// is disabled.
 pub fn without_login(client: &Client) -> Client {
     let connections = client.pool().connections().cloned().collect();
-    client.with_pool(Pool::new(connections, Arc::new(Auth::new(None))))
+    client.with_pool(EndpointPool::new(connections, Arc::new(Auth::new(None))))
 }
 
 /// Whether the client was configured with this endpoint.
@@ -127,18 +127,16 @@ impl Client {
     /// [`Error::InvalidEndpoint`] if there is no endpoint or one is malformed, [`Error::Tls`] if
     /// certificates cannot be used.
     pub fn new(config: Config) -> Result<Client, Error> {
-        Client::with(config, Options::default())
+        Client::with_options(config, Options::default())
     }
 
-    fn with(config: Config, options: Options) -> Result<Client, Error> {
-        let dialer = Dialer::new(&config)?.with(options);
-        let connect =
-            |text: &String| Ok(Arc::new(Connection::new(Endpoint::parse(text)?, &dialer)));
-        let connections = config
-            .endpoints
-            .iter()
-            .map(connect)
-            .collect::<Result<Vec<_>, Error>>()?;
+    fn with_options(config: Config, options: Options) -> Result<Client, Error> {
+        let dialer = Dialer::new(&config)?.with_options(options);
+        let mut connections = Vec::new();
+        for endpoint in &config.endpoints {
+            let endpoint = Endpoint::parse(endpoint)?;
+            connections.push(Arc::new(Connection::new(endpoint, &dialer)));
+        }
         if connections.is_empty() {
             let reason = "at least one HOST:PORT is required".to_owned();
             return Err(Error::InvalidEndpoint {
@@ -146,29 +144,30 @@ impl Client {
                 reason,
             });
         }
-        let limits = Limits {
+
+        let timeouts = Timeouts {
             dial: config.dial_timeout,
             request: config.request_timeout,
         };
-        let pool = Pool::new(connections, Arc::new(Auth::new(config.credentials)));
-        let extra = Mutex::default();
+        let pool = EndpointPool::new(connections, Arc::new(Auth::new(config.credentials)));
+        let extra_connections = Mutex::default();
         Ok(Client {
             inner: Arc::new(ClientInner {
                 pool,
-                limits,
+                timeouts,
                 dialer,
-                extra,
+                extra_connections,
             }),
         })
     }
 
-    fn with_pool(&self, pool: Pool) -> Client {
+    fn with_pool(&self, pool: EndpointPool) -> Client {
         Client {
             inner: Arc::new(ClientInner {
                 pool,
-                limits: self.inner.limits,
+                timeouts: self.inner.timeouts,
                 dialer: self.inner.dialer.clone(),
-                extra: Mutex::default(),
+                extra_connections: Mutex::default(),
             }),
         }
     }
@@ -200,12 +199,13 @@ impl Client {
         ttl_s: i64,
     ) -> Result<(PutResponse, i64), Error> {
         let lease = self.lease_grant(ttl_s, 0).await?.id;
-        let written = self.put(PutRequest { lease, ..request }).await;
-        if matches!(written, Err(Error::Rejected { .. })) {
+        let result = self.put(PutRequest { lease, ..request }).await;
+        if matches!(result, Err(Error::Rejected { .. })) {
             // If this fails too, the lease still expires.
             let _ = self.lease_revoke(lease).await;
         }
-        Ok((written?, lease))
+
+        Ok((result?, lease))
     }
 
     /// Deletes keys. Retried only if the previous attempt was certainly not executed.
@@ -250,41 +250,40 @@ impl Client {
     /// [`Error::Timeout`].
     pub async fn token(&self) -> Result<Option<HeaderValue>, Error> {
         let call = |channel: Channel| async move { Ok(channel.token()) };
-        failover::read(self.pool(), self.limits(), call).await
+        failover::read(self.pool(), self.timeouts(), call).await
     }
 
     /// Discards a token that a server has rejected. The next call fetches a new one.
     pub fn give_up_token(&self) {
-        self.pool().auth().give_up();
+        self.pool().auth().discard_token();
     }
 
-    pub(crate) fn pool(&self) -> &Pool {
+    pub(crate) fn pool(&self) -> &EndpointPool {
         &self.inner.pool
     }
 
-    pub(crate) fn limits(&self) -> Limits {
-        self.inner.limits
+    pub(crate) fn timeouts(&self) -> Timeouts {
+        self.inner.timeouts
     }
 
     /// The connection to an endpoint, shared with the pool if the endpoint is in it.
     pub(crate) fn connection(&self, text: &str) -> Result<Arc<Connection>, Error> {
         let endpoint = Endpoint::parse(text)?;
-        if let Some(own) = self
-            .inner
-            .pool
-            .connections()
-            .find(|own| *own.endpoint() == endpoint)
-        {
-            return Ok(own.clone());
+        for connection in self.inner.pool.connections() {
+            if *connection.endpoint() == endpoint {
+                return Ok(connection.clone());
+            }
         }
+
         let mut extra = self
             .inner
-            .extra
+            .extra_connections
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = extra.get(text) {
-            return Ok(known.clone());
+        if let Some(cached) = extra.get(text) {
+            return Ok(cached.clone());
         }
+
         let connection = Arc::new(Connection::new(endpoint, &self.inner.dialer));
         if extra.len() < EXTRA_CONNECTIONS_MAX {
             extra.insert(text.to_owned(), connection.clone());
@@ -303,54 +302,56 @@ impl Client {
         needs_leader: bool,
     ) -> Result<C::Response, Error> {
         let response = self
-            .read_encoded(Encoded::new(request, needs_leader))
+            .read_encoded(EncodedRequest::new(request, needs_leader))
             .await?;
-        C::Response::decode(response).map_err(not_understood)
+        C::Response::decode(response).map_err(invalid_response_error)
     }
 
-    fn read_encoded(&self, request: Encoded) -> BoxFuture<'_, Result<Bytes, Error>> {
+    fn read_encoded(&self, request: EncodedRequest) -> BoxFuture<'_, Result<Bytes, Error>> {
         let call = move |channel| request.clone().send(channel);
-        Box::pin(failover::read(self.pool(), self.limits(), call))
+        Box::pin(failover::read(self.pool(), self.timeouts(), call))
     }
 
     /// Sends a write. Retries only if it was certainly not executed.
     pub(crate) async fn write<C: Call>(&self, request: &C) -> Result<C::Response, Error> {
-        let response = self.write_encoded(Encoded::new(request, true)).await?;
+        let response = self
+            .write_encoded(EncodedRequest::new(request, true))
+            .await?;
         C::Response::decode(response).map_err(|error| Error::OutcomeUnknown {
             message: format!("cannot decode the response: {error}"),
         })
     }
 
-    fn write_encoded(&self, request: Encoded) -> BoxFuture<'_, Result<Bytes, Error>> {
+    fn write_encoded(&self, request: EncodedRequest) -> BoxFuture<'_, Result<Bytes, Error>> {
         let call = move |channel| request.clone().send(channel);
-        Box::pin(failover::write(self.pool(), self.limits(), call))
+        Box::pin(failover::write(self.pool(), self.timeouts(), call))
     }
 
     /// Sends a request to one endpoint only.
-    pub(crate) async fn ask<C: Call>(
+    pub(crate) async fn call_endpoint<C: Call>(
         &self,
         endpoint: &str,
         request: &C,
     ) -> Result<C::Response, Error> {
-        let request = Encoded::new(request, false);
-        let response = self.ask_encoded(endpoint, request).await?;
-        C::Response::decode(response).map_err(not_understood)
+        let request = EncodedRequest::new(request, false);
+        let response = self.call_endpoint_encoded(endpoint, request).await?;
+        C::Response::decode(response).map_err(invalid_response_error)
     }
 
-    pub(crate) fn ask_encoded<'a>(
+    pub(crate) fn call_endpoint_encoded<'a>(
         &'a self,
         endpoint: &'a str,
-        request: Encoded,
+        request: EncodedRequest,
     ) -> BoxFuture<'a, Result<Bytes, Error>> {
         Box::pin(async move {
             let connection = self.connection(endpoint)?;
             let call = |channel| request.clone().send(channel);
-            failover::on_one(self.pool(), &connection, self.limits(), call).await
+            failover::read_from_endpoint(self.pool(), &connection, self.timeouts(), call).await
         })
     }
 }
 
-pub(crate) fn not_understood(error: prost::DecodeError) -> Error {
+pub(crate) fn invalid_response_error(error: prost::DecodeError) -> Error {
     Error::Rejected {
         code: Code::Internal,
         message: format!("cannot decode the response: {error}"),
@@ -387,7 +388,7 @@ mod tests {
     use super::is_read_only;
 
     #[test]
-    fn a_write_anywhere_makes_a_txn_a_write() {
+    fn txn_with_a_write_in_any_branch_is_not_read_only() {
         let op = |request| RequestOp {
             request: Some(request),
         };
@@ -398,9 +399,11 @@ mod tests {
             success,
             failure,
         };
+
         assert!(is_read_only(&txn(vec![], vec![])));
         assert!(is_read_only(&txn(vec![get.clone()], vec![get.clone()])));
         assert!(!is_read_only(&txn(vec![get.clone()], vec![put.clone()])));
+
         let nested = op(Request::RequestTxn(txn(vec![get.clone()], vec![put])));
         assert!(!is_read_only(&txn(vec![get, nested], vec![])));
     }

@@ -16,7 +16,7 @@ use tonic::{Status, Streaming};
 
 use crate::classify::Failure;
 use crate::connection::Channel;
-use crate::failover::{self, Limits};
+use crate::failover::{self, Timeouts};
 use crate::{Client, Error};
 
 impl Client {
@@ -83,7 +83,7 @@ impl Client {
     /// [`Error::InvalidEndpoint`], [`Error::NoQuorum`] if it cannot be reached, [`Error::Timeout`],
     /// [`Error::Rejected`].
     pub async fn status(&self, endpoint: &str) -> Result<StatusResponse, Error> {
-        self.ask(endpoint, &StatusRequest {}).await
+        self.call_endpoint(endpoint, &StatusRequest {}).await
     }
 
     /// Returns the hash of all keys at a revision (0: the current one) from one endpoint. For the
@@ -92,7 +92,8 @@ impl Client {
     /// # Errors
     /// As [`Client::status`].
     pub async fn hash_kv(&self, endpoint: &str, revision: i64) -> Result<HashKvResponse, Error> {
-        self.ask(endpoint, &HashKvRequest { revision }).await
+        self.call_endpoint(endpoint, &HashKvRequest { revision })
+            .await
     }
 
     /// Frees unused disk space of the member at one endpoint. An etcd member serves no other
@@ -101,7 +102,7 @@ impl Client {
     /// # Errors
     /// As [`Client::status`].
     pub async fn defragment(&self, endpoint: &str) -> Result<DefragmentResponse, Error> {
-        self.ask(endpoint, &DefragmentRequest {}).await
+        self.call_endpoint(endpoint, &DefragmentRequest {}).await
     }
 
     /// Transfers leadership to another member. `endpoint` must be that of the current leader.
@@ -113,8 +114,10 @@ impl Client {
         endpoint: &str,
         target_id: u64,
     ) -> Result<MoveLeaderResponse, Error> {
-        let answer = self.ask(endpoint, &MoveLeaderRequest { target_id }).await;
-        answer.map_err(|error| match error {
+        let result = self
+            .call_endpoint(endpoint, &MoveLeaderRequest { target_id })
+            .await;
+        result.map_err(|error| match error {
             Error::Timeout { message } => Error::OutcomeUnknown { message },
             other => other,
         })
@@ -126,15 +129,21 @@ impl Client {
     /// As [`Client::status`].
     pub async fn snapshot(&self, endpoint: &str) -> Result<Snapshot, Error> {
         let connection = self.connection(endpoint)?;
-        let parts = failover::on_one(self.pool(), &connection, self.limits(), snapshot).await?;
+        let parts = failover::read_from_endpoint(
+            self.pool(),
+            &connection,
+            self.timeouts(),
+            open_snapshot_stream,
+        )
+        .await?;
         Ok(Snapshot { parts })
     }
 
-    /// The limits of this client, with another request timeout.
-    pub(crate) fn limits_within(&self, request: std::time::Duration) -> Limits {
-        Limits {
+    /// The timeouts of this client, with another request timeout.
+    pub(crate) fn timeouts_for_request(&self, request: std::time::Duration) -> Timeouts {
+        Timeouts {
             request,
-            ..self.limits()
+            ..self.timeouts()
         }
     }
 }
@@ -152,11 +161,11 @@ impl Snapshot {
     /// error. The snapshot is then incomplete.
     pub async fn part(&mut self) -> Result<Option<SnapshotResponse>, Error> {
         let part = self.parts.message().await;
-        part.map_err(|status| failover::of_one(Failure::from(status)))
+        part.map_err(|status| failover::single_endpoint_error(Failure::from(status)))
     }
 }
 
-async fn snapshot(channel: Channel) -> Result<Streaming<SnapshotResponse>, Status> {
+async fn open_snapshot_stream(channel: Channel) -> Result<Streaming<SnapshotResponse>, Status> {
     let origin = channel.origin.clone();
     let mut service =
         MaintenanceClient::with_origin(channel, origin).max_decoding_message_size(usize::MAX);

@@ -40,7 +40,7 @@ pub struct Tls {
 }
 
 impl Tls {
-    pub(crate) fn is_wanted(&self) -> bool {
+    pub(crate) fn is_configured(&self) -> bool {
         self.insecure_skip_verify || self.ca.is_some() || self.cert.is_some() || self.key.is_some()
     }
 
@@ -62,6 +62,7 @@ impl Tls {
                 client_auth: "",
             },
         };
+
         ClientTls::load(files).map_err(|error| Error::Tls {
             message: error.to_string(),
         })
@@ -101,9 +102,10 @@ impl Credentials {
     pub fn new(user: &str, password: Option<&str>) -> Credentials {
         let (name, password) = match (password, user.split_once(':')) {
             (Some(password), _) => (user, password),
-            (None, Some(both)) => both,
+            (None, Some(name_and_password)) => name_and_password,
             (None, None) => (user, ""),
         };
+
         Credentials {
             name: name.to_owned(),
             password: password.to_owned(),

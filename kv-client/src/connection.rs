@@ -53,7 +53,7 @@ pub struct Dialer {
     timeout: Duration,
     tls: Option<ClientTls>,
     /// Whether to use TLS for endpoints without a scheme.
-    tls_unless_said: bool,
+    tls_by_default: bool,
     options: Arc<Options>,
     /// Replaces the network in a simulation.
     pub(crate) connector: Arc<OnceLock<Connector>>,
@@ -73,15 +73,16 @@ impl Dialer {
     /// # Errors
     /// [`Error::Tls`] if the certificates cannot be used.
     pub fn new(config: &Config) -> Result<Dialer, Error> {
-        let mut tls = config.tls.is_wanted();
-        let tls_unless_said = tls;
+        let tls_by_default = config.tls.is_configured();
+        let mut needs_tls = tls_by_default;
         for endpoint in &config.endpoints {
-            tls |= Endpoint::parse(endpoint)?.wants_tls();
+            needs_tls |= Endpoint::parse(endpoint)?.has_https_scheme();
         }
+
         Ok(Dialer {
             timeout: config.dial_timeout,
-            tls: tls.then(|| config.tls.load()).transpose()?,
-            tls_unless_said,
+            tls: needs_tls.then(|| config.tls.load()).transpose()?,
+            tls_by_default,
             options: Arc::default(),
             connector: Arc::default(),
             forwarded_for: Arc::default(),
@@ -90,7 +91,7 @@ impl Dialer {
 
     /// Replaces the default options.
     #[must_use]
-    pub fn with(self, options: Options) -> Dialer {
+    pub fn with_options(self, options: Options) -> Dialer {
         let options = Arc::new(options);
         Dialer { options, ..self }
     }
@@ -104,8 +105,8 @@ pub struct Connection {
     dialer: Dialer,
     sender: Mutex<Option<SendRequest<Body>>>,
     /// Held while dialling, so that concurrent requests wait for the same connection.
-    dialling: tokio::sync::Mutex<()>,
-    login: Arc<tokio::sync::Mutex<()>>,
+    dial_lock: tokio::sync::Mutex<()>,
+    login_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Why there is no connection. Nothing was sent.
@@ -116,7 +117,7 @@ pub struct DialError(String);
 impl DialError {
     /// Errors of the operating system are reduced to their kind. Others, such as an unknown host
     /// name, keep their text.
-    fn of_io(error: std::io::Error) -> DialError {
+    fn from_io(error: std::io::Error) -> DialError {
         DialError(match error.raw_os_error() {
             Some(_) => error.kind().to_string(),
             None => error.to_string(),
@@ -128,12 +129,12 @@ impl Connection {
     /// Does not connect yet.
     pub fn new(endpoint: Endpoint, dialer: &Dialer) -> Connection {
         Connection {
-            endpoint: endpoint.with_tls_unless_said(dialer.tls_unless_said),
+            endpoint: endpoint.with_default_tls(dialer.tls_by_default),
             address: None,
             dialer: dialer.clone(),
             sender: Mutex::new(None),
-            dialling: tokio::sync::Mutex::new(()),
-            login: Arc::default(),
+            dial_lock: tokio::sync::Mutex::new(()),
+            login_lock: Arc::default(),
         }
     }
 
@@ -149,12 +150,13 @@ impl Connection {
 
     /// Returns the open connection, or opens one within the dial timeout.
     pub async fn channel(&self) -> Result<Channel, DialError> {
-        if let Some(channel) = self.open_channel() {
+        if let Some(channel) = self.existing_channel() {
             return Ok(channel);
         }
+
         let dial = async {
-            let _only_one = self.dialling.lock().await;
-            match self.open_channel() {
+            let _dial_guard = self.dial_lock.lock().await;
+            match self.existing_channel() {
                 Some(channel) => Ok(channel),
                 None => self.dial().await,
             }
@@ -168,31 +170,32 @@ impl Connection {
         }
     }
 
-    fn open_channel(&self) -> Option<Channel> {
+    fn existing_channel(&self) -> Option<Channel> {
         let sender = self.sender.lock().unwrap_or_else(PoisonError::into_inner);
-        let open = sender
-            .as_ref()
-            .filter(|sender| !sender.is_closed())?
-            .clone();
-        Some(self.channel_of(open))
+        match &*sender {
+            Some(sender) if !sender.is_closed() => Some(self.new_channel(sender.clone())),
+            _ => None,
+        }
     }
 
     // Boxed, so that hyper's client is compiled here and not in every program.
     fn dial(&self) -> BoxFuture<'_, Result<Channel, DialError>> {
-        Box::pin(self.dial_now())
+        Box::pin(self.dial_unboxed())
     }
 
-    async fn dial_now(&self) -> Result<Channel, DialError> {
+    async fn dial_unboxed(&self) -> Result<Channel, DialError> {
         if let Some(connect) = self.dialer.connector.get() {
-            let (stream, first) = heard(connect(&self.endpoint.host));
-            return self.open(Box::new(stream), first).await;
+            let (stream, first_byte) = heard(connect(&self.endpoint.host));
+            return self.start_http2(Box::new(stream), first_byte).await;
         }
-        let stream = self.connect().await.map_err(DialError::of_io)?;
-        stream.set_nodelay(true).map_err(DialError::of_io)?;
+
+        let stream = self.connect_tcp().await.map_err(DialError::from_io)?;
+        stream.set_nodelay(true).map_err(DialError::from_io)?;
         if !self.endpoint.is_tls() {
-            let (stream, first) = heard(stream);
-            return self.open(Box::new(stream), first).await;
+            let (stream, first_byte) = heard(stream);
+            return self.start_http2(Box::new(stream), first_byte).await;
         }
+
         let Some(tls) = &self.dialer.tls else {
             return Err(DialError(
                 "TLS is not configured: use --cacert, or https:// in --endpoints".to_owned(),
@@ -201,14 +204,14 @@ impl Connection {
         let stream = tls
             .connect(stream, &self.endpoint.host, Alpn::Http2)
             .await
-            .map_err(DialError::of_io)?;
-        let (stream, first) = heard(stream);
-        self.open(Box::new(stream), first).await
+            .map_err(DialError::from_io)?;
+        let (stream, first_byte) = heard(stream);
+        self.start_http2(Box::new(stream), first_byte).await
     }
 
     /// Connects to the first address of the host that responds. One whose machine is down does not
     /// even refuse, so each address only gets its share of the time that is left.
-    async fn connect(&self) -> io::Result<TcpStream> {
+    async fn connect_tcp(&self) -> io::Result<TcpStream> {
         if let Some(address) = self.address {
             return TcpStream::connect(address).await;
         }
@@ -217,28 +220,32 @@ impl Connection {
         let addresses: Vec<_> = lookup_host((self.endpoint.host.as_str(), self.endpoint.port))
             .await?
             .collect();
-        let mut failed = io::Error::other("the host has no address");
-        for (left, address) in (1..=addresses.len() as u32).rev().zip(addresses) {
-            let share = self.dialer.timeout.saturating_sub(started.elapsed()) / left;
+
+        let mut last_error = io::Error::other("the host has no address");
+        let address_count = addresses.len();
+        for (index, address) in addresses.into_iter().enumerate() {
+            let addresses_left = (address_count - index) as u32;
+            let share = self.dialer.timeout.saturating_sub(started.elapsed()) / addresses_left;
             match tokio::time::timeout(share, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => return Ok(stream),
-                Ok(Err(error)) => failed = error,
+                Ok(Err(error)) => last_error = error,
                 Err(_) => {
                     let text = format!("no connection within {:?}", self.dialer.timeout);
-                    failed = io::Error::other(text);
+                    last_error = io::Error::other(text);
                 }
             }
         }
-        Err(failed)
+
+        Err(last_error)
     }
 
     /// Starts HTTP/2 on a stream, and waits for its first byte, which every server sends at once.
     /// Until then, the server may hang, although its system has accepted the connection, or still
     /// reject our certificate. The outcome of a request sent before that would be unknown.
-    async fn open(
+    async fn start_http2(
         &self,
         stream: AnyStream,
-        first: oneshot::Receiver<io::Result<()>>,
+        first_byte: oneshot::Receiver<io::Result<()>>,
     ) -> Result<Channel, DialError> {
         let (sender, connection) = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
@@ -252,7 +259,8 @@ impl Connection {
             .max_local_error_reset_streams(None::<usize>)
             .handshake(TokioIo::new(Corked::new(stream)))
             .await
-            .map_err(|error| DialError(describe(&error)))?;
+            .map_err(|error| DialError(format_error_chain(&error)))?;
+
         let name = self.endpoint.to_string();
         // Ends when the last sender is dropped or the connection breaks, which requests in flight
         // report themselves.
@@ -260,16 +268,17 @@ impl Connection {
             if let Err(error) = connection.await {
                 tracing::debug!(
                     endpoint = name,
-                    error = describe(&error),
+                    error = format_error_chain(&error),
                     "connection ended"
                 );
             }
         });
-        let reason = match first.await {
+
+        let reason = match first_byte.await {
             Ok(Ok(())) => {
                 // Publish the sender only now, because concurrent requests use it at once.
                 *self.sender.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender.clone());
-                return Ok(self.channel_of(sender));
+                return Ok(self.new_channel(sender));
             }
             Ok(Err(reason)) => reason.to_string(),
             Err(_) => "the connection was closed".to_owned(),
@@ -281,14 +290,14 @@ impl Connection {
         }))
     }
 
-    fn channel_of(&self, sender: SendRequest<Body>) -> Channel {
+    fn new_channel(&self, sender: SendRequest<Body>) -> Channel {
         Channel {
             sender,
             origin: self.endpoint.origin.clone(),
             token: self.dialer.options.token.clone(),
             forwarded_for: self.dialer.forwarded_for.get().cloned(),
             options: Arc::clone(&self.dialer.options),
-            login: Arc::clone(&self.login),
+            login_lock: Arc::clone(&self.login_lock),
         }
     }
 }
@@ -305,7 +314,7 @@ pub struct Channel {
     pub(crate) options: Arc<Options>,
     /// Held while logging in at this server, so that concurrent requests wait for the same token.
     /// One that does not respond must not keep requests from logging in at another one.
-    pub(crate) login: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) login_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Channel {
@@ -318,7 +327,7 @@ impl Channel {
     }
 
     /// Sends a request that is not gRPC.
-    pub(crate) async fn http(
+    pub(crate) async fn send_http(
         mut self,
         request: Request<Body>,
     ) -> Result<Response<Incoming>, SendError> {
@@ -331,43 +340,46 @@ impl Channel {
     ) -> impl Future<Output = Result<Response<Incoming>, SendError>> + Send + use<> {
         request.headers_mut().insert(hold::CLIENT_HEADER, VERSION);
         if let Some(token) = &self.token {
-            request.headers_mut().insert(TOKEN, token.clone());
+            request.headers_mut().insert(TOKEN_HEADER, token.clone());
         }
         if let Some(address) = &self.forwarded_for {
             request
                 .headers_mut()
                 .insert("x-forwarded-for", address.clone());
         }
+
         let hint = match self.origin.scheme_str() {
             Some("https") => "",
             _ => HTTPS_HINT,
         };
-        let sent = self.sender.try_send_request(request);
+        let pending_response = self.sender.try_send_request(request);
         async move {
-            sent.await.map_err(|error| match error.message() {
-                Some(_) => SendError::NotSent(error.into_error(), hint),
-                None if was_cut_off(error.error()) => SendError::Refused(error.into_error()),
-                None => SendError::Broken(error.into_error()),
-            })
+            pending_response
+                .await
+                .map_err(|error| match error.message() {
+                    Some(_) => SendError::NotSent(error.into_error(), hint),
+                    None if was_cut_off(error.error()) => SendError::Refused(error.into_error()),
+                    None => SendError::Broken(error.into_error()),
+                })
         }
     }
 }
 
 /// etcd's metadata key for the token.
-const TOKEN: &str = "token";
+const TOKEN_HEADER: &str = "token";
 
 /// Why a request got no response.
 // Deliberately without a source: tonic would derive its own status code from it.
 #[derive(Debug, thiserror::Error)]
 pub enum SendError {
     /// The request was not sent. The text is a hint for the user.
-    #[error("not sent: {}{}", describe(.0), .1)]
+    #[error("not sent: {}{}", format_error_chain(.0), .1)]
     NotSent(hyper::Error, &'static str),
     /// The server did not process it, for example because it is shutting down.
-    #[error("refused by the server: {}", describe(.0))]
+    #[error("refused by the server: {}", format_error_chain(.0))]
     Refused(hyper::Error),
     /// The request may have reached the server.
-    #[error("connection lost: {}", describe(.0))]
+    #[error("connection lost: {}", format_error_chain(.0))]
     Broken(hyper::Error),
     /// The server does not speak gRPC.
     #[error("this is not a store's client port (HTTP status {})", .0.as_u16())]
@@ -384,9 +396,9 @@ impl tower::Service<Request<Body>> for Channel {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let sent = self.send(request.map(ends_with_its_last_frame));
+        let pending_response = self.send(request.map(ends_with_its_last_frame));
         Box::pin(async move {
-            let response = sent.await?;
+            let response = pending_response.await?;
             if is_grpc(&response) {
                 Ok(response)
             } else {
@@ -409,7 +421,7 @@ fn is_grpc<B>(response: &Response<B>) -> bool {
 }
 
 /// An error with its causes. hyper's own text contains only the outermost.
-fn describe(error: &dyn std::error::Error) -> String {
+fn format_error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

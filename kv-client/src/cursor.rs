@@ -24,7 +24,7 @@ pub(crate) struct Cursor {
 
 /// The events of one revision exceed [`REVISION_BYTES_MAX`].
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct TooLarge;
+pub(crate) struct RevisionTooLarge;
 
 impl Cursor {
     /// Starts at this revision; if it is 0 or less, after the creation of the watch.
@@ -36,12 +36,12 @@ impl Cursor {
     }
 
     /// The revision from which to create the watch.
-    pub(crate) fn next(&self) -> i64 {
+    pub(crate) fn next_revision(&self) -> i64 {
         self.next
     }
 
     /// The watch was created, possibly again, when the store was at this revision.
-    pub(crate) fn created(&mut self, revision: i64) {
+    pub(crate) fn on_created(&mut self, revision: i64) {
         self.drop_pending();
         if self.next == 0 {
             self.next = revision + 1;
@@ -49,38 +49,45 @@ impl Cursor {
     }
 
     /// The server has sent all events up to this revision.
-    pub(crate) fn progressed(&mut self, revision: i64) {
+    pub(crate) fn on_progress(&mut self, revision: i64) {
         self.next = self.next.max(revision + 1);
     }
 
     /// Adds the events of a response. Returns the new events of all revisions that are complete.
-    pub(crate) fn take(&mut self, answer: WatchResponse) -> Result<Vec<Event>, TooLarge> {
+    pub(crate) fn on_response(
+        &mut self,
+        response: WatchResponse,
+    ) -> Result<Vec<Event>, RevisionTooLarge> {
         let mut events = std::mem::take(&mut self.pending);
-        self.pending_bytes += answer.events.iter().map(size).sum::<usize>();
+        self.pending_bytes += response.events.iter().map(event_bytes).sum::<usize>();
         events.extend(
-            answer
+            response
                 .events
                 .into_iter()
-                .filter(|event| revision(event) >= self.next),
+                .filter(|event| event_revision(event) >= self.next),
         );
-        let Some(last) = events.last().map(revision) else {
+        let Some(last_revision) = events.last().map(event_revision) else {
             return Ok(events);
         };
-        if answer.fragment {
-            let complete = events.partition_point(|event| revision(event) < last);
-            self.pending = events.split_off(complete);
-            if complete > 0 {
-                self.pending_bytes = self.pending.iter().map(size).sum();
+
+        if response.fragment {
+            // The last revision may continue in the next fragment, so hold its events back.
+            let complete_count =
+                events.partition_point(|event| event_revision(event) < last_revision);
+            self.pending = events.split_off(complete_count);
+            if complete_count > 0 {
+                self.pending_bytes = self.pending.iter().map(event_bytes).sum();
             }
             if self.pending_bytes > REVISION_BYTES_MAX {
                 self.drop_pending();
-                return Err(TooLarge);
+                return Err(RevisionTooLarge);
             }
-            self.next = self.next.max(last);
+            self.next = self.next.max(last_revision);
         } else {
             self.pending_bytes = 0;
-            self.next = last + 1;
+            self.next = last_revision + 1;
         }
+
         Ok(events)
     }
 
@@ -91,12 +98,12 @@ impl Cursor {
 }
 
 /// The revision of an event.
-pub(crate) fn revision(event: &Event) -> i64 {
+pub(crate) fn event_revision(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
 /// The memory that an event takes, in bytes.
-fn size(event: &Event) -> usize {
+fn event_bytes(event: &Event) -> usize {
     let kvs = [&event.kv, &event.prev_kv].into_iter().flatten();
     size_of::<Event>() + kvs.map(|kv| kv.key.len() + kv.value.len()).sum::<usize>()
 }
@@ -108,13 +115,13 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
 
-    use super::{Cursor, revision};
+    use super::{Cursor, event_revision};
 
     /// An event of a revision. Its position within the revision is stored as its version.
-    fn event(revision: i64, place: i64) -> Event {
+    fn event(revision: i64, position: i64) -> Event {
         let kv = KeyValue {
             mod_revision: revision,
-            version: place,
+            version: position,
             ..Default::default()
         };
         Event {
@@ -123,7 +130,7 @@ mod tests {
         }
     }
 
-    fn answer(events: &[Event], fragment: bool) -> WatchResponse {
+    fn watch_response(events: &[Event], fragment: bool) -> WatchResponse {
         WatchResponse {
             events: events.to_vec(),
             fragment,
@@ -131,68 +138,84 @@ mod tests {
         }
     }
 
-    /// The history from revision `from` on: `revisions` revisions per batch, in fragments of
-    /// `events` events.
-    fn send(history: &[Event], from: i64, revisions: usize, events: usize) -> Vec<WatchResponse> {
+    /// The responses in which a server sends the history from `start_revision` on.
+    fn server_responses(
+        history: &[Event],
+        start_revision: i64,
+        revisions_per_batch: usize,
+        events_per_fragment: usize,
+    ) -> Vec<WatchResponse> {
         let rest: Vec<Event> = history
             .iter()
-            .filter(|event| revision(event) >= from)
+            .filter(|event| event_revision(event) >= start_revision)
             .cloned()
             .collect();
-        let by_revision: Vec<&[Event]> = rest.chunk_by(|a, b| revision(a) == revision(b)).collect();
-        let mut answers = Vec::new();
-        for batch in by_revision.chunks(revisions) {
+        let by_revision: Vec<&[Event]> = rest
+            .chunk_by(|a, b| event_revision(a) == event_revision(b))
+            .collect();
+
+        let mut responses = Vec::new();
+        for batch in by_revision.chunks(revisions_per_batch) {
             let batch = batch.concat();
-            let fragments: Vec<_> = batch.chunks(events).collect();
+            let fragments: Vec<_> = batch.chunks(events_per_fragment).collect();
             for (index, fragment) in fragments.iter().enumerate() {
-                answers.push(answer(fragment, index + 1 < fragments.len()));
+                responses.push(watch_response(fragment, index + 1 < fragments.len()));
             }
         }
-        answers
+        responses
     }
 
     proptest! {
         /// Each event is returned once, in order and by whole revisions, wherever connections break
         /// and however events are batched.
         #[test]
-        fn each_event_once_and_in_order(
+        fn each_event_is_returned_once_and_in_order(
             sizes in vec(1..6_i64, 1..20),
-            lives in vec((1..5_usize, 1..5_usize, 0..8_usize, 0..3_i64), 0..12),
+            connections in vec((1..5_usize, 1..5_usize, 0..8_usize, 0..3_i64), 0..12),
         ) {
-            let history: Vec<Event> = (2..)
-                .zip(&sizes)
-                .flat_map(|(revision, &size)| (0..size).map(move |place| event(revision, place)))
-                .collect();
-            let mut cursor = Cursor::new(2);
-            let mut got = Vec::new();
+            let mut history = Vec::new();
+            for (mod_revision, &event_count) in (2..).zip(&sizes) {
+                history.extend((0..event_count).map(|position| event(mod_revision, position)));
+            }
+
             // Every connection breaks after some responses, except the last one.
-            for (revisions, events, end, again) in lives.into_iter().chain([(3, 3, usize::MAX, 0)]) {
-                cursor.created(1);
+            let connections = connections.into_iter().chain([(3, 3, usize::MAX, 0)]);
+            let mut cursor = Cursor::new(2);
+            let mut returned = Vec::new();
+            for (batch_size, fragment_size, responses_max, overlap) in connections {
+                cursor.on_created(1);
                 // A server may start earlier than requested.
-                for answer in send(&history, cursor.next() - again, revisions, events).into_iter().take(end) {
-                    let events = cursor.take(answer).unwrap();
-                    if let Some(last) = events.last().map(revision) {
-                        prop_assert!(cursor.next() > last);
-                        let size = sizes[usize::try_from(last - 2).unwrap()];
-                        prop_assert_eq!(events.last(), Some(&event(last, size - 1)), "an incomplete revision");
+                let start = cursor.next_revision() - overlap;
+                let responses = server_responses(&history, start, batch_size, fragment_size);
+
+                for response in responses.into_iter().take(responses_max) {
+                    let events = cursor.on_response(response).unwrap();
+                    if let Some(last) = events.last().map(event_revision) {
+                        prop_assert!(cursor.next_revision() > last);
+                        let event_count = sizes[usize::try_from(last - 2).unwrap()];
+                        let expected = event(last, event_count - 1);
+                        prop_assert_eq!(events.last(), Some(&expected), "an incomplete revision");
                     }
-                    got.extend(events);
+                    returned.extend(events);
                 }
             }
-            prop_assert_eq!(got, history);
+
+            prop_assert_eq!(returned, history);
         }
     }
 
     #[test]
-    fn a_watch_from_now_on_resumes_from_its_beginning() {
+    fn watch_without_start_revision_resumes_after_its_first_creation() {
         let mut cursor = Cursor::new(0);
-        cursor.created(7);
-        assert_eq!(cursor.next(), 8);
-        cursor.created(12); // again, later: the events in between are still to come
-        assert_eq!(cursor.next(), 8);
-        cursor.progressed(10);
-        assert_eq!(cursor.next(), 11);
-        cursor.progressed(9);
-        assert_eq!(cursor.next(), 11, "never goes back");
+        cursor.on_created(7);
+        assert_eq!(cursor.next_revision(), 8);
+
+        cursor.on_created(12); // again, later: the events in between are still to come
+        assert_eq!(cursor.next_revision(), 8);
+
+        cursor.on_progress(10);
+        assert_eq!(cursor.next_revision(), 11);
+        cursor.on_progress(9);
+        assert_eq!(cursor.next_revision(), 11, "never goes back");
     }
 }

@@ -25,7 +25,7 @@ pub struct Documents<T> {
     prefix: String,
     /// The lease attached to written documents; 0 for none.
     lease: i64,
-    kind: PhantomData<fn() -> T>,
+    document_type: PhantomData<fn() -> T>,
 }
 
 /// A document as it was at one revision.
@@ -89,9 +89,10 @@ impl Client {
             success: changes,
             failure: Vec::new(),
         };
-        let done = self.txn(request).await?;
-        let revision = done.header.map_or(0, |header| header.revision);
-        Ok(done.succeeded.then_some(revision))
+        let response = self.txn(request).await?;
+
+        let revision = response.header.map_or(0, |header| header.revision);
+        Ok(response.succeeded.then_some(revision))
     }
 }
 
@@ -102,7 +103,7 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
             client: client.clone(),
             prefix: prefix.into(),
             lease: 0,
-            kind: PhantomData,
+            document_type: PhantomData,
         }
     }
 
@@ -134,8 +135,8 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
             key: self.key(name).into(),
             ..Default::default()
         };
-        let found = self.client.range(request).await?;
-        found.kvs.first().map(|kv| self.parse(kv)).transpose()
+        let response = self.client.range(request).await?;
+        response.kvs.first().map(|kv| self.parse(kv)).transpose()
     }
 
     /// Reads up to `limit` documents in the order of their names, starting after the name `after`
@@ -148,16 +149,16 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
         after: Option<&str>,
         limit: u32,
     ) -> Result<Vec<Document<T>>, DocumentError> {
-        let first = match after {
+        let start_key = match after {
             // The smallest key after this document.
             Some(name) => (self.key(name) + "\0").into(),
             None => prefix_start(self.prefix.as_bytes()),
         };
         let request = RangeRequest {
-            key: first,
+            key: start_key,
             ..Default::default()
         };
-        self.read(request, limit).await
+        self.read_range(request, limit).await
     }
 
     /// Reads the `limit` documents that were created last, the newest first. For this, the store
@@ -172,26 +173,27 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
             sort_target: SortTarget::Create.into(),
             ..Default::default()
         };
-        self.read(request, limit).await
+        self.read_range(request, limit).await
     }
 
     /// Reads up to `limit` documents from the key of the request on.
-    async fn read(
+    async fn read_range(
         &self,
-        from: RangeRequest,
+        base_request: RangeRequest,
         limit: u32,
     ) -> Result<Vec<Document<T>>, DocumentError> {
         // For the store, 0 is no limit.
         if limit == 0 {
             return Ok(Vec::new());
         }
+
         let request = RangeRequest {
             range_end: prefix_end(self.prefix.as_bytes()),
             limit: limit.into(),
-            ..from
+            ..base_request
         };
-        let found = self.client.range(request).await?;
-        found.kvs.iter().map(|kv| self.parse(kv)).collect()
+        let response = self.client.range(request).await?;
+        response.kvs.iter().map(|kv| self.parse(kv)).collect()
     }
 
     /// Stores a new document.
@@ -200,11 +202,8 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
     /// [`DocumentError::Exists`], [`DocumentError::Store`], [`DocumentError::Json`].
     pub async fn create(&self, name: &str, value: T) -> Result<Document<T>, DocumentError> {
         let put = self.put(name, &value)?;
-        match self
-            .client
-            .change_if(vec![self.absent(name)], vec![put])
-            .await?
-        {
+        let conditions = vec![self.absent(name)];
+        match self.client.change_if(conditions, vec![put]).await? {
             Some(revision) => Ok(Document {
                 name: name.to_owned(),
                 value,
@@ -285,12 +284,12 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
             lease: self.lease,
             ..Default::default()
         };
-        Ok(op(Request::RequestPut(put)))
+        Ok(request_op(Request::RequestPut(put)))
     }
 
     /// For a transaction: deletes a document.
     pub fn remove(&self, name: &str) -> RequestOp {
-        op(Request::RequestDeleteRange(DeleteRangeRequest {
+        request_op(Request::RequestDeleteRange(DeleteRangeRequest {
             key: self.key(name).into(),
             ..Default::default()
         }))
@@ -326,7 +325,7 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
     }
 }
 
-fn op(request: Request) -> RequestOp {
+fn request_op(request: Request) -> RequestOp {
     RequestOp {
         request: Some(request),
     }
@@ -338,7 +337,7 @@ impl<T> Clone for Documents<T> {
             client: self.client.clone(),
             prefix: self.prefix.clone(),
             lease: self.lease,
-            kind: PhantomData,
+            document_type: PhantomData,
         }
     }
 }

@@ -4,7 +4,7 @@
 use kv_proto::etcdserverpb::{StatusRequest, StatusResponse};
 use prost::Message;
 
-use crate::{Client, Error, call::Encoded, client::not_understood};
+use crate::{Client, Error, call::EncodedRequest, client::invalid_response_error};
 
 /// etcd's `DowngradeInfo`.
 #[derive(Clone, PartialEq, Message)]
@@ -17,8 +17,9 @@ pub struct Downgrade {
     pub target_version: String,
 }
 
+/// The fields of a status response that `StatusResponse` lacks.
 #[derive(Message)]
-struct LaterFields {
+struct ExtraStatusFields {
     #[prost(message, optional, tag = "13")]
     downgrade: Option<Downgrade>,
 }
@@ -32,13 +33,15 @@ pub async fn status_with_downgrade(
     endpoint: &str,
 ) -> Result<(StatusResponse, Downgrade), Error> {
     let response = client
-        .ask_encoded(endpoint, Encoded::new(&StatusRequest {}, false))
+        .call_endpoint_encoded(endpoint, EncodedRequest::new(&StatusRequest {}, false))
         .await?;
-    decode(&response).map_err(not_understood)
+    decode(&response).map_err(invalid_response_error)
 }
 
 fn decode(response: &[u8]) -> Result<(StatusResponse, Downgrade), prost::DecodeError> {
-    let downgrade = LaterFields::decode(response)?.downgrade.unwrap_or_default();
+    let downgrade = ExtraStatusFields::decode(response)?
+        .downgrade
+        .unwrap_or_default();
     Ok((StatusResponse::decode(response)?, downgrade))
 }
 
@@ -47,11 +50,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_downgrade_is_read_beside_the_released_fields() {
+    fn status_is_decoded_with_its_downgrade_state() {
         let (status, downgrade) = decode(b"\x12\x053.6.0\x6a\x09\x08\x01\x12\x053.5.0").unwrap();
         assert_eq!(status.version, "3.6.0");
         assert!(downgrade.enabled);
         assert_eq!(downgrade.target_version, "3.5.0");
+
         assert_eq!(decode(b"\x12\x053.5.0").unwrap().1, Downgrade::default());
     }
 }

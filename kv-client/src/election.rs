@@ -11,7 +11,7 @@ use kv_proto::etcdserverpb::{
 use kv_proto::mvccpb::event::EventType;
 use kv_proto::mvccpb::{Event, KeyValue};
 
-use crate::cursor::revision;
+use crate::cursor::event_revision;
 use crate::lock_queue::{self, Entry};
 use crate::{Client, Error, Lease, LeaseLoss, Watch, WatchItem, prefix_end};
 
@@ -37,21 +37,23 @@ impl Client {
         name: &[u8],
         value: Bytes,
     ) -> Result<Leadership, Error> {
-        let entry = lock_queue::reach_the_front(self, lease, name, value.clone()).await?;
+        let entry = lock_queue::acquire(self, lease, name, value.clone()).await?;
         let leadership = Leadership {
             client: self.clone(),
             entry,
             lease: lease.id(),
         };
+
         let request = RangeRequest {
             key: leadership.entry.key.clone(),
             ..Default::default()
         };
         // The entry may be from an earlier campaign with the same lease, and contain another value.
-        let said = self.range(request).await?;
-        if said.kvs.first().is_some_and(|kv| kv.value != value) {
+        let response = self.range(request).await?;
+        if response.kvs.first().is_some_and(|kv| kv.value != value) {
             leadership.proclaim(value).await?;
         }
+
         Ok(leadership)
     }
 
@@ -59,7 +61,7 @@ impl Client {
     pub fn observe(&self, name: &[u8]) -> Observe {
         Observe {
             client: self.clone(),
-            prefix: lock_queue::prefix(name),
+            prefix: lock_queue::queue_prefix(name),
             candidates: BTreeMap::new(),
             watch: None,
             events: VecDeque::new(),
@@ -83,7 +85,7 @@ impl Leadership {
     /// For a transaction: true as long as this is the leader. It keeps a leader that was paused
     /// from writing after its successor.
     pub fn is_current(&self) -> Compare {
-        lock_queue::is_kept(&self.entry)
+        lock_queue::compare_entry_exists(&self.entry)
     }
 
     /// Publishes another value.
@@ -97,8 +99,7 @@ impl Leadership {
             lease: self.lease,
             ..Default::default()
         };
-        let answer = self.if_leader(Request::RequestPut(put)).await?;
-        if answer {
+        if self.execute_if_leader(Request::RequestPut(put)).await? {
             Ok(())
         } else {
             Err(Error::LeaseLost(LeaseLoss::Ended))
@@ -114,15 +115,16 @@ impl Leadership {
             key: self.entry.key.clone(),
             ..Default::default()
         };
-        self.if_leader(Request::RequestDeleteRange(delete))
+        self.execute_if_leader(Request::RequestDeleteRange(delete))
             .await
             .map(drop)
     }
 
-    async fn if_leader(&self, request: Request) -> Result<bool, Error> {
+    /// Returns false, and executes nothing, if this is no longer the leader.
+    async fn execute_if_leader(&self, request: Request) -> Result<bool, Error> {
         let request = TxnRequest {
             compare: vec![self.is_current()],
-            success: vec![lock_queue::op(request)],
+            success: vec![lock_queue::request_op(request)],
             failure: vec![],
         };
         Ok(self.client.txn(request).await?.succeeded)
@@ -158,14 +160,15 @@ impl Observe {
     /// Those of [`Client::range`] if the candidates cannot be read, and [`Error::Rejected`].
     pub async fn next(&mut self) -> Result<KeyValue, Error> {
         loop {
-            if let Some(leader) = self.change() {
+            if let Some(leader) = self.take_leader_change() {
                 return Ok(leader);
             }
             if self.apply_one_revision() {
                 continue;
             }
+
             let Some(watch) = &mut self.watch else {
-                self.begin().await?;
+                self.list_and_watch().await?;
                 continue;
             };
             match watch.next().await {
@@ -184,7 +187,7 @@ impl Observe {
     }
 
     /// Reads the candidates, and starts to watch from that revision.
-    async fn begin(&mut self) -> Result<(), Error> {
+    async fn list_and_watch(&mut self) -> Result<(), Error> {
         let key = self.prefix.clone();
         let range_end = prefix_end(&self.prefix);
         let request = RangeRequest {
@@ -192,8 +195,9 @@ impl Observe {
             range_end: range_end.clone(),
             ..Default::default()
         };
-        let all = self.client.range(request).await?;
-        self.header = all.header.unwrap_or_default();
+        let response = self.client.range(request).await?;
+        self.header = response.header.unwrap_or_default();
+
         let request = WatchCreateRequest {
             key,
             range_end,
@@ -201,33 +205,40 @@ impl Observe {
             ..Default::default()
         };
         self.watch = Some(self.client.watch(request).await?);
-        self.candidates = all.kvs.into_iter().map(|kv| (kv.key.clone(), kv)).collect();
+
+        self.candidates = response
+            .kvs
+            .into_iter()
+            .map(|kv| (kv.key.clone(), kv))
+            .collect();
         Ok(())
     }
 
     /// The leader, if it or its value differs from what was returned last.
-    fn change(&mut self) -> Option<KeyValue> {
+    fn take_leader_change(&mut self) -> Option<KeyValue> {
         let leader = self
             .candidates
             .values()
             .min_by_key(|kv| kv.create_revision)?;
-        let change = Some((leader.key.clone(), leader.mod_revision));
-        if change == self.reported {
+        let current = Some((leader.key.clone(), leader.mod_revision));
+        if current == self.reported {
             return None;
         }
-        self.reported = change;
+
+        self.reported = current;
         Some(leader.clone())
     }
 
     /// Applies the events of the next revision. Returns false if there are none.
     fn apply_one_revision(&mut self) -> bool {
-        let Some(first) = self.events.front().map(revision) else {
+        let Some(next_revision) = self.events.front().map(event_revision) else {
             return false;
         };
+
         while self
             .events
             .front()
-            .is_some_and(|event| revision(event) == first)
+            .is_some_and(|event| event_revision(event) == next_revision)
         {
             let Some(event) = self.events.pop_front() else {
                 break;
@@ -240,6 +251,7 @@ impl Observe {
                 self.candidates.insert(kv.key.clone(), kv);
             }
         }
+
         true
     }
 }

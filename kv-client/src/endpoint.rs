@@ -29,16 +29,18 @@ impl Endpoint {
             endpoint: kv_tls::secrets::hide_in_url(text),
             reason,
         };
-        let wrong = |error: AddressError| invalid(error.to_string());
-        let address: Address = text.parse().map_err(wrong)?;
+        let invalid_address = |error: AddressError| invalid(error.to_string());
+
+        let address: Address = text.parse().map_err(invalid_address)?;
         if address.port.is_none() {
             return Err(invalid(
                 "no port: use HOST:PORT, such as 127.0.0.1:2379".to_owned(),
             ));
         }
-        let port = address.port_or(0).map_err(wrong)?;
+        let port = address.port_or(0).map_err(invalid_address)?;
+
         let name = address.to_string();
-        let origin = origin(address.tls == Some(true), &name);
+        let origin = build_origin(address.tls == Some(true), &name);
         Ok(Endpoint {
             origin: origin.ok_or_else(|| invalid("not a host name".to_owned()))?,
             https: address.tls,
@@ -49,13 +51,13 @@ impl Endpoint {
     }
 
     /// Whether the text requires TLS.
-    pub(crate) fn wants_tls(&self) -> bool {
+    pub(crate) fn has_https_scheme(&self) -> bool {
         self.https == Some(true)
     }
 
     /// Sets whether to use TLS if the text has no scheme.
-    pub(crate) fn with_tls_unless_said(mut self, tls: bool) -> Endpoint {
-        if let Some(origin) = origin(self.https.unwrap_or(tls), &self.name) {
+    pub(crate) fn with_default_tls(mut self, tls: bool) -> Endpoint {
+        if let Some(origin) = build_origin(self.https.unwrap_or(tls), &self.name) {
             self.origin = origin;
         }
         self
@@ -67,7 +69,7 @@ impl Endpoint {
     }
 }
 
-fn origin(https: bool, address: &str) -> Option<Uri> {
+fn build_origin(https: bool, address: &str) -> Option<Uri> {
     let scheme = if https { "https" } else { "http" };
     format!("{scheme}://{address}").parse().ok()
 }
@@ -91,7 +93,7 @@ mod tests {
     use super::Endpoint;
 
     #[test]
-    fn reads_what_people_write() {
+    fn parses_host_and_port_with_or_without_scheme() {
         for (text, host, port, origin) in [
             (
                 "127.0.0.1:2379",
@@ -120,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn speaks_tls_where_asked_or_where_nothing_else_is_said() {
+    fn scheme_overrides_the_tls_default() {
         for (text, by_default, expected) in [
             ("a:1", false, false),
             ("a:1", true, true),
@@ -129,13 +131,13 @@ mod tests {
         ] {
             let endpoint = Endpoint::parse(text)
                 .expect(text)
-                .with_tls_unless_said(by_default);
+                .with_default_tls(by_default);
             assert_eq!(endpoint.is_tls(), expected, "{text}");
         }
     }
 
     #[test]
-    fn refuses_the_rest_with_a_reason() {
+    fn invalid_endpoints_are_rejected_with_a_reason() {
         for (text, reason) in [
             ("", "no host name"),
             ("localhost", "no port"),

@@ -20,10 +20,10 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Code, Status};
 
 use crate::Error;
-use crate::call::Encoded;
-use crate::classify::{Failure, Kind};
+use crate::call::EncodedRequest;
+use crate::classify::{Failure, FailureKind};
 use crate::connection::{Channel, Connection};
-use crate::pool::Pool;
+use crate::pool::EndpointPool;
 
 /// Pause after the first round over all endpoints. It doubles every round.
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
@@ -31,178 +31,206 @@ const BACKOFF_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_millis(200);
 /// The request timeout is divided by this to get the time after which a read without a response is
 /// also sent elsewhere.
-const HEDGE_AFTER_PART: u32 = 4;
+const HEDGE_DELAY_DIVISOR: u32 = 4;
 
 /// A call makes no further attempt if less than this is left, or less than a fifth of the request
 /// timeout: an attempt cut off by the deadline would turn "certainly not executed" into "unknown".
-const LAST_ATTEMPT: Duration = Duration::from_millis(500);
-const LAST_ATTEMPT_PART: u32 = 5;
+const LAST_ATTEMPT_RESERVE: Duration = Duration::from_millis(500);
+const LAST_ATTEMPT_RESERVE_DIVISOR: u32 = 5;
 
 /// The time limits of one call.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub(crate) struct Timeouts {
     pub(crate) dial: Duration,
     pub(crate) request: Duration,
 }
 
 /// Runs a write. Retries only after failures that exclude its execution.
 pub(crate) async fn write<T, Fut>(
-    pool: &Pool,
-    limits: Limits,
+    pool: &EndpointPool,
+    timeouts: Timeouts,
     call: impl Fn(Channel) -> Fut,
 ) -> Result<T, Error>
 where
     Fut: Future<Output = Result<T, Status>>,
 {
-    let mut record = Record::new(limits);
+    let mut retries = RetryState::new(timeouts);
     loop {
-        for index in pool.order() {
+        for index in pool.attempt_order() {
             // Without time for a response, an attempt would say nothing about the endpoint, and
             // make the outcome unknown.
-            let began = Instant::now();
-            if !record.has_time_at(began) {
+            let started_at = Instant::now();
+            if !retries.has_time_at(started_at) {
                 break;
             }
-            match attempt(pool, pool.connection(index), record.deadline, &call).await {
-                Ok(answer) => {
-                    pool.answered(index);
-                    return Ok(answer);
+
+            let connection = pool.connection(index);
+            let failure = match attempt(pool, connection, retries.deadline, &call).await {
+                Ok(response) => {
+                    pool.mark_succeeded(index);
+                    return Ok(response);
                 }
-                Err(failure) => {
-                    note(pool, index, &failure);
-                    if failure.kind == Kind::Rejected {
-                        return Err(rejected(failure));
-                    }
-                    if !failure.kind.is_certainly_not_executed() {
-                        return Err(Error::OutcomeUnknown {
-                            message: failure.message,
-                        });
-                    }
-                    record.add(index, began, failure);
-                }
+                Err(failure) => failure,
+            };
+
+            update_endpoint_health(pool, index, &failure);
+            if failure.kind == FailureKind::Rejected {
+                return Err(rejection_error(failure));
             }
+            if !failure.kind.is_certainly_not_executed() {
+                return Err(Error::OutcomeUnknown {
+                    message: failure.message,
+                });
+            }
+            retries.record_failure(index, started_at, failure);
         }
-        let pause = record.next_round();
-        if record.is_hopeless() || record.is_too_late(pause) {
-            return Err(record.into_error());
+
+        let pause = retries.next_round();
+        if retries.is_retry_futile() || retries.is_too_late(pause) {
+            return Err(retries.into_error());
         }
         tokio::time::sleep(pause).await;
-        if record.is_any(Kind::NoLeader) {
-            if !finds_leader(pool, limits, record.deadline - record.reserve()).await {
-                return Err(record.into_error());
+
+        if retries.has_failure(FailureKind::NoLeader) {
+            let deadline = retries.deadline - retries.last_attempt_reserve();
+            if !wait_for_leader(pool, timeouts, deadline).await {
+                return Err(retries.into_error());
             }
-            record.slowest_refusal = None;
+            retries.slowest_refusal = None;
         }
     }
 }
 
-/// Waits until an endpoint has a leader. Also true if the servers reject the question, because the
+/// Waits until an endpoint has a leader. Also true if the servers reject the probe, because the
 /// write may still be accepted.
 // Boxed, so that it does not enlarge the future of every write.
-fn finds_leader(pool: &Pool, limits: Limits, deadline: Instant) -> BoxFuture<'_, bool> {
+fn wait_for_leader(
+    pool: &EndpointPool,
+    timeouts: Timeouts,
+    deadline: Instant,
+) -> BoxFuture<'_, bool> {
     // Every user may ask this, and standbys answer it, too.
-    let request = Encoded::new(&MemberListRequest { linearizable: true }, true);
+    let request = EncodedRequest::new(&MemberListRequest { linearizable: true }, true);
     let call = move |channel| request.clone().send(channel);
     Box::pin(async move {
-        let answer = timeout_at(deadline, read(pool, limits, call)).await;
-        matches!(answer, Ok(Ok(_) | Err(Error::Rejected { .. })))
+        let response = timeout_at(deadline, read(pool, timeouts, call)).await;
+        matches!(response, Ok(Ok(_) | Err(Error::Rejected { .. })))
     })
 }
 
 /// Runs a read. Tries other endpoints after any failure except a rejection, and also while an
 /// endpoint is slow.
 pub(crate) async fn read<T, Fut>(
-    pool: &Pool,
-    limits: Limits,
+    pool: &EndpointPool,
+    timeouts: Timeouts,
     call: impl Fn(Channel) -> Fut,
 ) -> Result<T, Error>
 where
     Fut: Future<Output = Result<T, Status>>,
 {
-    let mut record = Record::new(limits);
-    let mut queue = pool.order();
+    let mut retries = RetryState::new(timeouts);
+    let mut queue = pool.attempt_order();
     queue.reverse(); // taken from the end
-    let mut next_launch = Instant::now();
-    let mut running = FuturesUnordered::new();
-    let mut running_on: Vec<(usize, Instant)> = Vec::new();
+    let mut next_attempt_at = Instant::now();
+    let mut attempts = FuturesUnordered::new();
+    // The endpoint and the start of each of these attempts.
+    let mut in_flight: Vec<(usize, Instant)> = Vec::new();
+
     loop {
         tokio::select! {
             biased;
-            Some((index, began, result)) = running.next() => {
-                running_on.retain(|&(other, _)| other != index);
+            // An attempt has finished.
+            Some((index, started_at, result)) = attempts.next() => {
+                in_flight.retain(|&(other, _)| other != index);
                 let failure: Failure = match result {
-                    Ok(answer) => {
+                    Ok(response) => {
                         // Endpoints that have not responded yet would slow down the next read, too.
-                        running_on.iter().for_each(|&(slow, _)| pool.failed(slow));
-                        pool.answered(index);
-                        return Ok(answer);
+                        for &(slow, _) in &in_flight {
+                            pool.mark_failed(slow);
+                        }
+                        pool.mark_succeeded(index);
+                        return Ok(response);
                     }
                     Err(failure) => failure,
                 };
-                note(pool, index, &failure);
-                if failure.kind == Kind::Rejected {
-                    return Err(rejected(failure));
+
+                update_endpoint_health(pool, index, &failure);
+                if failure.kind == FailureKind::Rejected {
+                    return Err(rejection_error(failure));
                 }
-                record.add(index, began, failure);
-                next_launch = Instant::now();
+                retries.record_failure(index, started_at, failure);
+
+                next_attempt_at = Instant::now();
                 if queue.is_empty() {
-                    let pause = record.next_round();
-                    next_launch += pause;
-                    if running_on.is_empty() && (record.is_hopeless() || record.is_too_late(pause)) {
-                        return Err(record.into_error());
+                    let pause = retries.next_round();
+                    next_attempt_at += pause;
+                    if in_flight.is_empty()
+                        && (retries.is_retry_futile() || retries.is_too_late(pause))
+                    {
+                        return Err(retries.into_error());
                     }
-                    queue = pool.order();
-                    queue.retain(|index| running_on.iter().all(|(other, _)| other != index));
+                    queue = pool.attempt_order();
+                    queue.retain(|index| in_flight.iter().all(|(other, _)| other != index));
                     queue.reverse();
                 }
             }
-            () = sleep_until(next_launch), if !queue.is_empty() => {
+
+            // The next attempt is due.
+            () = sleep_until(next_attempt_at), if !queue.is_empty() => {
                 if let Some(index) = queue.pop() {
                     let connection = pool.connection(index);
-                    let deadline = record.deadline;
+                    let deadline = retries.deadline;
                     let call = &call;
-                    let began = Instant::now();
-                    running.push(async move { (index, began, attempt(pool, connection, deadline, call).await) });
-                    running_on.push((index, began));
-                    next_launch = began + limits.request / HEDGE_AFTER_PART;
+                    let started_at = Instant::now();
+                    attempts.push(async move {
+                        (index, started_at, attempt(pool, connection, deadline, call).await)
+                    });
+                    in_flight.push((index, started_at));
+                    next_attempt_at = started_at + timeouts.request / HEDGE_DELAY_DIVISOR;
                 }
             }
-            () = sleep_until(record.deadline) => {
-                for (index, began) in running_on {
-                    pool.failed(index);
-                    record.add(index, began, unanswered(pool.connection(index), limits.request));
+
+            // The call has timed out.
+            () = sleep_until(retries.deadline) => {
+                for (index, started_at) in in_flight {
+                    pool.mark_failed(index);
+                    let failure = timeout_failure(pool.connection(index), timeouts.request);
+                    retries.record_failure(index, started_at, failure);
                 }
-                return Err(record.into_error());
+                return Err(retries.into_error());
             }
         }
     }
 }
 
 /// Runs a read once, on one connection.
-pub(crate) async fn on_one<T, Fut>(
-    pool: &Pool,
+pub(crate) async fn read_from_endpoint<T, Fut>(
+    pool: &EndpointPool,
     connection: &Connection,
-    limits: Limits,
+    timeouts: Timeouts,
     call: impl Fn(Channel) -> Fut,
 ) -> Result<T, Error>
 where
     Fut: Future<Output = Result<T, Status>>,
 {
-    attempt(pool, connection, Instant::now() + limits.request, &call)
+    attempt(pool, connection, Instant::now() + timeouts.request, &call)
         .await
-        .map_err(of_one)
+        .map_err(single_endpoint_error)
 }
 
 /// The error of a read that is sent to only one endpoint.
-pub(crate) fn of_one(failure: Failure) -> Error {
+pub(crate) fn single_endpoint_error(failure: Failure) -> Error {
     match failure.kind {
-        Kind::Unreachable | Kind::NoLeader => Error::NoQuorum {
+        FailureKind::Unreachable | FailureKind::NoLeader => Error::NoQuorum {
             message: failure.message,
         },
-        Kind::Lost | Kind::Unavailable => Error::Timeout {
+        FailureKind::ResponseLost | FailureKind::Unavailable => Error::Timeout {
             message: failure.message,
         },
-        Kind::Busy | Kind::Rejected | Kind::Foreign | Kind::Faulty => rejected(failure),
+        FailureKind::Busy
+        | FailureKind::Rejected
+        | FailureKind::NotAStore
+        | FailureKind::ServerError => rejection_error(failure),
     }
 }
 
@@ -210,7 +238,7 @@ pub(crate) fn of_one(failure: Failure) -> Error {
 /// response. A connection that was closed while idle and a token that is no longer valid are
 /// replaced once.
 async fn attempt<T, Fut>(
-    pool: &Pool,
+    pool: &EndpointPool,
     connection: &Connection,
     deadline: Instant,
     call: &impl Fn(Channel) -> Fut,
@@ -219,30 +247,33 @@ where
     Fut: Future<Output = Result<T, Status>>,
 {
     let started = Instant::now();
-    let mut is_redialled = false;
-    let mut is_signed_again = false;
+    let mut has_redialled = false;
+    let mut has_renewed_token = false;
+
     let failure = loop {
-        let channel = match channel(pool, connection, deadline).await {
+        let channel = match authenticated_channel(pool, connection, deadline).await {
             Ok(channel) => channel,
             Err(failure) => break failure,
         };
         let failure: Failure = match timeout_at(deadline, call(channel)).await {
-            Ok(Ok(answer)) => return Ok(answer),
+            Ok(Ok(response)) => return Ok(response),
             Ok(Err(status)) => status.into(),
-            Err(_) => return Err(unanswered(connection, started.elapsed())),
+            Err(_) => return Err(timeout_failure(connection, started.elapsed())),
         };
+
         // A server at its connection limit would refuse the new connection too.
         let is_full = failure.message == messages::TOO_MANY_CONNECTIONS;
-        if failure.kind == Kind::Unreachable && !is_redialled && !is_full {
-            is_redialled = true;
-        } else if pool.auth().is_outdated(&failure) && !is_signed_again {
-            is_signed_again = true;
+        if failure.kind == FailureKind::Unreachable && !has_redialled && !is_full {
+            has_redialled = true;
+        } else if pool.auth().discard_rejected_token(&failure) && !has_renewed_token {
+            has_renewed_token = true;
         } else {
             break failure;
         }
     };
+
     Err(match failure.kind {
-        Kind::Rejected => failure,
+        FailureKind::Rejected => failure,
         _ => Failure {
             message: format!("{}: {}", connection.endpoint(), failure.message),
             ..failure
@@ -251,46 +282,49 @@ where
 }
 
 /// An open connection with a valid token.
-async fn channel(
-    pool: &Pool,
+async fn authenticated_channel(
+    pool: &EndpointPool,
     connection: &Connection,
     deadline: Instant,
 ) -> Result<Channel, Failure> {
     let started = Instant::now();
     match timeout_at(deadline, connection.channel()).await {
-        Ok(Ok(channel)) => pool.auth().sign(channel, deadline).await,
+        Ok(Ok(channel)) => pool.auth().attach_token(channel, deadline).await,
         Ok(Err(error)) => Err(error.into()),
         Err(_) => Err(Failure {
-            kind: Kind::Unreachable,
+            kind: FailureKind::Unreachable,
             code: Code::Unavailable,
-            message: format!("no connection within {}", seconds(started.elapsed())),
+            message: format!("no connection within {}", format_seconds(started.elapsed())),
         }),
     }
 }
 
-fn unanswered(connection: &Connection, after: Duration) -> Failure {
+fn timeout_failure(connection: &Connection, elapsed: Duration) -> Failure {
     let message = format!(
         "{}: no response within {}",
         connection.endpoint(),
-        seconds(after)
+        format_seconds(elapsed)
     );
     Failure {
-        kind: Kind::Lost,
+        kind: FailureKind::ResponseLost,
         code: Code::DeadlineExceeded,
         message,
     }
 }
 
-fn note(pool: &Pool, index: usize, failure: &Failure) {
+/// Marks an endpoint as failed, if this failure means that others should be tried first.
+fn update_endpoint_health(pool: &EndpointPool, index: usize, failure: &Failure) {
     match failure.kind {
-        Kind::Unreachable | Kind::NoLeader | Kind::Unavailable | Kind::Foreign | Kind::Lost => {
-            pool.failed(index)
-        }
-        Kind::Busy | Kind::Rejected | Kind::Faulty => {}
+        FailureKind::Unreachable
+        | FailureKind::NoLeader
+        | FailureKind::Unavailable
+        | FailureKind::NotAStore
+        | FailureKind::ResponseLost => pool.mark_failed(index),
+        FailureKind::Busy | FailureKind::Rejected | FailureKind::ServerError => {}
     }
 }
 
-fn rejected(failure: Failure) -> Error {
+fn rejection_error(failure: Failure) -> Error {
     // Some servers send a code without a message.
     let message = if failure.message.is_empty() {
         failure.code.to_string()
@@ -303,13 +337,13 @@ fn rejected(failure: Failure) -> Error {
     }
 }
 
-fn seconds(duration: Duration) -> String {
+fn format_seconds(duration: Duration) -> String {
     format!("{:.1} s", duration.as_secs_f64())
 }
 
 /// The history of one call, with the last failure of each endpoint.
-struct Record {
-    limits: Limits,
+struct RetryState {
+    timeouts: Timeouts,
     started: Instant,
     deadline: Instant,
     rounds: u32,
@@ -318,29 +352,30 @@ struct Record {
     slowest_refusal: Option<Duration>,
 }
 
-impl Record {
-    fn new(limits: Limits) -> Record {
+impl RetryState {
+    fn new(timeouts: Timeouts) -> RetryState {
         let started = Instant::now();
-        Record {
-            limits,
+        RetryState {
+            timeouts,
             started,
-            deadline: started + limits.request,
+            deadline: started + timeouts.request,
             rounds: 0,
             failures: Vec::new(),
             slowest_refusal: None,
         }
     }
 
-    fn add(&mut self, index: usize, began: Instant, failure: Failure) {
+    fn record_failure(&mut self, index: usize, started_at: Instant, failure: Failure) {
         if failure.code == Code::DeadlineExceeded {
             // This attempt began too late to be refused before the deadline, so report the reason
             // of the earlier ones.
-            if self.is_any(Kind::NoLeader) && !self.has_time_at(began) {
+            if self.has_failure(FailureKind::NoLeader) && !self.has_time_at(started_at) {
                 return;
             }
-        } else if failure.kind == Kind::NoLeader {
-            self.slowest_refusal = self.slowest_refusal.max(Some(began.elapsed()));
+        } else if failure.kind == FailureKind::NoLeader {
+            self.slowest_refusal = self.slowest_refusal.max(Some(started_at.elapsed()));
         }
+
         self.failures.retain(|(other, _)| *other != index);
         self.failures.push((index, failure));
     }
@@ -353,83 +388,90 @@ impl Record {
         longest.mul_f64(rand::random_range(0.5..1.0))
     }
 
-    fn is_any(&self, kind: Kind) -> bool {
-        self.failures
-            .iter()
-            .any(|(_, failure)| failure.kind == kind)
+    fn has_failure(&self, kind: FailureKind) -> bool {
+        self.find_failure(kind).is_some()
+    }
+
+    fn find_failure(&self, kind: FailureKind) -> Option<&Failure> {
+        self.last_failures().find(|failure| failure.kind == kind)
+    }
+
+    /// The last failure of each endpoint.
+    fn last_failures(&self) -> impl Iterator<Item = &Failure> {
+        self.failures.iter().map(|(_, failure)| failure)
     }
 
     /// Whether further rounds are pointless: no endpoint accepts connections, or servers fail for
     /// unknown reasons or are not stores.
-    fn is_hopeless(&self) -> bool {
-        let nothing_listens = self
-            .failures
-            .iter()
-            .all(|(_, failure)| failure.kind == Kind::Unreachable);
-        let only_faults = self.failures.iter().all(|(_, failure)| {
-            matches!(
-                failure.kind,
-                Kind::Faulty | Kind::Foreign | Kind::Unreachable
-            )
-        });
-        (nothing_listens && self.started.elapsed() >= self.limits.dial)
-            || (only_faults && (self.is_any(Kind::Faulty) || self.is_any(Kind::Foreign)))
+    fn is_retry_futile(&self) -> bool {
+        use FailureKind::{NotAStore, ServerError, Unreachable};
+
+        if self
+            .last_failures()
+            .all(|failure| failure.kind == Unreachable)
+        {
+            return self.started.elapsed() >= self.timeouts.dial;
+        }
+        self.last_failures()
+            .all(|failure| matches!(failure.kind, ServerError | NotAStore | Unreachable))
     }
 
     /// Whether an attempt that begins then can get a response before the deadline, even if it is
     /// another refusal.
     fn has_time_at(&self, start: Instant) -> bool {
-        let needed = self.slowest_refusal.map(|refusal| refusal + self.reserve());
+        let needed = self
+            .slowest_refusal
+            .map(|refusal| refusal + self.last_attempt_reserve());
         start + needed.unwrap_or_default() < self.deadline
     }
 
     /// The time that is kept for the last attempt.
-    fn reserve(&self) -> Duration {
-        LAST_ATTEMPT.min(self.limits.request / LAST_ATTEMPT_PART)
+    fn last_attempt_reserve(&self) -> Duration {
+        LAST_ATTEMPT_RESERVE.min(self.timeouts.request / LAST_ATTEMPT_RESERVE_DIVISOR)
     }
 
     /// Whether the time left after this pause is too short for another round.
     fn is_too_late(&self, pause: Duration) -> bool {
-        self.deadline <= Instant::now() + pause + self.reserve()
+        self.deadline <= Instant::now() + pause + self.last_attempt_reserve()
     }
 
     /// The error of a call that has stopped retrying. Writes with an unknown outcome have returned
     /// earlier.
     fn into_error(self) -> Error {
-        let after = seconds(self.started.elapsed());
-        let found = |kind| {
-            self.failures
-                .iter()
-                .find(|(_, failure)| failure.kind == kind)
-        };
-        let all = self
-            .failures
-            .iter()
-            .map(|(_, failure)| failure.message.as_str())
+        let elapsed = format_seconds(self.started.elapsed());
+        let details = self
+            .last_failures()
+            .map(|failure| failure.message.as_str())
             .collect::<Vec<_>>()
             .join("; ");
+
         // Of a write, only the steps before the proposal can time out without an unknown outcome.
-        let is_late = |(_, failure): &(usize, Failure)| failure.code == Code::DeadlineExceeded;
-        if self.is_any(Kind::Lost)
-            || self.is_any(Kind::Unavailable)
-            || self.failures.iter().any(is_late)
+        if self.has_failure(FailureKind::ResponseLost)
+            || self.has_failure(FailureKind::Unavailable)
+            || self
+                .last_failures()
+                .any(|failure| failure.code == Code::DeadlineExceeded)
         {
             return Error::Timeout {
-                message: format!("no response after {after} ({all})"),
+                message: format!("no response after {elapsed} ({details})"),
             };
         }
-        if let Some((_, failure)) = found(Kind::Faulty).or_else(|| found(Kind::Busy)) {
-            return rejected(failure.clone());
+
+        for kind in [FailureKind::ServerError, FailureKind::Busy] {
+            if let Some(failure) = self.find_failure(kind) {
+                return rejection_error(failure.clone());
+            }
         }
-        let what = if self.is_any(Kind::NoLeader) {
+
+        let summary = if self.has_failure(FailureKind::NoLeader) {
             "no quorum"
-        } else if let Some((_, failure)) = found(Kind::Foreign) {
-            return rejected(failure.clone());
+        } else if let Some(failure) = self.find_failure(FailureKind::NotAStore) {
+            return rejection_error(failure.clone());
         } else {
             "no endpoint reachable"
         };
         Error::NoQuorum {
-            message: format!("{what} after {after} ({all})"),
+            message: format!("{summary} after {elapsed} ({details})"),
         }
     }
 }

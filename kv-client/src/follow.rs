@@ -66,10 +66,11 @@ impl Follow {
                 }
             }
         }
-        self.list().await
+
+        self.list_and_watch().await
     }
 
-    async fn list(&mut self) -> Result<Followed, Error> {
+    async fn list_and_watch(&mut self) -> Result<Followed, Error> {
         let key = prefix_start(&self.prefix);
         let range_end = prefix_end(&self.prefix);
         let request = RangeRequest {
@@ -78,15 +79,17 @@ impl Follow {
             limit: self.keys_max.into(),
             ..RangeRequest::default()
         };
-        let all = self.client.range(request).await?;
+        let response = self.client.range(request).await?;
+
         let request = WatchCreateRequest {
             key,
             range_end,
-            start_revision: all.header.map_or(0, |header| header.revision) + 1,
+            start_revision: response.header.map_or(0, |header| header.revision) + 1,
             ..WatchCreateRequest::default()
         };
         self.watch = Some(self.client.watch(request).await?);
-        Ok(Followed::All(all.kvs))
+
+        Ok(Followed::All(response.kvs))
     }
 }
 

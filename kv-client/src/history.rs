@@ -15,9 +15,9 @@ use serde::de::DeserializeOwned;
 
 use crate::{
     Client, Error,
-    autopilot::{decode, move_on, send},
+    autopilot::{decode_json, make_retryable_if_not_executed, request_text},
     failover,
-    rewrite::percent_encoded,
+    rewrite::percent_encode,
 };
 
 /// A revision, or a time that stands for one.
@@ -38,10 +38,15 @@ impl fmt::Display for When {
         match self {
             When::Revision(revision) => write!(f, "{revision}"),
             When::At(time) => {
-                let since = time
+                let since_epoch = time
                     .duration_since(SystemTime::UNIX_EPOCH)
                     .unwrap_or_default();
-                write!(f, "@{}.{:03}", since.as_secs(), since.subsec_millis())
+                write!(
+                    f,
+                    "@{}.{:03}",
+                    since_epoch.as_secs(),
+                    since_epoch.subsec_millis()
+                )
             }
             When::Ago(ago) => write!(f, "{}ms", ago.as_millis()),
         }
@@ -90,18 +95,18 @@ impl HistoryRequest {
         }
     }
 
-    fn target(&self) -> String {
+    fn path_and_query(&self) -> String {
         let name = if self.is_prefix { "prefix" } else { "key" };
-        let bound =
+        let optional_parameter =
             |name, when: Option<When>| when.map_or(String::new(), |when| format!("&{name}={when}"));
         format!(
             "v1/history?{name}={}&limit={}&keys={}&values={}{}{}",
-            percent_encoded(&self.key),
+            percent_encode(&self.key),
             self.limit,
             self.keys,
             self.with_values,
-            bound("since", self.since),
-            bound("until", self.until),
+            optional_parameter("since", self.since),
+            optional_parameter("until", self.until),
         )
     }
 }
@@ -114,8 +119,8 @@ pub async fn serializable_history(
     client: &Client,
     request: &HistoryRequest,
 ) -> Result<History, Error> {
-    let target = format!("{}&consistency=serializable", request.target());
-    client.document(&target).await
+    let target = format!("{}&consistency=serializable", request.path_and_query());
+    client.get_json(&target).await
 }
 
 impl Client {
@@ -126,7 +131,7 @@ impl Client {
     /// [`Error::Rejected`] without permission to read the keys, [`Error::NoQuorum`],
     /// [`Error::Timeout`].
     pub async fn history(&self, request: &HistoryRequest) -> Result<History, Error> {
-        self.document(&request.target()).await
+        self.get_json(&request.path_and_query()).await
     }
 
     /// The revision that was the current one at a time, for any call that takes a revision.
@@ -135,7 +140,7 @@ impl Client {
     /// [`Error::Rejected`] if it is compacted or unknown, or the time is in the future;
     /// [`Error::NoQuorum`], [`Error::Timeout`].
     pub async fn revision_at(&self, when: When) -> Result<Moment, Error> {
-        self.document(&format!("v1/revision?at={when}")).await
+        self.get_json(&format!("v1/revision?at={when}")).await
     }
 
     /// The busiest users, addresses and prefixes, and the largest prefixes. The first call takes a
@@ -144,17 +149,16 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`] without the role root, [`Error::NoQuorum`], [`Error::Timeout`].
     pub async fn usage(&self) -> Result<Usage, Error> {
-        self.document("v1/cluster/usage").await
+        self.get_json("v1/cluster/usage").await
     }
 
-    async fn document<T: DeserializeOwned>(&self, target: &str) -> Result<T, Error> {
+    async fn get_json<T: DeserializeOwned>(&self, target: &str) -> Result<T, Error> {
         let call = async |channel| {
-            decode(
-                &send(channel, Method::GET, target, Bytes::new())
-                    .await
-                    .map_err(move_on)?,
-            )
+            let json = request_text(channel, Method::GET, target, Bytes::new())
+                .await
+                .map_err(make_retryable_if_not_executed)?;
+            decode_json(&json)
         };
-        failover::read(self.pool(), self.limits(), call).await
+        failover::read(self.pool(), self.timeouts(), call).await
     }
 }

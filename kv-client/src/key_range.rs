@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 /// As `range_end`: no upper end. As a key: the smallest one.
-pub const ZERO: &[u8] = b"\0";
+pub const ZERO_KEY: &[u8] = b"\0";
 
 /// The smallest key with this prefix. Servers reject an empty key, even as the start of a range.
 pub(crate) fn prefix_start(prefix: &[u8]) -> Bytes {
-    Bytes::copy_from_slice(if prefix.is_empty() { ZERO } else { prefix })
+    Bytes::copy_from_slice(if prefix.is_empty() { ZERO_KEY } else { prefix })
 }
 
 /// The `range_end` that selects all keys with this prefix: the first key after them, or `\0` (no
@@ -19,7 +19,7 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
             end[last] += 1;
             end.into()
         }
-        None => Bytes::from_static(ZERO),
+        None => Bytes::from_static(ZERO_KEY),
     }
 }
 
@@ -28,7 +28,7 @@ mod tests {
     use super::prefix_end;
 
     #[test]
-    fn the_end_of_a_prefix() {
+    fn prefix_end_is_the_first_key_after_the_prefix() {
         for (prefix, end) in [
             (&b"a"[..], &b"b"[..]),
             (b"a\xff", b"b"),

@@ -15,20 +15,20 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::call::with_leader;
+use crate::call::request_with_leader_check;
 use crate::connection::Channel;
 use crate::failover;
 use crate::{Client, Error, LeaseLoss};
 
 /// How many times a lease is renewed within its TTL.
-const RENEW_AFTER_PART: u32 = 3;
+const RENEWALS_PER_TTL: u32 = 3;
 /// Pause after a failed renewal.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The longest TTL that is taken into account, in seconds. etcd grants no longer ones.
 const TTL_MAX_S: u64 = 9_000_000_000;
 /// Minimum timeout of a renewal, so that a healthy endpoint is not marked as failed. A renewal is
 /// still abandoned when the TTL ends.
-const ATTEMPT_MIN: Duration = Duration::from_millis(100);
+const RENEWAL_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
 impl Client {
     /// Grants a lease with a TTL in seconds, which the server may extend. With an `id` of 0, the
@@ -75,7 +75,7 @@ impl Client {
     /// # Errors
     /// As [`Client::lease_time_to_live`].
     pub async fn lease_keep_alive_once(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
-        self.renew(id, self.limits().request).await
+        self.renew(id, self.timeouts().request).await
     }
 
     /// Grants a lease and keeps it alive until the handle is dropped.
@@ -83,10 +83,15 @@ impl Client {
     /// # Errors
     /// As [`Client::lease_grant`].
     pub async fn lease(&self, ttl_s: i64) -> Result<Lease, Error> {
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let granted = self.lease_grant(ttl_s, 0).await?;
-        let first = Renewal::new(granted.ttl, granted.header);
-        Ok(Lease::spawn(self.clone(), granted.id, first, asked))
+        let first_renewal = Renewal::new(granted.ttl, granted.header);
+        Ok(Lease::spawn(
+            self.clone(),
+            granted.id,
+            first_renewal,
+            requested_at,
+        ))
     }
 
     /// Keeps an existing lease alive until the handle is dropped.
@@ -94,18 +99,22 @@ impl Client {
     /// # Errors
     /// [`Error::LeaseLost`] if there is no such lease; otherwise as [`Client::lease_time_to_live`].
     pub async fn keep_alive(&self, id: i64) -> Result<Lease, Error> {
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let renewed = self.lease_keep_alive_once(id).await?;
         if renewed.ttl <= 0 {
             return Err(Error::LeaseLost(LeaseLoss::Ended));
         }
-        let first = Renewal::new(renewed.ttl, renewed.header);
-        Ok(Lease::spawn(self.clone(), id, first, asked))
+
+        let first_renewal = Renewal::new(renewed.ttl, renewed.header);
+        Ok(Lease::spawn(self.clone(), id, first_renewal, requested_at))
     }
 
-    async fn renew(&self, id: i64, within: Duration) -> Result<LeaseKeepAliveResponse, Error> {
-        let limits = self.limits_within(within.min(self.limits().request));
-        failover::read(self.pool(), limits, |channel| renew_on(channel, id)).await
+    async fn renew(&self, id: i64, timeout: Duration) -> Result<LeaseKeepAliveResponse, Error> {
+        let timeouts = self.timeouts_for_request(timeout.min(self.timeouts().request));
+        failover::read(self.pool(), timeouts, |channel| {
+            send_keep_alive(channel, id)
+        })
+        .await
     }
 }
 
@@ -116,7 +125,7 @@ pub struct Lease {
     id: i64,
     state: watch::Receiver<LeaseState>,
     header: ResponseHeader,
-    renewing: JoinHandle<()>,
+    renewal_task: JoinHandle<()>,
 }
 
 /// What is known about a lease.
@@ -144,15 +153,21 @@ impl Renewal {
 }
 
 impl Lease {
-    fn spawn(client: Client, id: i64, first: Renewal, asked: Instant) -> Lease {
-        let (sender, state) = watch::channel(LeaseState::Alive(first));
-        let renewing = tokio::spawn(keep(client.clone(), id, first.ttl_s, asked, sender));
+    fn spawn(client: Client, id: i64, first_renewal: Renewal, requested_at: Instant) -> Lease {
+        let (sender, state) = watch::channel(LeaseState::Alive(first_renewal));
+        let renewal_task = tokio::spawn(renew_until_lost(
+            client.clone(),
+            id,
+            first_renewal.ttl_s,
+            requested_at,
+            sender,
+        ));
         Lease {
             client,
             id,
             state,
-            header: first.header,
-            renewing,
+            header: first_renewal.header,
+            renewal_task,
         }
     }
 
@@ -207,14 +222,14 @@ impl Lease {
     /// # Errors
     /// As [`Client::lease_revoke`].
     pub async fn revoke(self) -> Result<(), Error> {
-        self.renewing.abort();
+        self.renewal_task.abort();
         self.client.lease_revoke(self.id).await.map(drop)
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        self.renewing.abort();
+        self.renewal_task.abort();
     }
 }
 
@@ -229,41 +244,43 @@ impl fmt::Debug for Lease {
 
 /// Renews a lease until it is lost. The TTL counts from when the last successful renewal was sent.
 /// The server starts counting later, so its TTL does not end before ours.
-async fn keep(
+async fn renew_until_lost(
     client: Client,
     id: i64,
     mut ttl_s: i64,
-    mut asked: Instant,
+    mut requested_at: Instant,
     state: watch::Sender<LeaseState>,
 ) {
     loop {
         let ttl = Duration::from_secs(ttl_s.unsigned_abs().min(TTL_MAX_S));
-        let ends = asked + ttl;
-        let mut next = asked + ttl / RENEW_AFTER_PART;
+        let expires_at = requested_at + ttl;
+        let mut next_attempt_at = requested_at + ttl / RENEWALS_PER_TTL;
+
         let renewed = loop {
-            tokio::time::sleep_until(next).await;
+            tokio::time::sleep_until(next_attempt_at).await;
             let now = Instant::now();
-            if now >= ends {
+            if now >= expires_at {
                 state.send_replace(LeaseState::Lost(LeaseLoss::Unconfirmed));
                 return;
             }
 
-            let attempt = client.renew(id, (ends - now).max(ATTEMPT_MIN));
-            let Ok(result) = tokio::time::timeout_at(ends, attempt).await else {
+            let attempt = client.renew(id, (expires_at - now).max(RENEWAL_TIMEOUT_MIN));
+            let Ok(result) = tokio::time::timeout_at(expires_at, attempt).await else {
                 state.send_replace(LeaseState::Lost(LeaseLoss::Unconfirmed));
                 return;
             };
             match result {
                 Ok(renewed) => {
-                    asked = now;
+                    requested_at = now;
                     break Renewal::new(renewed.ttl, renewed.header);
                 }
                 Err(error) => {
                     tracing::debug!(lease = id, %error, "cannot renew the lease; retrying");
-                    next = (Instant::now() + PAUSE).min(ends);
+                    next_attempt_at = (Instant::now() + RETRY_DELAY).min(expires_at);
                 }
             }
         };
+
         if renewed.ttl_s <= 0 {
             state.send_replace(LeaseState::Lost(LeaseLoss::Ended));
             return;
@@ -273,13 +290,16 @@ async fn keep(
     }
 }
 
-async fn renew_on(channel: Channel, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+async fn send_keep_alive(channel: Channel, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
     let requests = stream::iter([LeaseKeepAliveRequest { id }]);
     let origin = channel.origin.clone();
     let mut service = LeaseClient::with_origin(channel, origin);
-    let answers = service.lease_keep_alive(with_leader(requests, true)).await;
-    let mut answers = answers?.into_inner();
-    answers
+
+    let responses = service
+        .lease_keep_alive(request_with_leader_check(requests, true))
+        .await;
+    let mut responses = responses?.into_inner();
+    responses
         .message()
         .await?
         .ok_or_else(|| Status::unavailable("the server ended the keep-alive stream"))
@@ -289,18 +309,23 @@ async fn renew_on(channel: Channel, id: i64) -> Result<LeaseKeepAliveResponse, S
 mod tests {
     use super::*;
     use crate::Config;
-    use crate::client::connect_with;
+    use crate::client::set_connector;
 
     #[tokio::test(start_paused = true)]
     async fn a_lease_that_cannot_be_renewed_is_lost_in_time() {
         // The system never assigns this port automatically, so nothing listens there.
         let client = Client::new(Config::new(["127.0.0.1:1"])).unwrap();
         let ttl = Duration::from_secs(2);
-        let asked = Instant::now();
-        let lease = Lease::spawn(client, 7, Renewal::new(2, None), asked);
+        let requested_at = Instant::now();
+
+        let lease = Lease::spawn(client, 7, Renewal::new(2, None), requested_at);
         assert_eq!(lease.lost().await, LeaseLoss::Unconfirmed);
-        let after = asked.elapsed();
-        assert!(after >= ttl && after <= ttl + 2 * ATTEMPT_MIN, "{after:?}");
+
+        let elapsed = requested_at.elapsed();
+        assert!(
+            elapsed >= ttl && elapsed <= ttl + 2 * RENEWAL_TIMEOUT_MIN,
+            "{elapsed:?}"
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -308,7 +333,7 @@ mod tests {
         let client = Client::new(Config::new(["server.test:2379"])).unwrap();
         // The connections are in memory. They stay open, and never deliver a response.
         let server_ends = std::sync::Mutex::new(Vec::new());
-        connect_with(&client, move |_| {
+        set_connector(&client, move |_| {
             let (client_end, server_end) = tokio::io::duplex(64 << 10);
             server_ends.lock().unwrap().push(server_end);
             Box::new(client_end)
@@ -316,7 +341,7 @@ mod tests {
 
         let ttl = Duration::from_secs(2);
         let granted_at = Instant::now();
-        tokio::time::sleep_until(granted_at + ttl - ATTEMPT_MIN / 2).await;
+        tokio::time::sleep_until(granted_at + ttl - RENEWAL_TIMEOUT_MIN / 2).await;
         let lease = Lease::spawn(client, 7, Renewal::new(2, None), granted_at);
 
         assert_eq!(lease.lost().await, LeaseLoss::Unconfirmed);

@@ -72,20 +72,20 @@ pub mod internals {
     pub use crate::login::password_file;
     pub use crate::{
         auth::Auth,
-        autopilot::{ClusterReport, cluster_report, document},
-        classify::{Failure, Kind},
+        autopilot::{ClusterReport, cluster_report, fetch_document},
+        classify::{Failure, FailureKind},
         client::{
-            client_of_node, client_with, connect_with, forward_for, has_endpoint,
-            set_password_file, without_login,
+            client_with_options, has_endpoint, set_connector, set_forwarded_for, set_password_file,
+            single_node_client, without_login,
         },
         connection::{Channel, Connection, DialError, Dialer, SendError},
         downgrade::{Downgrade, status_with_downgrade},
         endpoint::Endpoint,
         history::serializable_history,
-        key_range::ZERO,
+        key_range::ZERO_KEY,
         options::Options,
         password_file::{PasswordFile, read_password},
         range_stream::range_streamed,
-        rewrite::Pages,
+        rewrite::RangePages,
     };
 }

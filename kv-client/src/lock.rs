@@ -27,7 +27,7 @@ impl Client {
     /// [`Error::LeaseLost`]; [`Error::Rejected`], [`Error::NoQuorum`], [`Error::Timeout`] if no
     /// endpoint answers.
     pub async fn lock(&self, lease: &Lease, name: &[u8]) -> Result<Lock, Error> {
-        let entry = lock_queue::reach_the_front(self, lease, name, Bytes::new()).await?;
+        let entry = lock_queue::acquire(self, lease, name, Bytes::new()).await?;
         Ok(Lock {
             client: self.clone(),
             entry,

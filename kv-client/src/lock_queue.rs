@@ -22,7 +22,7 @@ use kv_proto::mvccpb::event::EventType;
 use crate::{Client, Code, Error, Lease, LeaseLoss, WatchItem, prefix_end};
 
 /// Pause before another attempt to enter the queue.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// An entry in a queue.
 #[derive(Clone, Debug)]
@@ -34,58 +34,59 @@ pub(crate) struct Entry {
 }
 
 /// The common prefix of all keys in a queue.
-pub(crate) fn prefix(name: &[u8]) -> Bytes {
+pub(crate) fn queue_prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
 /// Enters the queue of `name`, or finds the existing entry of the lease, and waits until that entry
 /// is first.
-pub(crate) async fn reach_the_front(
+pub(crate) async fn acquire(
     client: &Client,
     lease: &Lease,
     name: &[u8],
     value: Bytes,
 ) -> Result<Entry, Error> {
     let wait = async {
-        let entry = enter(client, lease.id(), name, value).await?;
+        let entry = enqueue(client, lease.id(), name, value).await?;
         loop {
-            match until_first(client, name, &entry).await {
+            match wait_until_first(client, name, &entry).await {
                 // For example, the password file has not been updated yet. The lease limits this
                 // wait.
                 Err(Error::Rejected {
                     code: Code::Unavailable,
                     ..
-                }) => tokio::time::sleep(PAUSE).await,
-                waited => return waited.map(|()| entry),
+                }) => tokio::time::sleep(RETRY_DELAY).await,
+                result => return result.map(|()| entry),
             }
         }
     };
+
     tokio::select! {
         entry = wait => entry,
         loss = lease.lost() => Err(Error::LeaseLost(loss)),
     }
 }
 
-async fn until_first(client: &Client, name: &[u8], entry: &Entry) -> Result<(), Error> {
-    while let Some((before, revision)) = before(client, name, entry).await? {
-        until_deleted(client, before, revision).await?;
+async fn wait_until_first(client: &Client, name: &[u8], entry: &Entry) -> Result<(), Error> {
+    while let Some((key, revision)) = find_predecessor(client, name, entry).await? {
+        wait_until_deleted(client, key, revision).await?;
     }
     Ok(())
 }
 
 /// A compare that is true while the entry exists.
-pub(crate) fn is_kept(entry: &Entry) -> Compare {
-    created_at(entry.key.clone(), entry.revision)
+pub(crate) fn compare_entry_exists(entry: &Entry) -> Compare {
+    compare_create_revision(entry.key.clone(), entry.revision)
 }
 
 /// Wraps a request for use in a transaction.
-pub(crate) fn op(request: Request) -> RequestOp {
+pub(crate) fn request_op(request: Request) -> RequestOp {
     RequestOp {
         request: Some(request),
     }
 }
 
-fn created_at(key: Bytes, revision: i64) -> Compare {
+fn compare_create_revision(key: Bytes, revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Create.into(),
@@ -97,8 +98,8 @@ fn created_at(key: Bytes, revision: i64) -> Compare {
 
 /// Enters the queue. Retrying after an unknown outcome is safe, because a lease has only one entry
 /// in a queue.
-async fn enter(client: &Client, lease: i64, name: &[u8], value: Bytes) -> Result<Entry, Error> {
-    let key: Bytes = [&prefix(name)[..], format!("{lease:x}").as_bytes()]
+async fn enqueue(client: &Client, lease: i64, name: &[u8], value: Bytes) -> Result<Entry, Error> {
+    let key: Bytes = [&queue_prefix(name)[..], format!("{lease:x}").as_bytes()]
         .concat()
         .into();
     let put = PutRequest {
@@ -112,32 +113,34 @@ async fn enter(client: &Client, lease: i64, name: &[u8], value: Bytes) -> Result
         ..Default::default()
     };
     let request = TxnRequest {
-        compare: vec![created_at(key.clone(), 0)],
-        success: vec![op(Request::RequestPut(put))],
-        failure: vec![op(Request::RequestRange(get))],
+        compare: vec![compare_create_revision(key.clone(), 0)],
+        success: vec![request_op(Request::RequestPut(put))],
+        failure: vec![request_op(Request::RequestRange(get))],
     };
+
     let mut may_have_entered = false;
     loop {
-        let answer = match client.txn(request.clone()).await {
+        let response = match client.txn(request.clone()).await {
             Err(Error::OutcomeUnknown { message }) => {
                 tracing::debug!(message, "outcome unknown; entering the queue again");
                 may_have_entered = true;
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
             // Returning these errors would tell the caller that it has no entry. The attempts end
             // when its lease is lost.
             Err(Error::NoQuorum { .. } | Error::Timeout { .. }) if may_have_entered => {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
-            answer => answer?,
+            response => response?,
         };
-        let header_revision = answer.header.as_ref().map_or(0, |header| header.revision);
-        let revision = if answer.succeeded {
+
+        let header_revision = response.header.as_ref().map_or(0, |header| header.revision);
+        let revision = if response.succeeded {
             header_revision
         } else {
-            first_range(&answer.responses)
+            first_range_response(&response.responses)
                 .and_then(|range| range.kvs.first())
                 .map_or(0, |kv| kv.create_revision)
         };
@@ -147,13 +150,13 @@ async fn enter(client: &Client, lease: i64, name: &[u8], value: Bytes) -> Result
 
 /// The key just before an entry, and the revision at which it existed. `None` if the entry is
 /// first.
-async fn before(
+async fn find_predecessor(
     client: &Client,
     name: &[u8],
     entry: &Entry,
 ) -> Result<Option<(Bytes, i64)>, Error> {
-    let prefix = prefix(name);
-    let last_before = RangeRequest {
+    let prefix = queue_prefix(name);
+    let newest_older_key = RangeRequest {
         range_end: prefix_end(&prefix),
         key: prefix,
         max_create_revision: entry.revision - 1,
@@ -164,21 +167,23 @@ async fn before(
         ..Default::default()
     };
     let request = TxnRequest {
-        compare: vec![is_kept(entry)],
-        success: vec![op(Request::RequestRange(last_before))],
+        compare: vec![compare_entry_exists(entry)],
+        success: vec![request_op(Request::RequestRange(newest_older_key))],
         failure: vec![],
     };
-    let answer = client.txn(request).await?;
-    if !answer.succeeded {
+
+    let response = client.txn(request).await?;
+    if !response.succeeded {
         return Err(Error::LeaseLost(LeaseLoss::Ended));
     }
-    let revision = answer.header.as_ref().map_or(0, |header| header.revision);
-    let first = first_range(&answer.responses).and_then(|range| range.kvs.first());
-    Ok(first.map(|kv| (kv.key.clone(), revision)))
+
+    let revision = response.header.as_ref().map_or(0, |header| header.revision);
+    let predecessor = first_range_response(&response.responses).and_then(|range| range.kvs.first());
+    Ok(predecessor.map(|kv| (kv.key.clone(), revision)))
 }
 
 /// Waits until a key that existed at a revision is deleted, or may have been.
-async fn until_deleted(client: &Client, key: Bytes, revision: i64) -> Result<(), Error> {
+async fn wait_until_deleted(client: &Client, key: Bytes, revision: i64) -> Result<(), Error> {
     let request = WatchCreateRequest {
         key,
         start_revision: revision + 1,
@@ -186,6 +191,7 @@ async fn until_deleted(client: &Client, key: Bytes, revision: i64) -> Result<(),
         ..Default::default()
     };
     let mut watch = client.watch(request).await?;
+
     loop {
         match watch.next().await {
             Some(Ok(WatchItem::Events { events, .. })) => {
@@ -204,7 +210,7 @@ async fn until_deleted(client: &Client, key: Bytes, revision: i64) -> Result<(),
     }
 }
 
-fn first_range(responses: &[ResponseOp]) -> Option<&RangeResponse> {
+fn first_range_response(responses: &[ResponseOp]) -> Option<&RangeResponse> {
     match responses.first()?.response.as_ref()? {
         Response::ResponseRange(range) => Some(range),
         _ => None,

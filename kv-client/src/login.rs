@@ -36,7 +36,7 @@ pub struct LoginArgs {
 impl fmt::Debug for LoginArgs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LoginArgs")
-            .field("user", &self.user.as_deref().map(name))
+            .field("user", &self.user.as_deref().map(user_name))
             .field("password_file", &self.password_file)
             .finish_non_exhaustive()
     }
@@ -70,6 +70,7 @@ impl LoginArgs {
         let Some(user) = self.user.as_deref().filter(|user| !user.is_empty()) else {
             return Ok(None);
         };
+
         let password = match password_file(self) {
             Some(PasswordFile { path, .. }) => Some(
                 read_password(&path).map_err(|source| LoginError::Unreadable { path, source })?,
@@ -79,9 +80,10 @@ impl LoginArgs {
                 .clone()
                 .filter(|password| !password.is_empty()),
         };
+
         let credentials = Credentials::new(user, password.as_deref());
         if credentials.password.is_empty() {
-            let user = name(user).to_owned();
+            let user = user_name(user).to_owned();
             return Err(LoginError::NoPassword { user });
         }
         Ok(Some(credentials))
@@ -89,7 +91,7 @@ impl LoginArgs {
 }
 
 /// The name in `NAME[:PASSWORD]`.
-fn name(user: &str) -> &str {
+fn user_name(user: &str) -> &str {
     user.split_once(':').map_or(user, |(name, _)| name)
 }
 
@@ -106,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_comes_from_where_it_is_given() {
+    fn password_comes_from_the_flag_the_file_or_the_user_argument() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("password");
         std::fs::write(&file, "from: a file\n").unwrap();
@@ -120,11 +122,17 @@ mod tests {
             let credentials = args.credentials().map_err(|error| error.to_string())?;
             Ok(credentials.map(|Credentials { name, password }| (name, password)))
         };
-        let is = |name: &str, password: &str| Ok(Some((name.to_owned(), password.to_owned())));
+        let expected =
+            |name: &str, password: &str| Ok(Some((name.to_owned(), password.to_owned())));
+
         assert_eq!(login("", "", Some(&file)), Ok(None));
-        assert_eq!(login("web:s:3", "", None), is("web", "s:3"));
-        assert_eq!(login("web", "s3", Some(&file)), is("web", "s3"));
-        assert_eq!(login("web", "", Some(&file)), is("web", "from: a file"));
+        assert_eq!(login("web:s:3", "", None), expected("web", "s:3"));
+        assert_eq!(login("web", "s3", Some(&file)), expected("web", "s3"));
+        assert_eq!(
+            login("web", "", Some(&file)),
+            expected("web", "from: a file")
+        );
+
         let missing: Result<_, String> = login("web", "", None);
         assert!(missing.unwrap_err().contains("--password-file"));
         let empty: Result<_, String> = login("web:s3", "", Some(&"/dev/null".into()));

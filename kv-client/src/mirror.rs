@@ -15,7 +15,7 @@ use crate::follow::Followed;
 use crate::{Document, Documents};
 
 /// Pause after the store has failed to answer.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The documents of a [`Mirror`], by name.
 pub type Mirrored<T> = Arc<BTreeMap<String, Document<T>>>;
@@ -30,12 +30,12 @@ pub type Mirrored<T> = Arc<BTreeMap<String, Document<T>>>;
 pub struct Mirror<T> {
     /// None until the documents have been read for the first time.
     documents: watch::Receiver<Option<Mirrored<T>>>,
-    following: Arc<Following>,
+    task: Arc<AbortOnDrop>,
 }
 
-struct Following(AbortHandle);
+struct AbortOnDrop(AbortHandle);
 
-impl Drop for Following {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -49,10 +49,10 @@ where
     /// left out, with a warning.
     pub fn mirror(&self) -> Mirror<T> {
         let (sender, documents) = watch::channel(None);
-        let following = tokio::spawn(follow(self.clone(), sender)).abort_handle();
+        let task = tokio::spawn(keep_up_to_date(self.clone(), sender)).abort_handle();
         Mirror {
             documents,
-            following: Arc::new(Following(following)),
+            task: Arc::new(AbortOnDrop(task)),
         }
     }
 }
@@ -78,66 +78,81 @@ impl<T> Mirror<T> {
     }
 }
 
-async fn follow<T>(documents: Documents<T>, mirror: watch::Sender<Option<Mirrored<T>>>)
+async fn keep_up_to_date<T>(documents: Documents<T>, mirror: watch::Sender<Option<Mirrored<T>>>)
 where
     T: Serialize + DeserializeOwned + Clone,
 {
     let mut changes = documents.client().follow(documents.prefix().to_owned());
-    let mut is_reported = false;
+    let mut has_warned = false;
+
     loop {
         match changes.next().await {
             Ok(Followed::All(kvs)) => {
-                is_reported = false;
-                let all = kvs.iter().filter_map(|kv| parse(&documents, kv)).collect();
-                mirror.send_replace(Some(Arc::new(all)));
+                has_warned = false;
+                let by_name = kvs
+                    .iter()
+                    .filter_map(|kv| parse_or_warn(&documents, kv))
+                    .collect();
+                mirror.send_replace(Some(Arc::new(by_name)));
             }
             Ok(Followed::Events(events)) => mirror.send_modify(|mirror| {
                 // Copies the map only if somebody is reading it.
-                let all = Arc::make_mut(mirror.get_or_insert_default());
-                events
-                    .iter()
-                    .for_each(|event| apply(&documents, all, event));
+                let by_name = Arc::make_mut(mirror.get_or_insert_default());
+                for event in &events {
+                    apply_event(&documents, by_name, event);
+                }
             }),
             Err(error) => {
-                if !is_reported {
-                    is_reported = true;
+                if !has_warned {
+                    has_warned = true;
                     tracing::warn!(prefix = documents.prefix(), %error, "cannot follow the documents; trying again");
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
 }
 
-fn apply<T>(documents: &Documents<T>, all: &mut BTreeMap<String, Document<T>>, event: &Event)
-where
+fn apply_event<T>(
+    documents: &Documents<T>,
+    by_name: &mut BTreeMap<String, Document<T>>,
+    event: &Event,
+) where
     T: Serialize + DeserializeOwned,
 {
     let Some(kv) = &event.kv else { return };
-    let put = (event.r#type() == EventType::Put).then(|| parse(documents, kv));
-    match put.flatten() {
-        Some((name, document)) => drop(all.insert(name, document)),
-        None => drop(all.remove(&documents.name(kv))),
+
+    if event.r#type() == EventType::Put
+        && let Some((name, document)) = parse_or_warn(documents, kv)
+    {
+        by_name.insert(name, document);
+    } else {
+        by_name.remove(&documents.name(kv));
     }
 }
 
-fn parse<T>(documents: &Documents<T>, kv: &KeyValue) -> Option<(String, Document<T>)>
+fn parse_or_warn<T>(documents: &Documents<T>, kv: &KeyValue) -> Option<(String, Document<T>)>
 where
     T: Serialize + DeserializeOwned,
 {
-    let document = documents.parse(kv);
-    let document = document.inspect_err(|error| {
-        tracing::warn!(prefix = documents.prefix(), %error, "ignored: not a document of this type");
-    });
-    let document = document.ok()?;
-    Some((document.name.clone(), document))
+    match documents.parse(kv) {
+        Ok(document) => Some((document.name.clone(), document)),
+        Err(error) => {
+            tracing::warn!(
+                prefix = documents.prefix(),
+                %error,
+                "ignored: not a document of this type"
+            );
+            None
+        }
+    }
 }
 
 impl<T> Clone for Mirror<T> {
     fn clone(&self) -> Mirror<T> {
         Mirror {
             documents: self.documents.clone(),
-            following: Arc::clone(&self.following),
+            task: Arc::clone(&self.task),
         }
     }
 }
@@ -147,7 +162,7 @@ impl<T> fmt::Debug for Mirror<T> {
         let documents = self.documents().map(|documents| documents.len());
         f.debug_struct("Mirror")
             .field("documents", &documents)
-            .field("is_followed", &!self.following.0.is_finished())
+            .field("is_followed", &!self.task.0.is_finished())
             .finish()
     }
 }

@@ -27,9 +27,9 @@ impl PasswordFile {
     }
 
     /// The password that is in the file now.
-    pub(crate) async fn read_again(&self) -> io::Result<String> {
+    pub(crate) async fn reload(&self) -> io::Result<String> {
         let PasswordFile { path, read } = self.clone();
-        let reading = tokio::task::spawn_blocking(move || {
+        let read_task = tokio::task::spawn_blocking(move || {
             // A pipe or a terminal could block forever.
             if !path.metadata()?.is_file() {
                 return Err(io::Error::other("it is not a regular file"));
@@ -37,7 +37,7 @@ impl PasswordFile {
             read(&path)
         });
 
-        let password = reading.await??;
+        let password = read_task.await??;
         if password.is_empty() {
             return Err(io::Error::other("it is empty"));
         }
@@ -52,6 +52,6 @@ impl PasswordFile {
 /// If the file cannot be read, is too large, or is neither UTF-8 nor UTF-16.
 pub fn read_password(file: &Path) -> io::Result<String> {
     let text = String::from_utf8(kv_input::read(file, FILE_BYTES_MAX)?);
-    let text = text.or_else(|other| kv_input::decode(other.as_bytes()))?;
+    let text = text.or_else(|not_utf8| kv_input::decode(not_utf8.as_bytes()))?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }

@@ -18,46 +18,47 @@ use crate::connection::Connection;
 pub const PENALTY: Duration = Duration::from_secs(5);
 
 /// The endpoints of a client, at least one, and its credentials.
-pub(crate) struct Pool {
-    slots: Vec<Slot>,
+pub(crate) struct EndpointPool {
+    endpoints: Vec<EndpointState>,
     auth: Arc<Auth>,
     preferred: AtomicUsize,
 }
 
-struct Slot {
+struct EndpointState {
     connection: Arc<Connection>,
-    bad_until: Mutex<Option<Instant>>,
+    penalized_until: Mutex<Option<Instant>>,
 }
 
-impl Slot {
-    fn is_bad(&self) -> bool {
-        let bad_until = self
-            .bad_until
+impl EndpointState {
+    fn is_penalized(&self) -> bool {
+        let penalized_until = self
+            .penalized_until
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        bad_until.is_some_and(|until| Instant::now() < until)
+        penalized_until.is_some_and(|until| Instant::now() < until)
     }
 
-    fn set_bad_until(&self, until: Option<Instant>) {
+    fn set_penalized_until(&self, until: Option<Instant>) {
         *self
-            .bad_until
+            .penalized_until
             .lock()
             .unwrap_or_else(PoisonError::into_inner) = until;
     }
 }
 
-impl Pool {
-    pub(crate) fn new(connections: Vec<Arc<Connection>>, auth: Arc<Auth>) -> Pool {
+impl EndpointPool {
+    pub(crate) fn new(connections: Vec<Arc<Connection>>, auth: Arc<Auth>) -> EndpointPool {
         assert!(!connections.is_empty(), "a pool has at least one endpoint");
-        let slots = connections
+
+        let endpoints = connections
             .into_iter()
-            .map(|connection| Slot {
+            .map(|connection| EndpointState {
                 connection,
-                bad_until: Mutex::new(None),
+                penalized_until: Mutex::new(None),
             })
             .collect();
-        Pool {
-            slots,
+        EndpointPool {
+            endpoints,
             auth,
             preferred: AtomicUsize::new(0),
         }
@@ -68,43 +69,45 @@ impl Pool {
     }
 
     pub(crate) fn connection(&self, index: usize) -> &Arc<Connection> {
-        &self.slots[index].connection
+        &self.endpoints[index].connection
     }
 
     pub(crate) fn connections(&self) -> impl Iterator<Item = &Arc<Connection>> {
-        self.slots.iter().map(|slot| &slot.connection)
+        self.endpoints.iter().map(|state| &state.connection)
     }
 
     /// All endpoints: the preferred one, then those after it. Endpoints that failed recently come
     /// last.
-    pub(crate) fn order(&self) -> Vec<usize> {
+    pub(crate) fn attempt_order(&self) -> Vec<usize> {
         let first = self.preferred.load(Ordering::Relaxed);
-        let mut order: Vec<usize> = (0..self.slots.len())
-            .map(|step| (first + step) % self.slots.len())
+        let mut order: Vec<usize> = (0..self.endpoints.len())
+            .map(|step| (first + step) % self.endpoints.len())
             .collect();
-        order.sort_by_key(|&index| self.slots[index].is_bad());
+        order.sort_by_key(|&index| self.endpoints[index].is_penalized());
         order
     }
 
     /// The endpoint served a request.
-    pub(crate) fn answered(&self, index: usize) {
-        self.slots[index].set_bad_until(None);
-        if self.slots[self.preferred.load(Ordering::Relaxed)].is_bad() {
+    pub(crate) fn mark_succeeded(&self, index: usize) {
+        self.endpoints[index].set_penalized_until(None);
+        if self.endpoints[self.preferred.load(Ordering::Relaxed)].is_penalized() {
             self.preferred.store(index, Ordering::Relaxed);
         }
     }
 
     /// A stream of the endpoint with this origin broke.
-    pub(crate) fn broke(&self, origin: &Uri) {
-        let is_at = |slot: &&Slot| slot.connection.endpoint().origin == *origin;
-        if let Some(slot) = self.slots.iter().find(is_at) {
-            slot.set_bad_until(Some(Instant::now() + PENALTY));
+    pub(crate) fn mark_stream_broken(&self, origin: &Uri) {
+        let index = self
+            .connections()
+            .position(|connection| connection.endpoint().origin == *origin);
+        if let Some(index) = index {
+            self.mark_failed(index);
         }
     }
 
     /// The endpoint could not be reached, has no leader, or did not respond.
-    pub(crate) fn failed(&self, index: usize) {
-        self.slots[index].set_bad_until(Some(Instant::now() + PENALTY));
+    pub(crate) fn mark_failed(&self, index: usize) {
+        self.endpoints[index].set_penalized_until(Some(Instant::now() + PENALTY));
     }
 }
 
@@ -112,41 +115,43 @@ impl Pool {
 mod tests {
     use std::sync::Arc;
 
-    use super::{PENALTY, Pool};
+    use super::{EndpointPool, PENALTY};
     use crate::Config;
     use crate::auth::Auth;
     use crate::connection::{Connection, Dialer};
     use crate::endpoint::Endpoint;
 
-    fn pool(size: usize) -> Pool {
+    fn pool(size: usize) -> EndpointPool {
         let dialer = Dialer::new(&Config::new(["a:1"])).unwrap();
-        let connection = |_| Arc::new(Connection::new(Endpoint::parse("a:1").unwrap(), &dialer));
-        Pool::new(
-            (0..size).map(connection).collect(),
-            Arc::new(Auth::new(None)),
-        )
+        let connections = (0..size)
+            .map(|_| Arc::new(Connection::new(Endpoint::parse("a:1").unwrap(), &dialer)))
+            .collect();
+        EndpointPool::new(connections, Arc::new(Auth::new(None)))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_bad_endpoint_goes_last_until_its_penalty_is_over() {
+    async fn failed_endpoint_is_tried_last_until_its_penalty_ends() {
         let pool = pool(3);
-        assert_eq!(pool.order(), [0, 1, 2]);
-        pool.failed(0);
-        assert_eq!(pool.order(), [1, 2, 0]);
+        assert_eq!(pool.attempt_order(), [0, 1, 2]);
+
+        pool.mark_failed(0);
+        assert_eq!(pool.attempt_order(), [1, 2, 0]);
+
         tokio::time::advance(PENALTY).await;
-        assert_eq!(pool.order(), [0, 1, 2]);
+        assert_eq!(pool.attempt_order(), [0, 1, 2]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_answers_in_place_of_the_preferred_one_stays_preferred() {
+    async fn endpoint_that_replaces_the_preferred_one_stays_preferred() {
         let pool = pool(3);
-        pool.failed(0);
-        pool.answered(1);
+        pool.mark_failed(0);
+        pool.mark_succeeded(1);
         tokio::time::advance(PENALTY).await;
-        assert_eq!(pool.order(), [1, 2, 0]);
-        pool.answered(2);
+        assert_eq!(pool.attempt_order(), [1, 2, 0]);
+
+        pool.mark_succeeded(2);
         assert_eq!(
-            pool.order(),
+            pool.attempt_order(),
             [1, 2, 0],
             "a response from another endpoint changes nothing while the preferred one is good"
         );

@@ -3,7 +3,7 @@
 use kv_proto::etcdserverpb::{RangeRequest, RangeResponse, kv_client::KvClient};
 use tonic::Status;
 
-use crate::{Client, Error, call::with_leader, connection::Channel, failover};
+use crate::{Client, Error, call::request_with_leader_check, connection::Channel, failover};
 
 /// Like [`Client::range`], with the pieces of a stream merged. A stream that breaks begins again,
 /// so all keys are of one revision.
@@ -14,18 +14,22 @@ pub async fn range_streamed(
     client: &Client,
     request: RangeRequest,
 ) -> Result<RangeResponse, Error> {
-    let call = move |channel| merged(channel, request.clone());
-    Box::pin(failover::read(client.pool(), client.limits(), call)).await
+    let call = move |channel| collect_range_stream(channel, request.clone());
+    Box::pin(failover::read(client.pool(), client.timeouts(), call)).await
 }
 
-async fn merged(channel: Channel, request: RangeRequest) -> Result<RangeResponse, Status> {
+async fn collect_range_stream(
+    channel: Channel,
+    request: RangeRequest,
+) -> Result<RangeResponse, Status> {
     let origin = channel.origin.clone();
     let bytes_max = channel.options.range_bytes_max;
     let mut service = KvClient::with_origin(channel, origin).max_decoding_message_size(bytes_max);
     let needs_leader = !request.serializable;
     let response = service
-        .range_stream(with_leader(request, needs_leader))
+        .range_stream(request_with_leader_check(request, needs_leader))
         .await?;
+
     let mut pieces = response.into_inner();
     let mut kvs = Vec::new();
     let mut last = RangeResponse::default();
@@ -33,6 +37,7 @@ async fn merged(channel: Channel, request: RangeRequest) -> Result<RangeResponse
         last = piece.range_response.unwrap_or_default();
         kvs.append(&mut last.kvs);
     }
+
     // Only the last piece has a header.
     match last.header {
         Some(_) => Ok(RangeResponse { kvs, ..last }),

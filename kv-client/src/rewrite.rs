@@ -12,10 +12,10 @@ use tonic::Status;
 
 use crate::{
     Client, Error,
-    autopilot::{decode, move_on, send},
+    autopilot::{decode_json, make_retryable_if_not_executed, request_text},
     connection::Channel,
     failover,
-    key_range::{ZERO, prefix_start},
+    key_range::{ZERO_KEY, prefix_start},
     prefix_end,
 };
 
@@ -25,6 +25,10 @@ const EXPORT_PAGE_KEYS: usize = 1_000;
 const FIRST_PAGE_KEYS: i64 = 8;
 /// … and about this many bytes, to judge by the previous page.
 const EXPORT_PAGE_BYTES: usize = 2 << 20;
+/// After a timeout, the number of keys in a page is divided by this.
+const PAGE_SHRINK_FACTOR: i64 = 8;
+/// A page has at most this many times the keys of the previous one.
+const PAGE_GROWTH_MAX: usize = 4;
 
 /// A write that changes any number of keys in one revision. Keys whose lease has ended are not
 /// restored.
@@ -38,20 +42,20 @@ pub struct Rewrite {
 impl Rewrite {
     /// Reverses one revision. Fails if one of its keys has changed since, unless `force` is set.
     pub fn undo(revision: i64, force: bool) -> Rewrite {
-        Rewrite::at(format!("v1/undo?revision={revision}&force={force}"))
+        Rewrite::without_body(format!("v1/undo?revision={revision}&force={force}"))
     }
 
     /// Makes a key what it was at a revision.
     pub fn revert(key: &[u8], to: i64) -> Rewrite {
-        Rewrite::at(format!("v1/revert?key={}&to={to}", percent_encoded(key)))
+        Rewrite::without_body(format!("v1/revert?key={}&to={to}", percent_encode(key)))
     }
 
     /// Makes all keys with a prefix what they were at a revision. Those that did not exist then are
     /// deleted.
     pub fn revert_prefix(prefix: &[u8], to: i64) -> Rewrite {
-        Rewrite::at(format!(
+        Rewrite::without_body(format!(
             "v1/revert?prefix={}&to={to}",
-            percent_encoded(prefix)
+            percent_encode(prefix)
         ))
     }
 
@@ -75,6 +79,7 @@ impl Rewrite {
             key: Data(key),
             value: Data(value),
         }));
+
         let import = Rewrite::import(&dump, true);
         Rewrite {
             target: format!("{}&exact", import.target),
@@ -85,8 +90,8 @@ impl Rewrite {
     /// Adds a parameter of the HTTP API. Not a stable API.
     #[doc(hidden)]
     #[must_use]
-    pub fn with(mut self, name: &str, value: impl AsRef<[u8]>) -> Rewrite {
-        self.target += &format!("&{name}={}", percent_encoded(value.as_ref()));
+    pub fn with_parameter(mut self, name: &str, value: impl AsRef<[u8]>) -> Rewrite {
+        self.target += &format!("&{name}={}", percent_encode(value.as_ref()));
         self
     }
 
@@ -96,7 +101,7 @@ impl Rewrite {
         self.body.len()
     }
 
-    fn at(target: String) -> Rewrite {
+    fn without_body(target: String) -> Rewrite {
         Rewrite {
             target,
             body: Bytes::new(),
@@ -105,19 +110,20 @@ impl Rewrite {
 
     async fn send(&self, channel: Channel, options: &str) -> Result<Report, Status> {
         let target = format!("{}{options}", self.target);
-        let json = send(channel, Method::POST, &target, self.body.clone())
+        let json = request_text(channel, Method::POST, &target, self.body.clone())
             .await
-            .map_err(move_on)?;
+            .map_err(make_retryable_if_not_executed)?;
         // The request may have been executed.
-        decode(&json).map_err(|status| Status::internal(status.message()))
+        decode_json(&json).map_err(|status| Status::internal(status.message()))
     }
 }
 
-pub(crate) fn percent_encoded(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
+pub(crate) fn percent_encode(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for byte in bytes {
         let _ = write!(text, "%{byte:02x}");
-        text
-    })
+    }
+    text
 }
 
 /// The result of [`Client::export`].
@@ -137,7 +143,7 @@ impl Client {
     /// [`Error::Rejected`] if the rewrite would be, [`Error::NoQuorum`], [`Error::Timeout`].
     pub async fn preview(&self, rewrite: &Rewrite) -> Result<Report, Error> {
         let call = |channel| rewrite.send(channel, "&dry_run");
-        failover::read(self.pool(), self.limits(), call).await
+        failover::read(self.pool(), self.timeouts(), call).await
     }
 
     /// Runs a rewrite. With the revision of a preview, it changes nothing if a key that it would
@@ -152,7 +158,7 @@ impl Client {
         previewed: Option<i64>,
     ) -> Result<Report, Error> {
         let options = &previewed.map_or(String::new(), |revision| format!("&previewed={revision}"));
-        failover::write(self.pool(), self.limits(), |channel| {
+        failover::write(self.pool(), self.timeouts(), |channel| {
             rewrite.send(channel, options)
         })
         .await
@@ -165,7 +171,8 @@ impl Client {
     pub async fn export(&self, prefix: &[u8], revision: i64) -> Result<Export, Error> {
         let mut dump = Dump::default();
         let mut leased = 0;
-        let mut pages = Pages::new(self, prefix, revision);
+
+        let mut pages = RangePages::new(self, prefix, revision);
         while let Some(page) = pages.next().await? {
             dump.revision = page.header.map(|header| header.revision);
             for kv in page.kvs {
@@ -178,21 +185,22 @@ impl Client {
                 }
             }
         }
+
         dump.prefix = Some(Data(Bytes::copy_from_slice(prefix)));
         Ok(Export { dump, leased })
     }
 }
 
 /// The keys with a prefix at one revision, a page at a time.
-pub struct Pages<'a> {
+pub struct RangePages<'a> {
     client: &'a Client,
-    next: Option<RangeRequest>,
+    next_request: Option<RangeRequest>,
     keys_max: usize,
 }
 
-impl<'a> Pages<'a> {
+impl<'a> RangePages<'a> {
     /// The revision 0 stands for the current one.
-    pub fn new(client: &'a Client, prefix: &[u8], revision: i64) -> Pages<'a> {
+    pub fn new(client: &'a Client, prefix: &[u8], revision: i64) -> RangePages<'a> {
         let first = RangeRequest {
             key: prefix_start(prefix),
             range_end: prefix_end(prefix),
@@ -200,9 +208,9 @@ impl<'a> Pages<'a> {
             revision,
             ..RangeRequest::default()
         };
-        Pages {
+        RangePages {
             client,
-            next: Some(first),
+            next_request: Some(first),
             keys_max: EXPORT_PAGE_KEYS,
         }
     }
@@ -213,34 +221,42 @@ impl<'a> Pages<'a> {
     /// # Errors
     /// Those of [`Client::range`].
     pub async fn next(&mut self) -> Result<Option<RangeResponse>, Error> {
-        let Some(mut request) = self.next.take() else {
+        let Some(mut request) = self.next_request.take() else {
             return Ok(None);
         };
+
         let mut page = loop {
             match self.client.range(request.clone()).await {
                 // The link may be too slow for so many keys.
                 Err(Error::Timeout { .. }) if request.limit > FIRST_PAGE_KEYS => {
-                    request.limit = FIRST_PAGE_KEYS.max(request.limit / 8);
+                    request.limit = FIRST_PAGE_KEYS.max(request.limit / PAGE_SHRINK_FACTOR);
                     self.keys_max = request.limit as usize;
                 }
                 page => break page?,
             }
         };
+
+        // All pages are read at the revision of the first one.
         let header = page.header.get_or_insert_default();
         match request.revision {
             0 => request.revision = header.revision,
             revision => header.revision = revision,
         }
-        if let Some(last) = page.kvs.last().filter(|_| page.more) {
+
+        // Continue after the last key, with a limit that suits the sizes in this page.
+        if page.more
+            && let Some(last) = page.kvs.last()
+        {
             let bytes: usize = page
                 .kvs
                 .iter()
                 .map(|kv| kv.key.len() + kv.value.len())
                 .sum();
-            let fitting = EXPORT_PAGE_BYTES * page.kvs.len() / bytes.max(1);
-            request.key = [&last.key, ZERO].concat().into();
-            request.limit = fitting.clamp(1, self.keys_max.min(4 * page.kvs.len())) as i64;
-            self.next = Some(request);
+            let keys_that_fit = EXPORT_PAGE_BYTES * page.kvs.len() / bytes.max(1);
+            let keys_max = self.keys_max.min(PAGE_GROWTH_MAX * page.kvs.len());
+            request.key = [&last.key, ZERO_KEY].concat().into();
+            request.limit = keys_that_fit.clamp(1, keys_max) as i64;
+            self.next_request = Some(request);
         }
         Ok(Some(page))
     }

@@ -6,12 +6,15 @@ use http::Method;
 use http_body_util::BodyExt;
 use kv_proto::{cluster::Standby, copies::HISTORY_HEADER};
 
-use crate::autopilot::{begin, decode, exchange, move_on, send, whole};
+use crate::autopilot::{
+    decode_json, make_retryable_if_not_executed, read_body, request_bytes, request_text,
+    send_request,
+};
 use crate::connection::Channel;
 use crate::{Client, Error, failover};
 
 /// The path of both calls.
-const PATH: &str = "v1/cluster/standby";
+const STANDBY_PATH: &str = "v1/cluster/standby";
 
 impl Client {
     /// Returns how far the cluster has copied another one.
@@ -19,9 +22,10 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`] if the server is not Quorate, [`Error::NoQuorum`], [`Error::Timeout`].
     pub async fn standby(&self) -> Result<Standby, Error> {
-        let call =
-            async |channel: Channel| decode(&send(channel, Method::GET, PATH, Bytes::new()).await?);
-        failover::read(self.pool(), self.limits(), call).await
+        let call = async |channel: Channel| {
+            decode_json(&request_text(channel, Method::GET, STANDBY_PATH, Bytes::new()).await?)
+        };
+        failover::read(self.pool(), self.timeouts(), call).await
     }
 
     /// The encoded changes of the cluster after a position, for a standby of the same release.
@@ -32,27 +36,24 @@ impl Client {
     pub async fn changes(&self, revision: i64, index: u64) -> Result<Bytes, Error> {
         let path = &format!("v1/cluster/changes?revision={revision}&index={index}");
         let call = |channel: Channel| async move {
-            exchange(channel, Method::GET, path, Bytes::new())
+            request_bytes(channel, Method::GET, path, Bytes::new())
                 .await
-                .map_err(move_on)
+                .map_err(make_retryable_if_not_executed)
         };
-        failover::read(self.pool(), self.limits(), call).await
+        failover::read(self.pool(), self.timeouts(), call).await
     }
 
     /// Like [`Client::standby`], but also returns the JSON of the cluster's history.
     #[doc(hidden)]
     pub async fn standby_and_history(&self) -> Result<(Option<Vec<u8>>, Standby), Error> {
         let call = async |channel: Channel| {
-            let response = begin(channel, Method::GET, PATH, Bytes::new()).await?;
-            let history = history_in(&response);
-            Ok((
-                history,
-                decode(&String::from_utf8_lossy(
-                    &whole(response.into_body()).await?,
-                ))?,
-            ))
+            let response = send_request(channel, Method::GET, STANDBY_PATH, Bytes::new()).await?;
+            let history = history_header(&response);
+            let body = read_body(response.into_body()).await?;
+            let standby = decode_json(&String::from_utf8_lossy(&body))?;
+            Ok((history, standby))
         };
-        failover::read(self.pool(), self.limits(), call).await
+        failover::read(self.pool(), self.timeouts(), call).await
     }
 
     /// Like [`Client::changes`], but also returns the JSON of the cluster's history. One revision
@@ -67,16 +68,17 @@ impl Client {
     ) -> Result<(Option<Vec<u8>>, Vec<u8>), Error> {
         let path = &format!("v1/cluster/changes?revision={revision}&index={index}");
         let call = |channel: Channel| async move {
-            begin(channel, Method::GET, path, Bytes::new())
+            send_request(channel, Method::GET, path, Bytes::new())
                 .await
-                .map_err(move_on)
+                .map_err(make_retryable_if_not_executed)
         };
-        let response = failover::read(self.pool(), self.limits(), call).await?;
-        let history = history_in(&response);
+        let response = failover::read(self.pool(), self.timeouts(), call).await?;
+        let history = history_header(&response);
+
         let mut body = response.into_body();
         let mut bytes = Vec::new();
         loop {
-            match tokio::time::timeout(self.limits().request, body.frame()).await {
+            match tokio::time::timeout(self.timeouts().request, body.frame()).await {
                 Ok(None) => return Ok((history, bytes)),
                 Ok(Some(Ok(frame))) => {
                     let data = frame.into_data().unwrap_or_default();
@@ -99,35 +101,38 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::OutcomeUnknown`].
     pub async fn change_standby(&self, change: Bytes) -> Result<Standby, Error> {
-        self.change_standby_in(change, None).await
+        self.change_standby_in_epoch(change, None).await
     }
 
     /// Like [`Client::change_standby`]. A fence applies only if the cluster has this history and
     /// number of promotions.
     #[doc(hidden)]
-    pub async fn change_standby_in(
+    pub async fn change_standby_in_epoch(
         &self,
         change: Bytes,
         primary_epoch: Option<(u64, u64)>,
     ) -> Result<Standby, Error> {
-        let path = &primary_epoch.map_or(PATH.to_owned(), |(history, promotions)| {
-            format!("{PATH}?history={history}&promotions={promotions}")
-        });
+        let path = &match primary_epoch {
+            Some((history, promotions)) => {
+                format!("{STANDBY_PATH}?history={history}&promotions={promotions}")
+            }
+            None => STANDBY_PATH.to_owned(),
+        };
+
         let call = |channel: Channel| {
             let change = change.clone();
             async move {
-                decode(
-                    &send(channel, Method::POST, path, change)
-                        .await
-                        .map_err(move_on)?,
-                )
+                let json = request_text(channel, Method::POST, path, change)
+                    .await
+                    .map_err(make_retryable_if_not_executed)?;
+                decode_json(&json)
             }
         };
-        failover::write(self.pool(), self.limits(), call).await
+        failover::write(self.pool(), self.timeouts(), call).await
     }
 }
 
-fn history_in<B>(response: &http::Response<B>) -> Option<Vec<u8>> {
+fn history_header<B>(response: &http::Response<B>) -> Option<Vec<u8>> {
     response
         .headers()
         .get(HISTORY_HEADER)

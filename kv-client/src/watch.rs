@@ -23,18 +23,18 @@ use kv_proto::mvccpb::Event;
 use tokio::time::Instant;
 use tonic::{Code, Status, Streaming};
 
-use crate::call::with_leader;
-use crate::classify::{Failure, Kind};
+use crate::call::request_with_leader_check;
+use crate::classify::{Failure, FailureKind};
 use crate::connection::Channel;
-use crate::cursor::{Cursor, TooLarge};
+use crate::cursor::{Cursor, RevisionTooLarge};
 use crate::failover;
 use crate::{Client, Error};
 
 /// The pause before a watch is created again if the last attempt failed, or ended soon after it
 /// began.
-const PAUSE: Duration = Duration::from_millis(250);
-/// How soon after its start an end counts as "soon".
-const SOON: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// A stream that ends sooner than this is not reopened at once.
+const STREAM_LIFETIME_MIN: Duration = Duration::from_secs(1);
 /// Progress requests that can wait to be sent. More are dropped, since one response is enough for
 /// all of them.
 const PROGRESS_REQUESTS_MAX: usize = 1;
@@ -72,29 +72,29 @@ pub enum WatchItem {
 /// A watch on a key or a range. Dropping it also ends it on the server.
 pub struct Watch {
     client: Client,
-    create: WatchCreateRequest,
+    create_request: WatchCreateRequest,
     cursor: Cursor,
-    created_at: i64,
+    created_revision: i64,
     /// Whether progress that was not requested is an item.
-    shows_progress: bool,
+    reports_progress: bool,
     header: ResponseHeader,
     state: WatchState,
 }
 
 enum WatchState {
-    Live(Box<Live>),
+    Connected(Box<WatchStream>),
     /// The connection was lost. The next attempt follows at this time.
-    Lost(Instant),
+    Disconnected(Instant),
     Ended,
 }
 
 /// A watch on one server.
-struct Live {
-    answers: Streaming<WatchResponse>,
+struct WatchStream {
+    responses: Streaming<WatchResponse>,
     /// Kept open, because the server ends the watch when its requests end.
     requests: mpsc::Sender<WatchRequest>,
     origin: Uri,
-    since: Instant,
+    opened_at: Instant,
 }
 
 impl Client {
@@ -105,8 +105,8 @@ impl Client {
     /// [`Error::Rejected`], [`Error::NoQuorum`], [`Error::Timeout`]. If the history has been
     /// compacted, the first item reports it.
     pub async fn watch(&self, request: WatchCreateRequest) -> Result<Watch, Error> {
-        let shows_progress = request.progress_notify;
-        let create = WatchCreateRequest {
+        let reports_progress = request.progress_notify;
+        let create_request = WatchCreateRequest {
             watch_id: 0,
             // Progress moves the place to resume from. Otherwise, a watch on keys that rarely
             // change could not resume once the history since its last event has been compacted.
@@ -114,17 +114,19 @@ impl Client {
             fragment: true,
             ..request
         };
-        let mut cursor = Cursor::new(create.start_revision);
-        let (live, header) = open(self, &create).await?;
-        cursor.created(header.revision);
+
+        let mut cursor = Cursor::new(create_request.start_revision);
+        let (stream, header) = open_stream(self, &create_request).await?;
+        cursor.on_created(header.revision);
+
         Ok(Watch {
             client: self.clone(),
-            create,
+            create_request,
             cursor,
-            created_at: header.revision,
-            shows_progress,
+            created_revision: header.revision,
+            reports_progress,
             header,
-            state: WatchState::Live(Box::new(live)),
+            state: WatchState::Connected(Box::new(stream)),
         })
     }
 }
@@ -132,12 +134,12 @@ impl Client {
 impl Watch {
     /// The revision of the store when the watch began.
     pub fn created_revision(&self) -> i64 {
-        self.created_at
+        self.created_revision
     }
 
     /// The revision from which the watch would resume. All events before it have been returned.
     pub fn next_revision(&self) -> i64 {
-        self.cursor.next()
+        self.cursor.next_revision()
     }
 
     /// The header of the last response, which is the one that the last item came from.
@@ -153,18 +155,19 @@ impl Watch {
     /// rejects the watch. All other failures only interrupt it.
     pub async fn next(&mut self) -> Option<Result<WatchItem, Error>> {
         loop {
-            let step = match &mut self.state {
+            let result = match &mut self.state {
                 WatchState::Ended => return None,
-                WatchState::Lost(until) => {
-                    tokio::time::sleep_until(*until).await;
+                WatchState::Disconnected(retry_at) => {
+                    tokio::time::sleep_until(*retry_at).await;
                     self.resume().await
                 }
-                WatchState::Live(live) => {
-                    let answer = live.answers.message().await;
-                    self.take(answer)
+                WatchState::Connected(stream) => {
+                    let response = stream.responses.message().await;
+                    self.handle_message(response)
                 }
             };
-            match step {
+
+            match result {
                 Ok(Some(item)) => return Some(Ok(item)),
                 Ok(None) => {}
                 Err(error) => {
@@ -186,118 +189,132 @@ impl Watch {
     /// Asks the server for its progress; the response is a [`WatchItem::Progress`]. Does nothing
     /// while the watch is interrupted.
     pub fn request_progress(&mut self) {
-        if let WatchState::Live(live) = &mut self.state {
+        if let WatchState::Connected(stream) = &mut self.state {
             let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
             // If the queue is full, a request is already on its way. If it is closed, the stream
             // reports that.
-            let _ = live.requests.try_send(WatchRequest {
+            let _ = stream.requests.try_send(WatchRequest {
                 request_union: Some(request),
             });
         }
     }
 
     /// Handles a response, or the end of the stream.
-    fn take(
+    fn handle_message(
         &mut self,
-        answer: Result<Option<WatchResponse>, Status>,
+        response: Result<Option<WatchResponse>, Status>,
     ) -> Result<Option<WatchItem>, Error> {
-        if let Ok(Some(answer)) = &answer {
-            self.header = answer.header.unwrap_or_default();
+        if let Ok(Some(response)) = &response {
+            self.header = response.header.unwrap_or_default();
         }
-        match answer {
-            Ok(Some(answer)) if answer.canceled => self.canceled(&answer),
-            Ok(Some(answer)) => self.received(answer),
-            Ok(None) => self.lost(Failure::from(Status::unavailable(
+
+        match response {
+            Ok(Some(response)) if response.canceled => self.handle_cancellation(&response),
+            Ok(Some(response)) => self.handle_response(response),
+            Ok(None) => self.handle_failure(Failure::from(Status::unavailable(
                 "the server ended the watch",
             ))),
             // The details of a broken connection are of no use to the caller, so they are only
             // logged.
             Err(status) if std::error::Error::source(&status).is_some() => {
                 tracing::debug!(%status, "connection lost");
-                self.lost(Failure::from(Status::unavailable("connection lost")))
+                self.handle_failure(Failure::from(Status::unavailable("connection lost")))
             }
-            Err(status) => self.lost(Failure::from(status)),
+            Err(status) => self.handle_failure(Failure::from(status)),
         }
     }
 
-    fn received(&mut self, answer: WatchResponse) -> Result<Option<WatchItem>, Error> {
-        let revision = answer.header.as_ref().map_or(0, |header| header.revision);
-        if answer.created {
+    fn handle_response(&mut self, response: WatchResponse) -> Result<Option<WatchItem>, Error> {
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        if response.created {
             return Ok(None);
         }
-        if answer.events.is_empty() && !answer.fragment {
+
+        if response.events.is_empty() && !response.fragment {
             // Some versions of etcd respond to a progress request (without a watch ID) before they
             // have sent all older events. Only progress that they send unasked therefore advances
             // the cursor.
-            if answer.watch_id >= 0 {
-                self.cursor.progressed(revision);
-                if !self.shows_progress {
+            if response.watch_id >= 0 {
+                self.cursor.on_progress(revision);
+                if !self.reports_progress {
                     return Ok(None);
                 }
             }
             return Ok(Some(WatchItem::Progress { revision }));
         }
+
         let events = self
             .cursor
-            .take(answer)
-            .map_err(|TooLarge| Error::Rejected {
+            .on_response(response)
+            .map_err(|RevisionTooLarge| Error::Rejected {
                 code: Code::ResourceExhausted,
                 message: "the events of one revision are larger than 1 GiB".to_owned(),
             })?;
-        Ok((!events.is_empty()).then_some(WatchItem::Events { events, revision }))
+        if events.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(WatchItem::Events { events, revision }))
     }
 
-    fn canceled(&mut self, answer: &WatchResponse) -> Result<Option<WatchItem>, Error> {
-        if answer.compact_revision > 0 {
+    fn handle_cancellation(
+        &mut self,
+        response: &WatchResponse,
+    ) -> Result<Option<WatchItem>, Error> {
+        if response.compact_revision > 0 {
             return Err(Error::Compacted {
-                revision: answer.compact_revision,
+                revision: response.compact_revision,
             });
         }
-        self.lost(Failure::from(refusal(&answer.cancel_reason)))
+        self.handle_failure(Failure::from(parse_cancel_reason(&response.cancel_reason)))
     }
 
     /// The connection was lost, or the server ended the watch.
-    fn lost(&mut self, failure: Failure) -> Result<Option<WatchItem>, Error> {
-        if failure.kind == Kind::Rejected && !self.client.pool().auth().is_outdated(&failure) {
+    fn handle_failure(&mut self, failure: Failure) -> Result<Option<WatchItem>, Error> {
+        if failure.kind == FailureKind::Rejected
+            && !self.client.pool().auth().discard_rejected_token(&failure)
+        {
             return Err(Error::Rejected {
                 code: failure.code,
                 message: failure.message,
             });
         }
-        let mut until = Instant::now();
+
+        let mut retry_at = Instant::now();
         let mut reason = failure.message;
-        if let WatchState::Live(live) = &self.state {
-            self.client.pool().broke(&live.origin);
-            reason = format!("{}: {reason}", host(&live.origin));
-            if live.since.elapsed() < SOON {
-                until += PAUSE;
+        if let WatchState::Connected(stream) = &self.state {
+            self.client.pool().mark_stream_broken(&stream.origin);
+            reason = format!("{}: {reason}", host_and_port(&stream.origin));
+            if stream.opened_at.elapsed() < STREAM_LIFETIME_MIN {
+                retry_at += RETRY_DELAY;
             }
         }
-        self.state = WatchState::Lost(until);
+
+        self.state = WatchState::Disconnected(retry_at);
         Ok(Some(WatchItem::Interrupted { reason }))
     }
 
     /// Tries once to resume the watch.
     async fn resume(&mut self) -> Result<Option<WatchItem>, Error> {
-        let revision = self.cursor.next();
-        let create = WatchCreateRequest {
+        let revision = self.cursor.next_revision();
+        let create_request = WatchCreateRequest {
             start_revision: revision,
-            ..self.create.clone()
+            ..self.create_request.clone()
         };
-        match open(&self.client, &create).await {
-            Ok((live, header)) => {
-                self.cursor.created(header.revision);
+
+        match open_stream(&self.client, &create_request).await {
+            Ok((stream, header)) => {
+                self.cursor.on_created(header.revision);
                 self.header = header;
-                let endpoint = host(&live.origin);
-                self.state = WatchState::Live(Box::new(live));
+                let endpoint = host_and_port(&stream.origin);
+                self.state = WatchState::Connected(Box::new(stream));
                 Ok(Some(WatchItem::Resumed { revision, endpoint }))
             }
-            Err(Error::Rejected { code, message }) if is_final(code) => {
+            Err(Error::Rejected { code, message }) if is_permanent_rejection(code) => {
                 Err(Error::Rejected { code, message })
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot resume the watch; retrying");
-                self.state = WatchState::Lost(Instant::now() + PAUSE);
+                self.state = WatchState::Disconnected(Instant::now() + RETRY_DELAY);
                 Ok(None)
             }
         }
@@ -307,7 +324,7 @@ impl Watch {
 impl fmt::Debug for Watch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Watch")
-            .field("create", &self.create)
+            .field("create", &self.create_request)
             .field("cursor", &self.cursor)
             .finish_non_exhaustive()
     }
@@ -315,7 +332,7 @@ impl fmt::Debug for Watch {
 
 /// Whether the server rejected the watch itself. After other errors a retry may succeed, because
 /// the watch was accepted before.
-fn is_final(code: Code) -> bool {
+fn is_permanent_rejection(code: Code) -> bool {
     matches!(
         code,
         Code::InvalidArgument
@@ -328,84 +345,89 @@ fn is_final(code: Code) -> bool {
 }
 
 /// Creates a watch on the first endpoint that accepts it. Also returns the header of the response.
-async fn open(
+async fn open_stream(
     client: &Client,
-    create: &WatchCreateRequest,
-) -> Result<(Live, ResponseHeader), Error> {
+    create_request: &WatchCreateRequest,
+) -> Result<(WatchStream, ResponseHeader), Error> {
     let call = |channel: Channel| {
-        let create = create.clone();
-        async move { open_on(channel, create).await }
+        let create_request = create_request.clone();
+        async move { open_stream_on_channel(channel, create_request).await }
     };
-    match failover::read(client.pool(), client.limits(), &call).await {
+
+    match failover::read(client.pool(), client.timeouts(), &call).await {
         // etcd responds in the same way to an outdated token.
         Err(Error::Rejected {
             code: Code::PermissionDenied,
             ..
-        }) if client.pool().auth().give_up() => {
-            failover::read(client.pool(), client.limits(), &call).await
+        }) if client.pool().auth().discard_token() => {
+            failover::read(client.pool(), client.timeouts(), &call).await
         }
-        opened => opened,
+        result => result,
     }
 }
 
-async fn open_on(
+async fn open_stream_on_channel(
     channel: Channel,
-    create: WatchCreateRequest,
-) -> Result<(Live, ResponseHeader), Status> {
+    create_request: WatchCreateRequest,
+) -> Result<(WatchStream, ResponseHeader), Status> {
     let origin = channel.origin.clone();
-    let (mut requests, to_send) = mpsc::channel(PROGRESS_REQUESTS_MAX);
+    let (mut requests, outgoing) = mpsc::channel(PROGRESS_REQUESTS_MAX);
     let request = WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
+        request_union: Some(RequestUnion::CreateRequest(create_request)),
     };
     requests
         .try_send(request)
         .map_err(|_| Status::internal("an empty queue has room"))?;
+
     let mut service =
         WatchClient::with_origin(channel, origin.clone()).max_decoding_message_size(usize::MAX);
     // With this, a member that loses its leader ends the watch, instead of going silent.
-    let mut answers = service
-        .watch(with_leader(to_send, true))
+    let mut responses = service
+        .watch(request_with_leader_check(outgoing, true))
         .await?
         .into_inner();
-    let created = answers
+
+    let created = responses
         .message()
         .await?
         .ok_or_else(|| Status::unavailable("the server ended the watch"))?;
     if created.canceled {
-        return Err(refusal(&created.cancel_reason));
+        return Err(parse_cancel_reason(&created.cancel_reason));
     }
-    let since = Instant::now();
-    let live = Live {
-        answers,
+
+    let opened_at = Instant::now();
+    let stream = WatchStream {
+        responses,
         requests,
         origin,
-        since,
+        opened_at,
     };
-    Ok((live, created.header.unwrap_or_default()))
+    Ok((stream, created.header.unwrap_or_default()))
 }
 
 /// Parses the reason for a cancellation. etcd puts the code and the text into one string.
-fn refusal(reason: &str) -> Status {
-    const CODES: [(&str, Code); 3] = [
-        ("PermissionDenied", Code::PermissionDenied),
-        ("Unauthenticated", Code::Unauthenticated),
-        ("Unavailable", Code::Unavailable),
-    ];
+fn parse_cancel_reason(reason: &str) -> Status {
     let (name, text) = reason
         .strip_prefix("rpc error: code = ")
         .and_then(|rest| rest.split_once(" desc = "))
         .unwrap_or(("", reason));
-    let code = CODES.iter().find(|(known, _)| *known == name);
+
+    let code = match name {
+        "PermissionDenied" => Code::PermissionDenied,
+        "Unauthenticated" => Code::Unauthenticated,
+        "Unavailable" => Code::Unavailable,
+        _ => Code::InvalidArgument,
+    };
     let text = if text.is_empty() {
         "the server canceled the watch"
     } else {
         text
     };
-    Status::new(code.map_or(Code::InvalidArgument, |(_, code)| *code), text)
+    Status::new(code, text)
 }
 
 /// `host:port` of an origin.
-fn host(origin: &Uri) -> String {
+fn host_and_port(origin: &Uri) -> String {
     origin
         .authority()
         .map_or_else(String::new, |authority| authority.to_string())

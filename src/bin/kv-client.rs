@@ -10,36 +10,41 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 fn main() -> ExitCode {
+    let reason = exec_quorate();
+
     // There is no other place to report to if standard error is closed.
     let _ = writeln!(
         io::stderr(),
         "error: {}\nhint: keep kv-client and quorate in the same directory; in a checkout, scripts/build builds both",
-        become_quorate()
+        reason
     );
     ExitCode::FAILURE
 }
 
 /// Replaces this process, so that signals and the exit code need no forwarding. Returns only the
 /// reason for a failure.
-fn become_quorate() -> String {
-    let own = match env::current_exe().and_then(|own| own.canonicalize()) {
-        Ok(own) => own,
+fn exec_quorate() -> String {
+    let executable = match env::current_exe().and_then(|executable| executable.canonicalize()) {
+        Ok(executable) => executable,
         Err(error) => return format!("cannot find the path of this binary: {error}"),
     };
-    let quorate = own.with_file_name("quorate");
-    if quorate.canonicalize().is_ok_and(|quorate| quorate == own) {
+    let quorate = executable.with_file_name("quorate");
+    if quorate
+        .canonicalize()
+        .is_ok_and(|quorate| quorate == executable)
+    {
         return format!("{} is kv-client under another name", quorate.display());
     }
 
     // The name selects the behavior, and hints repeat the path. Any other name would select all of
     // `quorate`.
-    let mut called = PathBuf::from(env::args_os().next().unwrap_or_default());
-    if !called.ends_with("kv-client") && !called.ends_with("etcdctl") {
-        called = own.with_file_name("kv-client");
+    let mut arg0 = PathBuf::from(env::args_os().next().unwrap_or_default());
+    if !arg0.ends_with("kv-client") && !arg0.ends_with("etcdctl") {
+        arg0 = executable.with_file_name("kv-client");
     }
 
     let error = Command::new(&quorate)
-        .arg0(called)
+        .arg0(arg0)
         .args(env::args_os().skip(1))
         .exec();
     format!("cannot run {}: {error}", quorate.display())

@@ -23,8 +23,8 @@ use rcgen::{
 };
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use self::scope::Scope;
-use self::staged::Staged;
+use self::scope::RenewalScope;
+use self::staged::StagedFiles;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Short enough for browsers, and renewal is due on the same date every year.
@@ -37,8 +37,8 @@ const CLOCK_SKEW: Duration = Duration::from_secs(3600);
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// The flags of each program, with their files. A flag without a file is a switch.
-type Flags = &'static [(&'static str, &'static str)];
-const NODE: Flags = &[
+type TlsFlags = &'static [(&'static str, &'static str)];
+const NODE_FLAGS: TlsFlags = &[
     ("--cert-file", "server.pem"),
     ("--key-file", "server-key.pem"),
     ("--trusted-ca-file", "client-ca.pem"),
@@ -48,7 +48,7 @@ const NODE: Flags = &[
     ("--peer-trusted-ca-file", "peer-ca.pem"),
     ("--peer-client-cert-auth", ""),
 ];
-const BALANCER: Flags = &[
+const BALANCER_FLAGS: TlsFlags = &[
     ("--cert-file", "server.pem"),
     ("--key-file", "server-key.pem"),
     ("--trusted-ca-file", "client-ca.pem"),
@@ -56,12 +56,12 @@ const BALANCER: Flags = &[
     ("--backend-cert", "client.pem"),
     ("--backend-key", "client-key.pem"),
 ];
-const WEB: Flags = &[
+const WEB_FLAGS: TlsFlags = &[
     ("--cacert", "client-ca.pem"),
     ("--cert", "client.pem"),
     ("--key", "client-key.pem"),
 ];
-const ADMINISTRATOR: Flags = &[
+const ADMINISTRATOR_FLAGS: TlsFlags = &[
     ("--cacert", "client-ca.pem"),
     ("--cert", "user-root.pem"),
     ("--key", "user-root-key.pem"),
@@ -74,23 +74,24 @@ pub(crate) struct Args {
     dir: PathBuf,
     /// Host names and IP addresses of nodes and balancers, in addition to those in existing
     /// certificates; wildcards such as *.example.com are allowed
-    #[arg(long, value_name = "HOST,…", value_delimiter = ',', value_parser = host)]
+    #[arg(long, value_name = "HOST,…", value_delimiter = ',', value_parser = parse_host)]
     host: Vec<String>,
     /// Users who log in with a certificate, as root does. Other existing certificates are kept,
     /// unless --host is also given and all these users exist
-    #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = user)]
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = parse_user)]
     user: Vec<String>,
 }
 
 /// Creates the certificates and prints how to use them.
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    let certs = Certs::make(&args.dir, &args.host, &args.user)?;
+    let certs = Certs::generate(&args.dir, &args.host, &args.user)?;
     let summary = certs.summary()?;
-    let command = |program: &str, flags| {
-        let words = std::iter::once(program.to_owned()).chain(certs.flags(flags));
-        wrapped(&words.collect::<Vec<_>>())
+    let format_command = |program: &str, flags| {
+        let words = std::iter::once(program.to_owned()).chain(certs.arguments(flags));
+        wrap_command(&words.collect::<Vec<_>>())
     };
     let (bundle, password) = bundle_files(&certs.dir, "user-root");
+
     outln!(
         "{summary}\n\
          To renew all certificates, run this again without --user. --host and --user add more. The CAs are kept.\n\n\
@@ -101,12 +102,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
          For the console, import {} into a browser. Its password is in {}.\n\n\
          Copy to each machine only the files that its command names. Keep client-ca-key.pem and peer-ca-key.pem here: they can\n\
          issue certificates with full access.",
-        command("quorate node", NODE),
-        command("quorate balancer", BALANCER),
-        command("quorate web", WEB),
-        command(
+        format_command("quorate node", NODE_FLAGS),
+        format_command("quorate balancer", BALANCER_FLAGS),
+        format_command("quorate web", WEB_FLAGS),
+        format_command(
             "quorate get greeting --endpoints https://NODE:2379",
-            ADMINISTRATOR
+            ADMINISTRATOR_FLAGS
         ),
         bundle.display(),
         password.display(),
@@ -115,20 +116,23 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 /// Wraps a command into several lines, but never between a flag and its value.
-fn wrapped(words: &[String]) -> String {
+fn wrap_command(words: &[String]) -> String {
     const COLUMNS: usize = 110;
+
     let mut text = String::from(" ");
     let mut column = 1;
-    for (at, word) in words.iter().enumerate() {
+    for (index, word) in words.iter().enumerate() {
         let quoted = shlex::try_quote(word).unwrap_or(word.into());
         // The first item is one of our commands, with a space that must not be quoted.
-        let word = if at == 0 { word.as_str() } else { &quoted };
-        let value = words.get(at + 1).filter(|next| !next.starts_with("--"));
+        let word = if index == 0 { word.as_str() } else { &quoted };
+
+        let value = words.get(index + 1).filter(|next| !next.starts_with("--"));
         let length = 1 + word.len() + value.map_or(0, |value| 1 + value.len());
         if word.starts_with("--") && column + length > COLUMNS {
             text.push_str(" \\\n   ");
             column = 3;
         }
+
         text.push(' ');
         text.push_str(word);
         column += 1 + word.len();
@@ -136,7 +140,7 @@ fn wrapped(words: &[String]) -> String {
     text
 }
 
-fn host(text: &str) -> Result<String, String> {
+fn parse_host(text: &str) -> Result<String, String> {
     // Clients do not accept wildcards followed by a single label.
     let name = text.strip_prefix("*.").filter(|rest| rest.contains('.'));
     match ServerName::try_from(name.unwrap_or(text)) {
@@ -148,7 +152,7 @@ fn host(text: &str) -> Result<String, String> {
     }
 }
 
-fn user(text: &str) -> Result<String, String> {
+fn parse_user(text: &str) -> Result<String, String> {
     if text.is_empty() || text.contains('/') || text.contains(char::is_control) {
         return Err(
             "it is used as a file name: it must not be empty or contain a slash".to_owned(),
@@ -169,43 +173,49 @@ pub(crate) struct Certs {
 
 impl Certs {
     /// Issues certificates for these hosts and users, and renews the existing ones that are in the
-    /// [`Scope`] of the request. Creates the CAs if there are none.
+    /// [`RenewalScope`] of the request. Creates the CAs if there are none.
     ///
     /// # Errors
     /// If an existing CA cannot be used, or a file cannot be written.
-    pub(crate) fn make(dir: &Path, hosts: &[String], users: &[String]) -> anyhow::Result<Certs> {
+    pub(crate) fn generate(
+        dir: &Path,
+        hosts: &[String],
+        users: &[String],
+    ) -> anyhow::Result<Certs> {
         private::create_dir(dir).with_context(|| format!("cannot create {}", dir.display()))?;
-        let has_cas = files(dir, "client-ca").0.exists() && files(dir, "peer-ca").0.exists();
-        let clients = Authority::open(dir, "client-ca")?;
-        let peers = Authority::open(dir, "peer-ca")?;
+        let has_cas = cert_path(dir, "client-ca").exists() && cert_path(dir, "peer-ca").exists();
+        let client_ca = CertificateAuthority::open(dir, "client-ca")?;
+        let peer_ca = CertificateAuthority::open(dir, "peer-ca")?;
 
-        let known_hosts = hosts_of(&dir.join("server.pem"))?;
-        let known_users = users_of(dir)?;
+        let known_hosts = read_hosts(&dir.join("server.pem"))?;
+        let known_users = list_users(dir)?;
         let scope = if has_cas {
-            Scope::new(hosts, users, &known_hosts, &known_users)
+            RenewalScope::new(hosts, users, &known_hosts, &known_users)
         } else {
-            Scope::All
+            RenewalScope::All
         };
-        let hosts = all_hosts(&known_hosts, hosts);
-        let users = all_users(&known_users, users)?;
+        let hosts = merge_hosts(&known_hosts, hosts);
+        let users = merge_users(&known_users, users)?;
 
+        // The issuer, name, user and hosts of each certificate.
         let mut leaves = vec![
             // The server certificate is also a client certificate, because etcd's servers connect
             // to themselves.
-            (&clients, "server".to_owned(), None, hosts.as_slice()),
-            (&peers, "peer".to_owned(), None, hosts.as_slice()),
+            (&client_ca, "server".to_owned(), None, hosts.as_slice()),
+            (&peer_ca, "peer".to_owned(), None, hosts.as_slice()),
             // Without a name, so that a server that presents it on behalf of its clients is not
             // taken for a user.
-            (&clients, "client".to_owned(), None, &[]),
+            (&client_ca, "client".to_owned(), None, &[]),
         ];
         for user in &users {
-            leaves.push((&clients, format!("user-{user}"), Some(user.as_str()), &[]));
+            leaves.push((&client_ca, format!("user-{user}"), Some(user.as_str()), &[]));
         }
 
-        let mut staged = Staged::default();
-        let (mut issued, mut kept) = (Vec::new(), Vec::new());
+        let mut staged = StagedFiles::default();
+        let mut issued = Vec::new();
+        let mut kept = Vec::new();
         for (authority, name, user, hosts) in leaves {
-            if scope.includes(user, hosts) || !files(dir, &name).0.exists() {
+            if scope.includes(user, hosts) || !cert_path(dir, &name).exists() {
                 authority.issue(&mut staged, &name, user, hosts)?;
                 issued.push(name);
             } else {
@@ -225,16 +235,16 @@ impl Certs {
     /// Says which certificates are new, and when a renewal is due.
     fn summary(&self) -> anyhow::Result<String> {
         let dir = self.dir.display();
-        let end = self.last_valid_day(&self.issued)?;
+        let last_day = self.last_valid_day(&self.issued)?;
         if self.kept.is_empty() {
             return Ok(format!(
-                "{dir} contains certificates valid until {end} for {}.",
+                "{dir} contains certificates valid until {last_day} for {}.",
                 self.hosts.join(", ")
             ));
         }
 
         Ok(format!(
-            "{dir} contains new certificates valid until {end}: {}.pem.\n\
+            "{dir} contains new certificates valid until {last_day}: {}.pem.\n\
              The others were not renewed. The first of them expires on {}.",
             self.issued.join(".pem, "),
             self.last_valid_day(&self.kept)?
@@ -243,22 +253,23 @@ impl Certs {
 
     /// The last day on which all these certificates are valid.
     fn last_valid_day(&self, names: &[String]) -> anyhow::Result<String> {
-        let mut ends = Vec::new();
+        let mut expiry_times = Vec::new();
         for name in names {
-            let (path, _) = files(&self.dir, name);
-            ends.push(inspect(&path, |certificate| {
+            let path = cert_path(&self.dir, name);
+            expiry_times.push(inspect_certificate(&path, |certificate| {
                 Ok(certificate.validity().not_after)
             })?);
         }
 
-        let first = ends
+        let earliest = expiry_times
             .into_iter()
             .min()
             .context("there are no certificates")?;
-        Ok(first.to_datetime().date().to_string())
+        Ok(earliest.to_datetime().date().to_string())
     }
 
-    fn flags(&self, flags: Flags) -> impl Iterator<Item = String> {
+    /// The arguments for these flags, each followed by the path of its file.
+    fn arguments(&self, flags: TlsFlags) -> impl Iterator<Item = String> {
         flags.iter().flat_map(|(flag, file)| {
             let file = (!file.is_empty()).then(|| self.dir.join(file).display().to_string());
             std::iter::once((*flag).to_owned()).chain(file)
@@ -266,18 +277,18 @@ impl Certs {
     }
 
     /// The flags of a node, which also needs https:// in its URLs.
-    pub(crate) fn node(&self) -> Vec<String> {
-        self.flags(NODE).collect()
+    pub(crate) fn node_flags(&self) -> Vec<String> {
+        self.arguments(NODE_FLAGS).collect()
     }
 
     /// The flags of a balancer.
-    pub(crate) fn balancer(&self) -> Vec<String> {
-        self.flags(BALANCER).collect()
+    pub(crate) fn balancer_flags(&self) -> Vec<String> {
+        self.arguments(BALANCER_FLAGS).collect()
     }
 
     /// The flags of a web app.
-    pub(crate) fn web(&self) -> Vec<String> {
-        self.flags(WEB).collect()
+    pub(crate) fn web_flags(&self) -> Vec<String> {
+        self.arguments(WEB_FLAGS).collect()
     }
 
     /// The directory of the certificates.
@@ -286,8 +297,8 @@ impl Certs {
     }
 
     /// A shell command after which the client's commands and etcdctl connect as an administrator.
-    pub(crate) fn environment(&self) -> String {
-        let words = ADMINISTRATOR.iter().map(|(flag, file)| {
+    pub(crate) fn export_command(&self) -> String {
+        let words = ADMINISTRATOR_FLAGS.iter().map(|(flag, file)| {
             let variable = flag.trim_start_matches('-').to_uppercase();
             let path = self.dir.join(file).display().to_string();
             format!(
@@ -299,8 +310,8 @@ impl Certs {
     }
 
     /// The TLS settings of an administrator.
-    pub(crate) fn administrator(&self) -> kv_client::Tls {
-        let file = |at: usize| Some(self.dir.join(ADMINISTRATOR[at].1));
+    pub(crate) fn administrator_tls(&self) -> kv_client::Tls {
+        let file = |index: usize| Some(self.dir.join(ADMINISTRATOR_FLAGS[index].1));
         kv_client::Tls {
             ca: file(0),
             cert: file(1),
@@ -311,72 +322,78 @@ impl Certs {
 }
 
 /// A CA that keeps its own files and the certificates that it issues in one directory.
-struct Authority {
+struct CertificateAuthority {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
-    end: SystemTime,
+    expires_at: SystemTime,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Opens the CA with this name. Creates it if it does not exist.
-    fn open(dir: &Path, name: &str) -> anyhow::Result<Authority> {
-        let (cert, key) = files(dir, name);
+    fn open(dir: &Path, name: &str) -> anyhow::Result<CertificateAuthority> {
+        let cert = cert_path(dir, name);
+        let key = key_path(dir, name);
         if !cert.exists() && !key.exists() {
-            Authority::make(dir, name)?;
+            CertificateAuthority::create(dir, name)?;
         }
-        let issuer =
+
+        let key_der =
             pem::private_key(&key).with_context(|| format!("cannot read {}", key.display()))?;
-        let issuer = KeyPair::try_from(&issuer)
+        let key_pair = KeyPair::try_from(&key_der)
             .with_context(|| format!("{} is not a private key", key.display()))?;
-        let (end, has_key) = inspect(&cert, |certificate| {
-            let end = u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0);
-            let has_key = certificate.public_key().raw == issuer.subject_public_key_info();
-            Ok((UNIX_EPOCH + Duration::from_secs(end), has_key))
+
+        let (expires_at, key_matches) = inspect_certificate(&cert, |certificate| {
+            let unix_s = u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0);
+            let key_matches = certificate.public_key().raw == key_pair.subject_public_key_info();
+            Ok((UNIX_EPOCH + Duration::from_secs(unix_s), key_matches))
         })?;
         ensure!(
-            has_key,
+            key_matches,
             "{} is not the key of {}",
             key.display(),
             cert.display()
         );
         ensure!(
-            end > SystemTime::now(),
+            expires_at > SystemTime::now(),
             "{} has expired: move it and its key away, run this again, and distribute the new one",
             cert.display()
         );
-        Ok(Authority {
+
+        Ok(CertificateAuthority {
             dir: dir.to_owned(),
-            issuer: Issuer::from_ca_cert_der(&first_certificate(&cert)?, issuer)
+            issuer: Issuer::from_ca_cert_der(&read_first_certificate(&cert)?, key_pair)
                 .with_context(|| format!("{} is not a CA certificate", cert.display()))?,
-            end,
+            expires_at,
         })
     }
 
-    fn make(dir: &Path, name: &str) -> anyhow::Result<()> {
+    fn create(dir: &Path, name: &str) -> anyhow::Result<()> {
         let key = KeyPair::generate()?;
-        let mut params = params(
+        let mut params = certificate_params(
             Some(&format!("Quorate {name}")),
             SystemTime::now() + DAY * CA_DAYS,
         );
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let mut staged = Staged::default();
-        write_pair(&mut staged, dir, name, &params.self_signed(&key)?, &key)?;
+
+        let mut staged = StagedFiles::default();
+        stage_cert_and_key(&mut staged, dir, name, &params.self_signed(&key)?, &key)?;
         staged.commit()
     }
 
     /// Issues a certificate to hosts, or to a user, who also gets it for a browser.
     fn issue(
         &self,
-        staged: &mut Staged,
+        staged: &mut StagedFiles,
         name: &str,
         user: Option<&str>,
         hosts: &[String],
     ) -> anyhow::Result<()> {
         let key = KeyPair::generate()?;
-        let mut params = params(
+        let mut params = certificate_params(
             user,
-            self.end.min(SystemTime::now() + DAY * CERTIFICATE_DAYS),
+            self.expires_at
+                .min(SystemTime::now() + DAY * CERTIFICATE_DAYS),
         );
         params.subject_alt_names = CertificateParams::new(hosts)?.subject_alt_names;
         params.use_authority_key_identifier_extension = true;
@@ -387,10 +404,12 @@ impl Authority {
                 .extended_key_usages
                 .push(ExtendedKeyUsagePurpose::ServerAuth);
         }
+
         let certificate = params.signed_by(&key, &self.issuer)?;
-        write_pair(staged, &self.dir, name, &certificate, &key)?;
+        stage_cert_and_key(staged, &self.dir, name, &certificate, &key)?;
+
         if let Some(user) = user {
-            let bundle = pkcs12::bundle(
+            let bundle = pkcs12::create_bundle(
                 &format!("Quorate {user}"),
                 certificate.der(),
                 key.serialized_der(),
@@ -405,7 +424,7 @@ impl Authority {
     }
 }
 
-fn params(common_name: Option<&str>, end: SystemTime) -> CertificateParams {
+fn certificate_params(common_name: Option<&str>, expires_at: SystemTime) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params
@@ -414,16 +433,18 @@ fn params(common_name: Option<&str>, end: SystemTime) -> CertificateParams {
     if let Some(name) = common_name {
         params.distinguished_name.push(DnType::CommonName, name);
     }
+
     params.not_before = (SystemTime::now() - CLOCK_SKEW).into();
-    params.not_after = end.into();
+    params.not_after = expires_at.into();
     params
 }
 
-fn files(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
-    (
-        dir.join(format!("{name}.pem")),
-        dir.join(format!("{name}-key.pem")),
-    )
+fn cert_path(dir: &Path, name: &str) -> PathBuf {
+    dir.join(format!("{name}.pem"))
+}
+
+fn key_path(dir: &Path, name: &str) -> PathBuf {
+    dir.join(format!("{name}-key.pem"))
 }
 
 /// The PKCS #12 file of a user, and the file with its password.
@@ -434,53 +455,53 @@ fn bundle_files(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
     )
 }
 
-fn write_pair(
-    staged: &mut Staged,
+fn stage_cert_and_key(
+    staged: &mut StagedFiles,
     dir: &Path,
     name: &str,
     certificate: &rcgen::Certificate,
     key: &KeyPair,
 ) -> anyhow::Result<()> {
-    let (cert, own_key) = files(dir, name);
-    staged.write(&own_key, key.serialize_pem(), 0o600)?;
-    staged.write(&cert, certificate.pem(), 0o644)
+    staged.write(&key_path(dir, name), key.serialize_pem(), 0o600)?;
+    staged.write(&cert_path(dir, name), certificate.pem(), 0o644)
 }
 
-fn all_hosts(known: &[String], requested: &[String]) -> Vec<String> {
-    let mut all: Vec<String> = LOCAL_HOSTS.map(str::to_owned).into();
+fn merge_hosts(known: &[String], requested: &[String]) -> Vec<String> {
+    let mut hosts: Vec<String> = LOCAL_HOSTS.map(str::to_owned).into();
     for host in known.iter().chain(requested) {
-        if !all.contains(host) {
-            all.push(host.clone());
+        if !hosts.contains(host) {
+            hosts.push(host.clone());
         }
     }
-    all
+    hosts
 }
 
 /// Fails if the certificate of one user would have the same file name as the key of another.
-fn all_users(known: &[String], requested: &[String]) -> anyhow::Result<BTreeSet<String>> {
-    let mut all: BTreeSet<String> = known.iter().chain(requested).cloned().collect();
-    all.insert("root".to_owned());
+fn merge_users(known: &[String], requested: &[String]) -> anyhow::Result<BTreeSet<String>> {
+    let mut users: BTreeSet<String> = known.iter().chain(requested).cloned().collect();
+    users.insert("root".to_owned());
 
-    for user in &all {
+    for user in &users {
         ensure!(
-            !all.contains(&format!("{user}-key")),
+            !users.contains(&format!("{user}-key")),
             "the users {user} and {user}-key would share the file user-{user}-key.pem: choose another name"
         );
     }
-    Ok(all)
+    Ok(users)
 }
 
 /// The hosts of a certificate, or none if the file does not exist.
-fn hosts_of(path: &Path) -> anyhow::Result<Vec<String>> {
+fn read_hosts(path: &Path) -> anyhow::Result<Vec<String>> {
     if !path.exists() {
         return Ok(Vec::new());
     }
-    inspect(path, |certificate| {
+
+    inspect_certificate(path, |certificate| {
         let names = certificate.subject_alternative_name()?;
         let names = names.iter().flat_map(|names| &names.value.general_names);
         let hosts = names.map(|name| match name {
             GeneralName::DNSName(name) => Ok((*name).to_owned()),
-            GeneralName::IPAddress(bytes) => Ok(address(bytes)?.to_string()),
+            GeneralName::IPAddress(bytes) => Ok(decode_ip_address(bytes)?.to_string()),
             other => bail!("{} is for {other}, which is not a host", path.display()),
         });
         hosts.collect()
@@ -488,7 +509,7 @@ fn hosts_of(path: &Path) -> anyhow::Result<Vec<String>> {
 }
 
 /// The users who have certificates in this directory.
-fn users_of(dir: &Path) -> anyhow::Result<Vec<String>> {
+fn list_users(dir: &Path) -> anyhow::Result<Vec<String>> {
     let mut users = Vec::new();
     for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
         let name = entry?.file_name();
@@ -497,7 +518,7 @@ fn users_of(dir: &Path) -> anyhow::Result<Vec<String>> {
             .and_then(|name| name.strip_prefix("user-")?.strip_suffix(".pem"));
         // A certificate has a key beside it, and a key does not.
         if let Some(user) = user
-            && files(dir, &format!("user-{user}")).1.exists()
+            && key_path(dir, &format!("user-{user}")).exists()
         {
             users.push(user.to_owned());
         }
@@ -505,28 +526,27 @@ fn users_of(dir: &Path) -> anyhow::Result<Vec<String>> {
     Ok(users)
 }
 
-fn address(bytes: &[u8]) -> anyhow::Result<IpAddr> {
+fn decode_ip_address(bytes: &[u8]) -> anyhow::Result<IpAddr> {
     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     let v6 = <[u8; 16]>::try_from(bytes).map(IpAddr::from);
     v4.or(v6).context("an address has 4 or 16 bytes")
 }
 
-fn inspect<T>(
+/// Parses the first certificate in a file, and returns what `extract` takes from it.
+fn inspect_certificate<T>(
     path: &Path,
     extract: impl FnOnce(&X509Certificate<'_>) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let der = first_certificate(path)?;
-    let parsed = X509Certificate::from_der(&der);
-    extract(
-        &parsed
-            .with_context(|| format!("{} is not a certificate", path.display()))?
-            .1,
-    )
+    let der = read_first_certificate(path)?;
+    let (_, certificate) = X509Certificate::from_der(&der)
+        .with_context(|| format!("{} is not a certificate", path.display()))?;
+    extract(&certificate)
 }
 
-fn first_certificate(path: &Path) -> anyhow::Result<pem::CertificateDer<'static>> {
-    let all = pem::certificates(path).with_context(|| format!("cannot read {}", path.display()))?;
-    all.into_iter().next().context("no certificate")
+fn read_first_certificate(path: &Path) -> anyhow::Result<pem::CertificateDer<'static>> {
+    let certificates =
+        pem::certificates(path).with_context(|| format!("cannot read {}", path.display()))?;
+    certificates.into_iter().next().context("no certificate")
 }
 
 #[cfg(test)]
@@ -536,7 +556,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_and_users_that_make_no_certificate_are_refused() {
+    fn invalid_hosts_and_users_are_rejected() {
         for good in [
             "a",
             "kv.example.com",
@@ -544,8 +564,9 @@ mod tests {
             "::1",
             "*.kv-node.quorate.svc",
         ] {
-            assert_eq!(host(good).as_deref(), Ok(good));
+            assert_eq!(parse_host(good).as_deref(), Ok(good));
         }
+
         for bad in [
             "",
             "a:2379",
@@ -555,20 +576,27 @@ mod tests {
             "a b",
             "*.*.example.com",
         ] {
-            assert!(host(bad).is_err(), "{bad:?}");
+            assert!(parse_host(bad).is_err(), "{bad:?}");
         }
-        assert!(user("alice").is_ok() && user("").is_err() && user("../alice").is_err());
+
+        assert!(
+            parse_user("alice").is_ok()
+                && parse_user("").is_err()
+                && parse_user("../alice").is_err()
+        );
     }
 
     #[test]
     fn the_certificates_of_all_users_are_renewed() {
         let dir = tempfile::tempdir().unwrap();
-        Certs::make(dir.path(), &[], &["alice".to_owned()]).unwrap();
-        let (cert, _) = files(dir.path(), "user-alice");
+        Certs::generate(dir.path(), &[], &["alice".to_owned()]).unwrap();
+        let cert = cert_path(dir.path(), "user-alice");
         let first = fs::read(&cert).unwrap();
-        Certs::make(dir.path(), &[], &[]).unwrap();
+
+        Certs::generate(dir.path(), &[], &[]).unwrap();
+
         assert_ne!(fs::read(&cert).unwrap(), first);
-        assert_eq!(users_of(dir.path()).unwrap().len(), 2, "alice and root");
+        assert_eq!(list_users(dir.path()).unwrap().len(), 2, "alice and root");
     }
 
     fn words(text: &str) -> Vec<String> {
@@ -576,12 +604,12 @@ mod tests {
     }
 
     /// Runs the command, and returns the certificates of which it has replaced any file.
-    fn replaced_by(dir: &Path, hosts: &str, users: &str) -> Vec<String> {
+    fn generate_and_list_replaced(dir: &Path, hosts: &str, users: &str) -> Vec<String> {
         let paths = fs::read_dir(dir)
             .unwrap()
             .map(|entry| entry.unwrap().path());
         let before: Vec<_> = paths.map(|path| (fs::read(&path).unwrap(), path)).collect();
-        Certs::make(dir, &words(hosts), &words(users)).unwrap();
+        Certs::generate(dir, &words(hosts), &words(users)).unwrap();
 
         let mut names = BTreeSet::new();
         for (contents, path) in before {
@@ -609,10 +637,10 @@ mod tests {
             ("a", "", ALL),
         ] {
             let dir = tempfile::tempdir().unwrap();
-            Certs::make(dir.path(), &words("a"), &words("alice")).unwrap();
+            Certs::generate(dir.path(), &words("a"), &words("alice")).unwrap();
 
             assert_eq!(
-                replaced_by(dir.path(), hosts, users),
+                generate_and_list_replaced(dir.path(), hosts, users),
                 words(expected),
                 "{hosts:?} {users:?}"
             );
@@ -623,27 +651,27 @@ mod tests {
     #[test]
     fn a_new_ca_renews_all_certificates() {
         let dir = tempfile::tempdir().unwrap();
-        Certs::make(dir.path(), &[], &[]).unwrap();
+        Certs::generate(dir.path(), &[], &[]).unwrap();
         for name in ["client-ca.pem", "client-ca-key.pem"] {
             fs::remove_file(dir.path().join(name)).unwrap();
         }
 
         assert_eq!(
-            replaced_by(dir.path(), "", "bob"),
+            generate_and_list_replaced(dir.path(), "", "bob"),
             words("client peer server user-root")
         );
     }
 
     #[test]
     fn a_user_cannot_be_named_after_the_key_of_another() {
-        let error = all_users(&[], &words("root-key")).unwrap_err();
+        let error = merge_users(&[], &words("root-key")).unwrap_err();
         assert!(error.to_string().contains("user-root-key.pem"), "{error}");
     }
 
     #[test]
     fn a_file_that_cannot_be_written_leaves_all_others_unchanged() {
         let dir = tempfile::tempdir().unwrap();
-        Certs::make(dir.path(), &[], &[]).unwrap();
+        Certs::generate(dir.path(), &[], &[]).unwrap();
         fs::create_dir(dir.path().join("user-root.pem.new")).unwrap();
         let contents = || -> BTreeSet<_> {
             let paths = fs::read_dir(dir.path())
@@ -652,46 +680,59 @@ mod tests {
             paths.map(|path| (fs::read(&path).ok(), path)).collect()
         };
         let before = contents();
-        Certs::make(dir.path(), &[], &[]).unwrap_err();
+
+        Certs::generate(dir.path(), &[], &[]).unwrap_err();
+
         assert_eq!(contents(), before);
     }
 
     #[test]
     fn a_ca_without_its_key_is_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        Certs::make(dir.path(), &[], &[]).unwrap();
-        let (cert, key) = files(dir.path(), "peer-ca");
+        Certs::generate(dir.path(), &[], &[]).unwrap();
+        let cert = cert_path(dir.path(), "peer-ca");
+        let key = key_path(dir.path(), "peer-ca");
         let ca = fs::read(&cert).unwrap();
-        fs::rename(files(dir.path(), "client-ca").1, &key).unwrap();
-        let make = || format!("{:#}", Certs::make(dir.path(), &[], &[]).unwrap_err());
+
+        fs::rename(key_path(dir.path(), "client-ca"), &key).unwrap();
+        let error_text = || format!("{:#}", Certs::generate(dir.path(), &[], &[]).unwrap_err());
         assert!(
-            make().contains("cannot read") && make().contains("client-ca-key.pem"),
+            error_text().contains("cannot read") && error_text().contains("client-ca-key.pem"),
             "{}",
-            make()
+            error_text()
         );
-        fs::copy(&key, files(dir.path(), "client-ca").1).unwrap();
-        let wrong = make();
+
+        fs::copy(&key, key_path(dir.path(), "client-ca")).unwrap();
+        let mismatch = error_text();
         assert!(
-            wrong.contains("peer-ca-key.pem is not the key of"),
-            "{wrong}"
+            mismatch.contains("peer-ca-key.pem is not the key of"),
+            "{mismatch}"
         );
+
         assert_eq!(fs::read(&cert).unwrap(), ca);
     }
 
     /// The manifests set the flags that the command prints, by their variables, and no variable
     /// that nothing reads.
     #[test]
-    fn kubernetes_is_given_the_same() {
+    fn kubernetes_manifests_set_the_printed_flags() {
         let tls = include_str!("../../deploy/kubernetes/tls/kustomization.yaml");
         let programs = [
-            (kv_node::cli::Args::augment_args(Command::new("node")), NODE),
+            (
+                kv_node::cli::Args::augment_args(Command::new("node")),
+                NODE_FLAGS,
+            ),
             (
                 loadbalancer::internals::AllFlags::augment_args(Command::new("balancer")),
-                BALANCER,
+                BALANCER_FLAGS,
             ),
-            (webapp::cli::Args::augment_args(Command::new("web")), WEB),
+            (
+                webapp::cli::Args::augment_args(Command::new("web")),
+                WEB_FLAGS,
+            ),
         ];
         let variable = |arg: &Arg| Some(arg.get_env()?.to_str()?.to_owned());
+
         for ((program, flags), patch) in programs.iter().zip(tls.split("- target:").skip(1)) {
             for (flag, file) in *flags {
                 let arg = program
@@ -709,6 +750,7 @@ mod tests {
                 assert!(patch.contains(&line), "{line}");
             }
         }
+
         let known: Vec<String> = programs
             .iter()
             .flat_map(|(program, _)| program.get_arguments().filter_map(variable))
@@ -739,15 +781,16 @@ mod tests {
         ]
         .map(str::to_owned);
         assert_eq!(
-            wrapped(&words),
+            wrap_command(&words),
             "  quorate node --cert-file 'a file' --client-cert-auth"
         );
+
         let mut long = words.to_vec();
         long.extend(["--key-file".to_owned(), "k".repeat(80)]);
         assert!(
-            wrapped(&long).contains("auth \\\n    --key-file kkk"),
+            wrap_command(&long).contains("auth \\\n    --key-file kkk"),
             "{}",
-            wrapped(&long)
+            wrap_command(&long)
         );
     }
 }

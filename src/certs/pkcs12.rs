@@ -18,7 +18,7 @@ pub(super) struct Bundle {
 
 /// Bundles an X.509 certificate and its PKCS #8 key, both in DER. Key stores list them under
 /// `name`.
-pub(super) fn bundle(name: &str, certificate: &[u8], key: &[u8]) -> anyhow::Result<Bundle> {
+pub(super) fn create_bundle(name: &str, certificate: &[u8], key: &[u8]) -> anyhow::Result<Bundle> {
     // Importers pair a key with its certificate by this ID.
     let id = rand::random::<[u8; 20]>().to_vec();
     let chain = PrivateKeyChain::new(
@@ -26,10 +26,12 @@ pub(super) fn bundle(name: &str, certificate: &[u8], key: &[u8]) -> anyhow::Resu
         PrivateKey::from_der(key)?,
         [Certificate::from_der(certificate)?],
     );
+
     // The name is a BMPString, which has no characters beyond 16 bits.
     let name = name.replace(|c: char| c.len_utf16() > 1, "\u{fffd}");
     let mut store = KeyStore::new();
     store.add_entry(&name, KeyStoreEntry::PrivateKeyChain(chain));
+
     let password = Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_CHARS);
     let writer = store.writer(&password).encryption_iterations(ITERATIONS);
     let der = writer.mac_iterations(ITERATIONS).write()?;

@@ -1,7 +1,7 @@
 //! Decides which existing certificates a run of `quorate certs` replaces.
 
 /// The certificates to replace, together with their keys.
-pub(super) enum Scope<'a> {
+pub(super) enum RenewalScope<'a> {
     All,
     /// Those of these users, and those of the servers if they lack a requested host.
     Users {
@@ -10,31 +10,33 @@ pub(super) enum Scope<'a> {
     },
 }
 
-impl<'a> Scope<'a> {
+impl<'a> RenewalScope<'a> {
     /// Compares the requested hosts and users with those that the directory already has.
     pub(super) fn new(
         hosts: &[String],
         users: &'a [String],
         known_hosts: &[String],
         known_users: &[String],
-    ) -> Scope<'a> {
+    ) -> RenewalScope<'a> {
         // Renewal scripts repeat the command that created the directory, with all its flags.
         let repeats_setup =
             !hosts.is_empty() && users.iter().all(|user| known_users.contains(user));
         if users.is_empty() || repeats_setup {
-            return Scope::All;
+            return RenewalScope::All;
         }
 
         let adds_hosts = hosts.iter().any(|host| !known_hosts.contains(host));
-        Scope::Users { users, adds_hosts }
+        RenewalScope::Users { users, adds_hosts }
     }
 
     /// Whether the certificate for this user or these hosts is replaced.
     pub(super) fn includes(&self, user: Option<&str>, hosts: &[String]) -> bool {
         match (self, user) {
-            (Scope::All, _) => true,
-            (Scope::Users { users, .. }, Some(user)) => users.iter().any(|named| named == user),
-            (Scope::Users { adds_hosts, .. }, None) => *adds_hosts && !hosts.is_empty(),
+            (RenewalScope::All, _) => true,
+            (RenewalScope::Users { users, .. }, Some(user)) => {
+                users.iter().any(|named| named == user)
+            }
+            (RenewalScope::Users { adds_hosts, .. }, None) => *adds_hosts && !hosts.is_empty(),
         }
     }
 }

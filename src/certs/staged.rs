@@ -2,7 +2,7 @@
 //! certificate.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -11,9 +11,10 @@ use anyhow::Context;
 /// The paths whose new contents are written beside them. Dropping it discards those that are not
 /// committed.
 #[derive(Default)]
-pub(super) struct Staged(Vec<PathBuf>);
+pub(super) struct StagedFiles(Vec<PathBuf>);
 
-impl Staged {
+impl StagedFiles {
+    /// Writes the new contents of `path` to a temporary file with these permissions.
     pub(super) fn write(
         &mut self,
         path: &Path,
@@ -21,41 +22,46 @@ impl Staged {
         mode: u32,
     ) -> anyhow::Result<()> {
         self.0.push(path.to_owned());
-        let new = temporary(path);
-        let write = || {
-            // A file left behind by an interrupted run would keep its mode.
-            let _ = fs::remove_file(&new);
-            let mut file = File::options()
-                .write(true)
-                .create_new(true)
-                .mode(mode)
-                .open(&new)?;
-            file.write_all(contents.as_ref())?;
-            file.sync_all()
-        };
-        write().with_context(|| format!("cannot write {}", path.display()))
+        write_synced(&temporary_path(path), contents.as_ref(), mode)
+            .with_context(|| format!("cannot write {}", path.display()))
     }
 
+    /// Moves the temporary files into place.
+    ///
     /// A server that reloads its files meanwhile keeps its old pair, because it rejects files that
     /// do not match.
     pub(super) fn commit(self) -> anyhow::Result<()> {
-        self.0.iter().try_for_each(|path| {
-            fs::rename(temporary(path), path)
-                .with_context(|| format!("cannot write {}", path.display()))
-        })
+        for path in &self.0 {
+            fs::rename(temporary_path(path), path)
+                .with_context(|| format!("cannot write {}", path.display()))?;
+        }
+        Ok(())
     }
 }
 
-impl Drop for Staged {
+impl Drop for StagedFiles {
     fn drop(&mut self) {
         for path in &self.0 {
             // A committed file has no temporary one any more.
-            let _ = fs::remove_file(temporary(path));
+            let _ = fs::remove_file(temporary_path(path));
         }
     }
 }
 
-fn temporary(path: &Path) -> PathBuf {
+fn write_synced(path: &Path, contents: &[u8], mode: u32) -> io::Result<()> {
+    // A file left behind by an interrupted run would keep its mode.
+    let _ = fs::remove_file(path);
+
+    let mut file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(path)?;
+    file.write_all(contents)?;
+    file.sync_all()
+}
+
+fn temporary_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
     name.into()

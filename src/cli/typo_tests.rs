@@ -7,23 +7,26 @@ use clap::{Command, error::ContextKind};
 use kv_cli::internals::with_safe_suggestions;
 
 /// Written independently of the lists that the suggestions use.
-const DANGEROUS: &str = "\
+const DANGEROUS_WORDS: &str = "\
     put set del rm delete txn compact compaction undo revert import migrate recover salvage chaos defrag \
     move-leader remove update promote revoke restore disarm enable disable passwd perf revoke-role \
     grant-role revoke-permission grant-permission --force --force-new-cluster --yes --prune --cutover \
     --abandon --clean --skip-hash-check --unsafe-no-fsync --without-auth --insecure-skip-tls-verify";
 
 fn is_dangerous(word: &str) -> bool {
-    DANGEROUS.split(' ').any(|dangerous| dangerous == word)
+    DANGEROUS_WORDS
+        .split(' ')
+        .any(|dangerous| dangerous == word)
 }
 
 /// The word with a letter dropped, doubled, replaced or swapped with the previous one, and its
 /// beginnings.
 fn typos(word: &str) -> BTreeSet<String> {
     let mut typos = BTreeSet::new();
-    for (at, letter) in word.char_indices().filter(|(_, letter)| *letter != '-') {
-        let (before, after) = (&word[..at], &word[at + 1..]);
-        let (start, previous) = before.split_at(at.saturating_sub(1));
+    for (index, letter) in word.char_indices().filter(|(_, letter)| *letter != '-') {
+        let before = &word[..index];
+        let after = &word[index + 1..];
+        let (start, previous) = before.split_at(index.saturating_sub(1));
         typos.extend([
             format!("{before}{after}"),
             format!("{before}{letter}{letter}{after}"),
@@ -32,6 +35,7 @@ fn typos(word: &str) -> BTreeSet<String> {
             format!("{before}{letter}"),
         ]);
     }
+
     typos.remove(word);
     typos
 }
@@ -61,7 +65,7 @@ fn mistyped_lines(command: &Command, path: &str) -> Vec<String> {
     lines
 }
 
-fn suggests_danger(error: &clap::Error) -> bool {
+fn has_dangerous_suggestion(error: &clap::Error) -> bool {
     let text = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     text(ContextKind::SuggestedSubcommand)
         .split(", ")
@@ -74,7 +78,7 @@ fn suggests_danger(error: &clap::Error) -> bool {
 
 #[test]
 fn no_typo_gets_a_dangerous_suggestion() {
-    let program = super::whole();
+    let program = super::full_parser();
     let mut parser = program.clone();
     let mut prevented = 0;
 
@@ -83,11 +87,14 @@ fn no_typo_gets_a_dangerous_suggestion() {
         let Err(error) = parser.try_get_matches_from_mut(&words) else {
             continue;
         };
-        prevented += usize::from(suggests_danger(&error));
+        if has_dangerous_suggestion(&error) {
+            prevented += 1;
+        }
 
         let error = with_safe_suggestions(error, &program, &words[1..]);
-        assert!(!suggests_danger(&error), "{line}: {error}");
+        assert!(!has_dangerous_suggestion(&error), "{line}: {error}");
     }
+
     assert!(
         prevented > 1000,
         "only {prevented} typos resembled something dangerous"

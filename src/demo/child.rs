@@ -17,12 +17,14 @@ use tokio::sync::{mpsc, watch};
 
 use super::data::DataDir;
 use super::plan::{self, ChildSpec, Role};
-use crate::http_get::get;
+use crate::http_client::get;
 
 /// Pause between two readiness probes. It grows with the wait, so that probes do not slow down a
 /// start on a busy machine.
 const PROBE_PAUSE_MIN: Duration = Duration::from_millis(25);
 const PROBE_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Within these limits, the pause is the time waited so far divided by this.
+const PROBE_PAUSE_DIVISOR: u32 = 20;
 /// A probe that takes longer counts as "not ready".
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before a dead child is restarted. It doubles with each death, from the first value up to
@@ -30,7 +32,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The pause is reset if a child has run for this long before it dies.
-const HEALTHY_AFTER: Duration = Duration::from_secs(30);
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(30);
 
 /// An event of a child.
 #[derive(Debug)]
@@ -43,31 +45,31 @@ pub(crate) enum EventKind {
     /// The child is ready for the first time since it was started.
     Ready {
         /// Time since it was started.
-        after: Duration,
+        elapsed: Duration,
     },
     /// The child ended unexpectedly.
     Died {
         /// How the process ended.
-        death: Death,
+        exit: UnexpectedExit,
         /// Pause before it is restarted.
-        again_in: Duration,
+        restart_delay: Duration,
     },
     /// The child could not be started.
-    NotStarted {
+    StartFailed {
         /// The cause of the failure.
         error: anyhow::Error,
         /// Pause until the next attempt.
-        again_in: Duration,
+        restart_delay: Duration,
     },
     /// The child was killed, because it did not stop when asked.
     Killed,
     /// A user has killed, started, paused or resumed the child in the console.
-    Ordered(Order),
+    Console(ConsoleCommand),
 }
 
 /// What the console does to a child.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Order {
+pub(crate) enum ConsoleCommand {
     /// Kill it, and do not restart it.
     Kill,
     /// Start it again after it was killed.
@@ -80,33 +82,33 @@ pub(crate) enum Order {
 
 /// An unexpected end of a child.
 #[derive(Debug)]
-pub(crate) struct Death {
+pub(crate) struct UnexpectedExit {
     /// How it ended.
     pub(crate) status: ExitStatus,
     /// Whether it had been ready.
     pub(crate) was_ready: bool,
     /// Size of its log before this process was started, in bytes.
-    pub(crate) log_from: u64,
+    pub(crate) log_offset: u64,
 }
 
 /// An event, and the child that it concerns.
 #[derive(Debug)]
-pub(crate) struct Event {
+pub(crate) struct ChildEvent {
     /// Index of the child in the demo's plan.
     pub(crate) child: usize,
     /// The event.
-    pub(crate) what: EventKind,
+    pub(crate) kind: EventKind,
 }
 
 /// How urgently a child has to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Stop {
+pub(crate) enum StopMode {
     /// Keep running.
-    No,
+    KeepRunning,
     /// SIGTERM, then SIGKILL after the grace period.
-    Politely,
+    Graceful,
     /// SIGKILL.
-    Now,
+    Immediate,
 }
 
 /// Supervises one child until it has to stop.
@@ -127,44 +129,47 @@ pub(crate) struct Supervisor {
     pub(crate) data: Arc<DataDir>,
     /// The channel for its events. It is bounded: a supervisor waits until the demo has printed
     /// earlier ones.
-    pub(crate) events: mpsc::Sender<Event>,
+    pub(crate) events: mpsc::Sender<ChildEvent>,
     /// What the console does to it.
-    pub(crate) orders: mpsc::Receiver<Order>,
+    pub(crate) commands: mpsc::Receiver<ConsoleCommand>,
     /// Tells it to stop.
-    pub(crate) stop: watch::Receiver<Stop>,
+    pub(crate) stop: watch::Receiver<StopMode>,
     /// Time between SIGTERM and SIGKILL.
-    pub(crate) grace: Duration,
+    pub(crate) grace_period: Duration,
 }
 
 impl Supervisor {
     /// Runs until it has to stop, and returns when the child has ended.
     pub(crate) async fn run(mut self) {
         let mut pause = BACKOFF_MIN;
-        while *self.stop.borrow() == Stop::No {
+        while *self.stop.borrow() == StopMode::KeepRunning {
             let started = Instant::now();
-            let died = match self.start() {
-                Ok((running, log_from)) => match self.watch(running, log_from, started).await {
-                    Some(End::Ordered) => {
-                        if self.started_again().await {
+            let outcome = match self.start() {
+                Ok((process, log_offset)) => match self.monitor(process, log_offset, started).await
+                {
+                    Some(RunOutcome::KilledFromConsole) => {
+                        if self.wait_for_start_command().await {
                             continue;
                         }
                         return;
                     }
-                    Some(end) => end,
+                    Some(outcome) => outcome,
                     None => return,
                 },
-                Err(error) => End::NotStarted(error),
+                Err(error) => RunOutcome::StartFailed(error),
             };
-            if started.elapsed() >= HEALTHY_AFTER {
+
+            if started.elapsed() >= BACKOFF_RESET_AFTER {
                 pause = BACKOFF_MIN;
             }
-            if let End::Died(death) = &died {
-                pause = pause_after_signal(self.spec.role, death.status).unwrap_or(pause);
+            if let RunOutcome::Died(exit) = &outcome {
+                pause = pause_after_signal(self.spec.role, exit.status).unwrap_or(pause);
             }
-            self.report(died.into_event(pause)).await;
+            self.report(outcome.into_event(pause)).await;
+
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
-                () = stopping(&mut self.stop, Stop::Politely) => return,
+                () = wait_for_stop(&mut self.stop, StopMode::Graceful) => return,
             }
             pause = (pause * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
         }
@@ -173,21 +178,12 @@ impl Supervisor {
     /// Starts the child. Also returns the size of its log before the start.
     fn start(&mut self) -> anyhow::Result<(Running, u64)> {
         if self.data.empty_if_removed(&self.spec.name)? {
-            plan::join(&mut self.spec.args);
+            plan::switch_to_join_flags(&mut self.spec.args);
         }
+
         let log = self.data.open_log(&self.spec.name)?;
-        let log_from = log.metadata()?.len();
-        let environment = self
-            .login
-            .iter()
-            .flat_map(|Credentials { name, password }| {
-                let secret = match &self.password_file {
-                    Some(file) => ("QUORATE_PASSWORD_FILE", file),
-                    None => ("QUORATE_PASSWORD", password),
-                };
-                let variables = [("QUORATE_USER", name), secret];
-                variables.map(|(variable, value)| (variable.to_owned(), value.clone()))
-            });
+        let log_offset = log.metadata()?.len();
+
         let program = Program {
             prefix: Vec::new(),
             binary: self
@@ -196,98 +192,122 @@ impl Supervisor {
                 .clone()
                 .unwrap_or_else(|| self.binary.clone()),
             arguments: self.spec.args.clone(),
-            environment: environment.collect(),
+            environment: self.login_variables(),
         };
-        Ok((program.start(log)?, log_from))
+        Ok((program.start(log)?, log_offset))
+    }
+
+    /// The environment variables with which the child logs in.
+    fn login_variables(&self) -> Vec<(String, String)> {
+        let Some(Credentials { name, password }) = &self.login else {
+            return Vec::new();
+        };
+
+        let secret = match &self.password_file {
+            Some(file) => ("QUORATE_PASSWORD_FILE".to_owned(), file.clone()),
+            None => ("QUORATE_PASSWORD".to_owned(), password.clone()),
+        };
+        vec![("QUORATE_USER".to_owned(), name.clone()), secret]
     }
 
     /// Watches a running child. Returns `None` once it was stopped on request.
-    async fn watch(
+    async fn monitor(
         &mut self,
-        mut running: Running,
-        log_from: u64,
+        mut process: Running,
+        log_offset: u64,
         started: Instant,
-    ) -> Option<End> {
-        self.report(EventKind::Started { pid: running.id() }).await;
+    ) -> Option<RunOutcome> {
+        self.report(EventKind::Started { pid: process.id() }).await;
+
         let mut was_ready = false;
         let mut is_killed = false;
         loop {
             tokio::select! {
-                Some(order) = self.orders.recv() => {
-                    let signal = match order {
-                        Order::Kill => Signal::KILL,
-                        Order::Pause => Signal::STOP,
-                        Order::Continue => Signal::CONT,
-                        Order::Start => continue,
+                Some(command) = self.commands.recv() => {
+                    let signal = match command {
+                        ConsoleCommand::Kill => Signal::KILL,
+                        ConsoleCommand::Pause => Signal::STOP,
+                        ConsoleCommand::Continue => Signal::CONT,
+                        ConsoleCommand::Start => continue,
                     };
                     // Fails only if the process has already ended.
-                    is_killed |= running.signal(signal).is_ok() && order == Order::Kill;
-                    self.report(EventKind::Ordered(order)).await;
+                    is_killed |= process.signal(signal).is_ok() && command == ConsoleCommand::Kill;
+                    self.report(EventKind::Console(command)).await;
                 }
-                status = running.wait() => {
-                    running.kill_rest();
+                status = process.wait() => {
+                    process.kill_rest();
                     if is_killed {
-                        return Some(End::Ordered);
+                        return Some(RunOutcome::KilledFromConsole);
                     }
-                    return Some(match status {
+                    return match status {
                         // An extra command that has done its work.
-                        Ok(status) if status.success() && self.spec.role == Role::Extra => return None,
-                        Ok(status) => End::Died(Death { status, was_ready, log_from }),
-                        Err(error) => End::NotStarted(error.into()),
-                    });
+                        Ok(status) if status.success() && self.spec.role == Role::Extra => None,
+                        Ok(status) => {
+                            Some(RunOutcome::Died(UnexpectedExit { status, was_ready, log_offset }))
+                        }
+                        Err(error) => Some(RunOutcome::StartFailed(error.into())),
+                    };
                 }
-                () = stopping(&mut self.stop, Stop::Politely) => break,
-                () = responds(self.spec.ready_url.as_deref(), self.tls.as_ref(), |status| status.is_success()), if !was_ready => {
+                () = wait_for_stop(&mut self.stop, StopMode::Graceful) => break,
+                () = wait_for_status(
+                    self.spec.ready_url.as_deref(),
+                    self.tls.as_ref(),
+                    |status| status.is_success(),
+                ), if !was_ready => {
                     was_ready = true;
-                    self.report(EventKind::Ready { after: started.elapsed() }).await;
+                    self.report(EventKind::Ready { elapsed: started.elapsed() }).await;
                 }
             }
         }
-        self.end(running).await;
+
+        self.terminate(process).await;
         None
     }
 
     /// Waits until the console starts the child again. Returns `false` if the demo ends before
     /// that.
-    async fn started_again(&mut self) -> bool {
+    async fn wait_for_start_command(&mut self) -> bool {
         loop {
             tokio::select! {
-                order = self.orders.recv() => match order {
-                    Some(Order::Start) => {
-                        self.report(EventKind::Ordered(Order::Start)).await;
+                command = self.commands.recv() => match command {
+                    Some(ConsoleCommand::Start) => {
+                        self.report(EventKind::Console(ConsoleCommand::Start)).await;
                         return true;
                     }
                     Some(_) => {}
                     None => return false,
                 },
-                () = stopping(&mut self.stop, Stop::Politely) => return false,
+                () = wait_for_stop(&mut self.stop, StopMode::Graceful) => return false,
             }
         }
     }
 
-    async fn end(&mut self, mut running: Running) {
+    /// Sends SIGTERM, and SIGKILL if the process does not end in time.
+    async fn terminate(&mut self, mut process: Running) {
         // A paused process would not handle SIGTERM.
-        let _ = running.signal(Signal::CONT);
+        let _ = process.signal(Signal::CONT);
         // Fails only if the process has already ended.
-        let _ = running.signal(Signal::TERM);
-        let too_long = tokio::time::sleep(self.grace);
+        let _ = process.signal(Signal::TERM);
+
+        let grace_expired = tokio::time::sleep(self.grace_period);
         tokio::select! {
-            _ = running.wait() => return running.kill_rest(),
-            () = too_long => {}
-            () = stopping(&mut self.stop, Stop::Now) => {}
+            _ = process.wait() => return process.kill_rest(),
+            () = grace_expired => {}
+            () = wait_for_stop(&mut self.stop, StopMode::Immediate) => {}
         }
+
         self.report(EventKind::Killed).await;
         // Fails only if the process has already ended.
-        let _ = running.kill().await;
+        let _ = process.kill().await;
     }
 
-    async fn report(&self, what: EventKind) {
+    async fn report(&self, kind: EventKind) {
         // The receiver is gone once the demo is ending.
         let _ = self
             .events
-            .send(Event {
+            .send(ChildEvent {
                 child: self.index,
-                what,
+                kind,
             })
             .await;
     }
@@ -305,42 +325,52 @@ fn pause_after_signal(role: Role, status: ExitStatus) -> Option<Duration> {
     }
 }
 
-enum End {
-    Died(Death),
-    NotStarted(anyhow::Error),
+/// How one run of a child has ended.
+enum RunOutcome {
+    Died(UnexpectedExit),
+    StartFailed(anyhow::Error),
     /// The console has killed it.
-    Ordered,
+    KilledFromConsole,
 }
 
-impl End {
-    fn into_event(self, again_in: Duration) -> EventKind {
+impl RunOutcome {
+    fn into_event(self, restart_delay: Duration) -> EventKind {
         match self {
-            End::Died(death) => EventKind::Died { death, again_in },
-            End::NotStarted(error) => EventKind::NotStarted { error, again_in },
-            End::Ordered => EventKind::Ordered(Order::Kill),
+            RunOutcome::Died(exit) => EventKind::Died {
+                exit,
+                restart_delay,
+            },
+            RunOutcome::StartFailed(error) => EventKind::StartFailed {
+                error,
+                restart_delay,
+            },
+            RunOutcome::KilledFromConsole => EventKind::Console(ConsoleCommand::Kill),
         }
     }
 }
 
 /// Completes when the child has to stop with at least this urgency, or when the sender is gone.
-async fn stopping(stop: &mut watch::Receiver<Stop>, least: Stop) {
+async fn wait_for_stop(stop: &mut watch::Receiver<StopMode>, urgency: StopMode) {
     // An error means that the demo has dropped its end, and is ending as well.
-    let _ = stop.wait_for(|stop| *stop >= least).await;
+    let _ = stop.wait_for(|stop| *stop >= urgency).await;
 }
 
 /// Completes when the URL has responded with a wanted status.
-pub(super) async fn responds(
+pub(super) async fn wait_for_status(
     url: Option<&str>,
     tls: Option<&ClientTls>,
     is_wanted: fn(StatusCode) -> bool,
 ) {
     let Some(url) = url else { return };
+
     let started = Instant::now();
     loop {
-        let answer = get(url, tls.cloned(), PROBE_TIMEOUT).await;
-        if answer.is_ok_and(|(status, _)| is_wanted(status)) {
+        let response = get(url, tls.cloned(), PROBE_TIMEOUT).await;
+        if response.is_ok_and(|(status, _)| is_wanted(status)) {
             return;
         }
-        tokio::time::sleep((started.elapsed() / 20).clamp(PROBE_PAUSE_MIN, PROBE_PAUSE_MAX)).await;
+
+        let pause = started.elapsed() / PROBE_PAUSE_DIVISOR;
+        tokio::time::sleep(pause.clamp(PROBE_PAUSE_MIN, PROBE_PAUSE_MAX)).await;
     }
 }

@@ -12,30 +12,30 @@ use tokio::time::timeout;
 const KEY: &str = "demo/time";
 /// Timeout for a response. A node without a quorum can write nothing, and does not respond to
 /// linearizable reads.
-const WITHIN: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The names of all nodes and their client URLs.
-pub(super) type Nodes = [(String, String)];
+pub(super) type NodeUrls = [(String, String)];
 
 /// What a node answers to both kinds of reads; `None` if it does not respond.
 #[derive(Debug, Serialize)]
-pub(super) struct Reads {
+pub(super) struct NodeReads {
     node: String,
-    linearizable: Option<Answer>,
-    serializable: Option<Answer>,
+    linearizable: Option<StoredTime>,
+    serializable: Option<StoredTime>,
 }
 
 /// The answer to a read.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-struct Answer {
+struct StoredTime {
     /// The time in the store, in Unix milliseconds; `None` if the node has no such key.
     unix_ms: Option<u64>,
 }
 
-impl Answer {
-    fn of(response: &RangeResponse) -> Answer {
-        let value = response.kvs.first().map(|found| &*found.value);
-        Answer {
+impl StoredTime {
+    fn from_response(response: &RangeResponse) -> StoredTime {
+        let value = response.kvs.first().map(|kv| &*kv.value);
+        StoredTime {
             unix_ms: value.and_then(|value| std::str::from_utf8(value).ok()?.parse().ok()),
         }
     }
@@ -43,15 +43,15 @@ impl Answer {
 
 /// Writes the time, and waits until a node knows it. A follower learns later than the client that
 /// the write is committed.
-pub(super) async fn write_to(nodes: &Nodes, name: &str) {
-    write(nodes).await;
+pub(super) async fn replicate_time_to(nodes: &NodeUrls, name: &str) {
+    write_time(nodes).await;
     if let Some((_, url)) = nodes.iter().find(|(node, _)| node == name) {
-        let _ = read(url, false).await;
+        let _ = read_time(url, false).await;
     }
 }
 
 /// Writes the time, if there is a quorum. All nodes are asked, because some may be cut off.
-async fn write(nodes: &Nodes) {
+async fn write_time(nodes: &NodeUrls) {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
@@ -65,32 +65,34 @@ async fn write(nodes: &Nodes) {
             client(url)?.put(put).await
         })
     });
+
     // Without a quorum, the reads show the time of the last write.
-    let _ = timeout(WITHIN, select_ok(puts)).await;
+    let _ = timeout(REQUEST_TIMEOUT, select_ok(puts)).await;
 }
 
 /// Writes the time, and then reads it on each node in both ways.
-pub(super) async fn compare(nodes: &Nodes) -> Vec<Reads> {
-    write(nodes).await;
+pub(super) async fn compare_reads(nodes: &NodeUrls) -> Vec<NodeReads> {
+    write_time(nodes).await;
+
     let reads = nodes.iter().map(|(node, url)| async move {
-        Reads {
+        NodeReads {
             node: node.clone(),
-            linearizable: read(url, false).await,
+            linearizable: read_time(url, false).await,
             // Afterwards, because a node that has answered has applied the write.
-            serializable: read(url, true).await,
+            serializable: read_time(url, true).await,
         }
     });
     join_all(reads).await
 }
 
-async fn read(url: &str, serializable: bool) -> Option<Answer> {
+async fn read_time(url: &str, serializable: bool) -> Option<StoredTime> {
     let request = RangeRequest {
         key: KEY.into(),
         serializable,
         ..RangeRequest::default()
     };
-    let response = timeout(WITHIN, client(url).ok()?.range(request)).await;
-    Some(Answer::of(&response.ok()?.ok()?))
+    let response = timeout(REQUEST_TIMEOUT, client(url).ok()?.range(request)).await;
+    Some(StoredTime::from_response(&response.ok()?.ok()?))
 }
 
 fn client(url: &str) -> Result<Client, kv_client::Error> {
@@ -104,17 +106,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_without_the_key_has_answered() {
+    fn missing_key_is_read_as_no_time() {
         let stored = KeyValue {
             value: "1700000000000".into(),
             ..KeyValue::default()
         };
+
         for (kvs, unix_ms) in [(vec![], None), (vec![stored], Some(1_700_000_000_000))] {
             let response = RangeResponse {
                 kvs,
                 ..RangeResponse::default()
             };
-            assert_eq!(Answer::of(&response), Answer { unix_ms });
+            assert_eq!(StoredTime::from_response(&response), StoredTime { unix_ms });
         }
     }
 }

@@ -34,55 +34,59 @@ use serde::Serialize;
 use tokio::sync::{Notify, mpsc, watch};
 use webapp::Server;
 
-use super::child::Order;
-use super::plan::{NODES_ADDED_UP_TO, NodePorts, store_url};
+use super::child::ConsoleCommand;
+use super::plan::{CONSOLE_NODES_MAX, NodePorts, store_url};
 use super::{clock, names};
-use crate::http_get::put_json;
+use crate::http_client::put_json;
 
 /// Interval of the events.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How long a slow disk takes for a write.
 const SLOW_DISK_MS: u64 = 200;
 /// Timeout for a node to take its faults.
-const FAULTS_WITHIN: Duration = Duration::from_millis(500);
+const SET_FAULTS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Number of actions that are listed.
 const TIMELINE_MAX: usize = 50;
 /// The load ends after this many intervals without a listener.
-const UNHEARD_MAX: u32 = 20;
+const IDLE_INTERVALS_MAX: u32 = 20;
 
 /// The control port. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Control(Arc<ControlInner>);
+pub(crate) struct ControlPort(Arc<ControlState>);
 
-struct ControlInner {
+struct ControlState {
     port: u16,
     token: String,
     /// The origin of the console.
     origin: HeaderValue,
     /// The address of the web apps, if the demo has any.
-    form: Option<String>,
-    nodes: Mutex<BTreeMap<String, Controlled>>,
+    web_url: Option<String>,
+    nodes: Mutex<BTreeMap<String, ControlledNode>>,
     /// Names and client URLs, for the load.
-    clients: watch::Sender<Vec<(String, String)>>,
-    faults: AtomicU64,
+    client_urls: watch::Sender<Vec<(String, String)>>,
+    /// How many faults have been injected so far.
+    fault_count: AtomicU64,
     /// What was done to the nodes, the newest last.
-    timeline: Mutex<VecDeque<Done>>,
-    proof: watch::Sender<Proof>,
-    disturbed: watch::Sender<Option<Disturbance>>,
-    newcomers: mpsc::Sender<()>,
+    timeline: Mutex<VecDeque<TimelineEntry>>,
+    /// The results of the checker. Each listener of the events holds a receiver.
+    checker_results: watch::Sender<Proof>,
+    /// Why the checker last skipped a round.
+    last_disturbance: watch::Sender<Option<Disturbance>>,
+    add_node_sender: mpsc::Sender<()>,
+    /// Wakes the event streams after an action.
     changed: Notify,
 }
 
 /// A node as the control port sees it.
-struct Controlled {
+struct ControlledNode {
     ports: NodePorts,
-    orders: mpsc::Sender<Order>,
-    condition: Condition,
+    commands: mpsc::Sender<ConsoleCommand>,
+    condition: NodeCondition,
 }
 
 /// What has been done to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-enum Condition {
+enum NodeCondition {
     #[serde(rename = "running")]
     Running,
     #[serde(rename = "down")]
@@ -95,30 +99,32 @@ enum Condition {
     SlowDisk,
 }
 
-impl Condition {
+impl NodeCondition {
     /// Whether clients get responses from the node.
-    fn responds(self) -> bool {
-        !matches!(self, Condition::Down | Condition::Paused)
+    fn is_responsive(self) -> bool {
+        !matches!(self, NodeCondition::Down | NodeCondition::Paused)
     }
 }
 
 /// The data of an event.
 #[derive(Serialize)]
-struct Report {
+struct StatusReport {
     nodes: Vec<NodeReport>,
     nodes_max: u16,
+    /// The address of the web apps, which serve the registration form.
     form: Option<String>,
     faults: u64,
-    timeline: VecDeque<Done>,
+    timeline: VecDeque<TimelineEntry>,
     /// Why the checker last skipped a round, as a sentence.
     disturbed: Option<String>,
+    /// The results of the checker.
     #[serde(flatten)]
     proof: Proof,
 }
 
 /// What the visitor did to a node, in the form of the events of the cluster.
 #[derive(Clone, Serialize)]
-struct Done {
+struct TimelineEntry {
     at_unix_ms: u64,
     kind: &'static str,
     text: String,
@@ -127,269 +133,314 @@ struct Done {
 #[derive(Serialize)]
 struct NodeReport {
     name: String,
-    state: Condition,
+    state: NodeCondition,
 }
 
-impl Control {
-    /// Opens the port. The console is at `console_port`, and the web apps at `form`.
-    /// `newcomers` gets a message when a node is to be added.
+impl ControlPort {
+    /// Opens the port. The console is at `console_port`, and the web apps at `web_url`.
+    /// `add_node_sender` gets a message when a node is to be added.
     pub(crate) async fn open(
         console_port: u16,
-        form: Option<String>,
-        newcomers: mpsc::Sender<()>,
-    ) -> anyhow::Result<Control> {
+        web_url: Option<String>,
+        add_node_sender: mpsc::Sender<()>,
+    ) -> anyhow::Result<ControlPort> {
         let server = Server::bind("127.0.0.1:0").await?;
-        let control = Control(Arc::new(ControlInner {
+        let control = ControlPort(Arc::new(ControlState {
             port: server.local_addr()?.port(),
             token: format!("{:032x}", rand::random::<u128>()),
             origin: HeaderValue::try_from(store_url(console_port, None))?,
-            form,
+            web_url,
             nodes: Mutex::default(),
-            clients: watch::Sender::new(Vec::new()),
-            faults: AtomicU64::new(0),
+            client_urls: watch::Sender::new(Vec::new()),
+            fault_count: AtomicU64::new(0),
             timeline: Mutex::default(),
-            proof: watch::Sender::new(Proof::default()),
-            disturbed: watch::Sender::new(None),
-            newcomers,
+            checker_results: watch::Sender::new(Proof::default()),
+            last_disturbance: watch::Sender::new(None),
+            add_node_sender,
             changed: Notify::new(),
         }));
+
         let router = Router::new()
-            .route("/events", get(events))
-            .route("/nodes", post(add))
-            .route("/nodes/{name}/{action}", post(act))
+            .route("/events", get(stream_events))
+            .route("/nodes", post(add_node))
+            .route("/nodes/{name}/{action}", post(apply_action))
             .route(
                 "/names",
-                post(register).layer(DefaultBodyLimit::max(names::BYTES_MAX)),
+                post(register_name).layer(DefaultBodyLimit::max(names::BYTES_MAX)),
             )
             .route("/reads", post(compare_reads))
-            .layer(from_fn_with_state(control.clone(), guard))
+            .layer(from_fn_with_state(control.clone(), require_console))
             .with_state(control.clone());
+
         tokio::spawn(server.serve(router, std::future::pending()));
-        tokio::spawn(control.clone().keep_faults());
-        tokio::spawn(control.clone().keep_load());
+        tokio::spawn(control.clone().reapply_faults_periodically());
+        tokio::spawn(control.clone().run_load_on_demand());
         Ok(control)
     }
 
     /// The end of the console's address, which contains the port and the token.
-    pub(crate) fn fragment(&self) -> String {
+    pub(crate) fn url_fragment(&self) -> String {
         format!("#demo={}.{}", self.0.port, self.0.token)
     }
 
     /// Adds a node that the console can break.
-    pub(crate) fn know(&self, name: &str, ports: NodePorts, orders: mpsc::Sender<Order>) {
-        let condition = Condition::Running;
-        let node = Controlled {
+    pub(crate) fn register_node(
+        &self,
+        name: &str,
+        ports: NodePorts,
+        commands: mpsc::Sender<ConsoleCommand>,
+    ) {
+        let condition = NodeCondition::Running;
+        let node = ControlledNode {
             ports,
-            orders,
+            commands,
             condition,
         };
         self.0.nodes.lock().insert(name.to_owned(), node);
+
         let client = (name.to_owned(), store_url(ports.client, None));
-        self.0.clients.send_modify(|clients| clients.push(client));
+        self.0
+            .client_urls
+            .send_modify(|clients| clients.push(client));
     }
 
     /// Repeats the faults of all nodes, because a node that was restarted has none.
-    async fn keep_faults(self) {
+    async fn reapply_faults_periodically(self) {
         loop {
             tokio::time::sleep(INTERVAL).await;
-            if self.0.faults.load(Ordering::Relaxed) > 0 {
-                self.set_faults().await;
+            if self.0.fault_count.load(Ordering::Relaxed) > 0 {
+                self.apply_faults().await;
             }
         }
     }
 
-    async fn set_faults(&self) {
-        let settings = settings(&self.0.nodes.lock());
-        let sent = settings.into_iter().map(|(port, settings)| async move {
+    async fn apply_faults(&self) {
+        let settings = fault_settings(&self.0.nodes.lock());
+        let requests = settings.into_iter().map(|(port, settings)| async move {
             let url = format!("{}/quorate/faults", store_url(port, None));
             // The node may be down.
-            let _ = put_json(&url, &settings, FAULTS_WITHIN).await;
+            let _ = put_json(&url, &settings, SET_FAULTS_TIMEOUT).await;
         });
-        futures::future::join_all(sent).await;
+        futures::future::join_all(requests).await;
     }
 
     /// Runs the load while somebody listens to the events.
-    async fn keep_load(self) {
+    async fn run_load_on_demand(self) {
         loop {
-            while self.0.proof.receiver_count() == 0 {
+            while self.0.checker_results.receiver_count() == 0 {
                 tokio::time::sleep(INTERVAL).await;
             }
-            let unheard = async {
-                let mut unheard = 0;
-                while unheard < UNHEARD_MAX {
-                    tokio::time::sleep(INTERVAL).await;
-                    unheard = if self.0.proof.receiver_count() == 0 {
-                        unheard + 1
-                    } else {
-                        0
-                    };
-                }
-            };
-            let proving = prove(self.0.clients.subscribe(), &self.0.proof, &self.0.disturbed);
+
+            let load = prove(
+                self.0.client_urls.subscribe(),
+                &self.0.checker_results,
+                &self.0.last_disturbance,
+            );
             tokio::select! {
                 // Only fails if a client cannot be created. The next attempt follows.
-                _ = proving => tokio::time::sleep(INTERVAL).await,
-                () = unheard => {}
+                _ = load => tokio::time::sleep(INTERVAL).await,
+                () = self.wait_until_idle() => {}
             }
-            let nodes = self.0.clients.borrow().clone();
+
+            let nodes = self.0.client_urls.borrow().clone();
             clean_up(&nodes).await;
         }
     }
 
+    /// Completes when nobody has listened to the events for a while.
+    async fn wait_until_idle(&self) {
+        let mut idle_intervals = 0;
+        while idle_intervals < IDLE_INTERVALS_MAX {
+            tokio::time::sleep(INTERVAL).await;
+            if self.0.checker_results.receiver_count() == 0 {
+                idle_intervals += 1;
+            } else {
+                idle_intervals = 0;
+            }
+        }
+    }
+
     /// Adds an action of the visitor to the timeline.
-    fn note(&self, text: String) {
+    fn record_action(&self, text: String) {
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
+
         let mut timeline = self.0.timeline.lock();
         if timeline.len() == TIMELINE_MAX {
             timeline.pop_front();
         }
-        timeline.push_back(Done {
+        timeline.push_back(TimelineEntry {
             at_unix_ms: now.as_millis() as u64,
             kind: "fault",
             text,
         });
     }
 
-    fn report(&self) -> Report {
+    fn report(&self) -> StatusReport {
         let nodes = self.0.nodes.lock();
-        let report = |(name, node): (&String, &Controlled)| NodeReport {
+        let node_reports = nodes.iter().map(|(name, node)| NodeReport {
             name: name.clone(),
             state: node.condition,
-        };
-        Report {
-            nodes: nodes.iter().map(report).collect(),
-            nodes_max: NODES_ADDED_UP_TO,
-            form: self.0.form.clone(),
-            faults: self.0.faults.load(Ordering::Relaxed),
+        });
+
+        StatusReport {
+            nodes: node_reports.collect(),
+            nodes_max: CONSOLE_NODES_MAX,
+            form: self.0.web_url.clone(),
+            faults: self.0.fault_count.load(Ordering::Relaxed),
             timeline: self.0.timeline.lock().clone(),
-            disturbed: self.0.disturbed.borrow().as_ref().map(ToString::to_string),
-            proof: self.0.proof.borrow().clone(),
+            disturbed: self
+                .0
+                .last_disturbance
+                .borrow()
+                .as_ref()
+                .map(ToString::to_string),
+            proof: self.0.checker_results.borrow().clone(),
         }
     }
 }
 
 /// The faults of each node, by its peer port. If a node is cut off, it and the others cannot reach
 /// each other.
-fn settings(nodes: &BTreeMap<String, Controlled>) -> Vec<(u16, FaultSettings)> {
-    let is_cut = |node: &Controlled| node.condition == Condition::CutOff;
-    let one = |(name, node): (&String, &Controlled)| {
+fn fault_settings(nodes: &BTreeMap<String, ControlledNode>) -> Vec<(u16, FaultSettings)> {
+    let is_cut_off = |node: &ControlledNode| node.condition == NodeCondition::CutOff;
+
+    let mut by_port = Vec::new();
+    for (name, node) in nodes {
         let others = nodes.iter().filter(|(other, _)| *other != name);
-        let unreachable = others.filter(|(_, other)| is_cut(node) || is_cut(other));
+        let unreachable = others.filter(|(_, other)| is_cut_off(node) || is_cut_off(other));
         let faults = FaultSettings {
             unreachable: unreachable
                 .map(|(_, other)| format!("127.0.0.1:{}", other.ports.peer))
                 .collect::<BTreeSet<_>>(),
-            sync_delay_ms: if node.condition == Condition::SlowDisk {
+            sync_delay_ms: if node.condition == NodeCondition::SlowDisk {
                 SLOW_DISK_MS
             } else {
                 0
             },
         };
-        (node.ports.peer, faults)
-    };
-    nodes.iter().map(one).collect()
+        by_port.push((node.ports.peer, faults));
+    }
+    by_port
 }
 
-async fn events(State(control): State<Control>) -> Response {
+async fn stream_events(State(control): State<ControlPort>) -> Response {
     // The load runs as long as this receiver exists.
-    let listening = control.0.proof.subscribe();
+    let subscription = control.0.checker_results.subscribe();
     let events = stream::unfold(
-        (control, listening, false),
-        |(control, listening, is_later)| async move {
-            if is_later {
+        (control, subscription, false),
+        |(control, subscription, has_sent_event)| async move {
+            if has_sent_event {
                 // A change is reported at once.
                 let _ = tokio::time::timeout(INTERVAL, control.0.changed.notified()).await;
             }
             let event = Event::default()
                 .json_data(control.report())
                 .unwrap_or_default();
-            Some((Ok::<_, Infallible>(event), (control, listening, true)))
+            Some((Ok::<_, Infallible>(event), (control, subscription, true)))
         },
     );
     Sse::new(events).into_response()
 }
 
-async fn add(State(control): State<Control>) -> StatusCode {
-    match control.0.newcomers.try_send(()) {
+async fn add_node(State(control): State<ControlPort>) -> StatusCode {
+    match control.0.add_node_sender.try_send(()) {
         Ok(()) => StatusCode::ACCEPTED,
         Err(_) => StatusCode::CONFLICT,
     }
 }
 
-async fn register(State(control): State<Control>, json: String) -> Response {
-    let Some(form) = &control.0.form else {
+async fn register_name(State(control): State<ControlPort>, json: String) -> Response {
+    let Some(web_url) = &control.0.web_url else {
         return (StatusCode::NOT_FOUND, "this demo has no web apps\n").into_response();
     };
-    let response = names::register(form, json).await;
+    let response = names::register(web_url, json).await;
     response
         .unwrap_or_else(|error| (StatusCode::BAD_GATEWAY, format!("{error:#}\n")).into_response())
 }
 
-async fn compare_reads(State(control): State<Control>) -> Json<Vec<clock::Reads>> {
-    let nodes = control.0.clients.borrow().clone();
-    Json(clock::compare(&nodes).await)
+async fn compare_reads(State(control): State<ControlPort>) -> Json<Vec<clock::NodeReads>> {
+    let nodes = control.0.client_urls.borrow().clone();
+    Json(clock::compare_reads(&nodes).await)
 }
 
-async fn act(
-    State(control): State<Control>,
+async fn apply_action(
+    State(control): State<ControlPort>,
     Path((name, action)): Path<(String, String)>,
 ) -> Response {
-    let (order, condition, done) = match action.as_str() {
-        "kill" => (Some(Order::Kill), Condition::Down, "killed"),
-        "start" => (Some(Order::Start), Condition::Running, "started"),
-        "pause" => (Some(Order::Pause), Condition::Paused, "paused"),
-        "continue" => (Some(Order::Continue), Condition::Running, "continued"),
-        "cut-off" => (None, Condition::CutOff, "cut off"),
-        "slow-disk" => (None, Condition::SlowDisk, "slowed down the disk of"),
-        "reconnect" => (None, Condition::Running, "reconnected"),
-        "fast-disk" => (None, Condition::Running, "repaired the disk of"),
+    let (command, condition, verb) = match action.as_str() {
+        "kill" => (Some(ConsoleCommand::Kill), NodeCondition::Down, "killed"),
+        "start" => (
+            Some(ConsoleCommand::Start),
+            NodeCondition::Running,
+            "started",
+        ),
+        "pause" => (Some(ConsoleCommand::Pause), NodeCondition::Paused, "paused"),
+        "continue" => (
+            Some(ConsoleCommand::Continue),
+            NodeCondition::Running,
+            "continued",
+        ),
+        "cut-off" => (None, NodeCondition::CutOff, "cut off"),
+        "slow-disk" => (None, NodeCondition::SlowDisk, "slowed down the disk of"),
+        "reconnect" => (None, NodeCondition::Running, "reconnected"),
+        "fast-disk" => (None, NodeCondition::Running, "repaired the disk of"),
         _ => return (StatusCode::NOT_FOUND, "there is no such action\n").into_response(),
     };
-    if condition == Condition::CutOff {
-        // From now on, it grows old on this node. Once the node counts as cut off, that can happen
-        // at any moment.
-        let nodes = control.0.clients.borrow().clone();
-        clock::write_to(&nodes, &name).await;
+
+    if condition == NodeCondition::CutOff {
+        // The node should have a current time, which then becomes stale. Write it first: once the
+        // condition is set, the partition can begin at any moment.
+        let nodes = control.0.client_urls.borrow().clone();
+        clock::replicate_time_to(&nodes, &name).await;
     }
-    let orders = {
+
+    let commands = {
         let mut nodes = control.0.nodes.lock();
         let mut others = nodes.iter().filter(|(other, _)| **other != name);
-        if !condition.responds() && !others.any(|(_, node)| node.condition.responds()) {
-            let why =
+        if !condition.is_responsive() && !others.any(|(_, node)| node.condition.is_responsive()) {
+            let reason =
                 "This is the last running node, and this page needs one. Start another one first.";
-            return (StatusCode::CONFLICT, why).into_response();
+            return (StatusCode::CONFLICT, reason).into_response();
         }
+
         let Some(node) = nodes.get_mut(&name) else {
             return (StatusCode::NOT_FOUND, "there is no such node\n").into_response();
         };
-        if condition != Condition::Running && node.condition != condition {
-            control.0.faults.fetch_add(1, Ordering::Relaxed);
+        if condition != NodeCondition::Running && node.condition != condition {
+            control.0.fault_count.fetch_add(1, Ordering::Relaxed);
         }
         node.condition = condition;
-        node.orders.clone()
+        node.commands.clone()
     };
-    control.note(format!("You {done} {name}"));
+
+    control.record_action(format!("You {verb} {name}"));
     control.0.changed.notify_waiters();
-    if let Some(order) = order {
+
+    if let Some(command) = command {
         // The demo is ending if this fails.
-        let _ = orders.send(order).await;
+        let _ = commands.send(command).await;
     }
-    control.set_faults().await;
+    control.apply_faults().await;
     StatusCode::NO_CONTENT.into_response()
 }
 
 /// Rejects everything but requests of the console with the right token, and answers the browser's
 /// question whether the console may send requests here.
-async fn guard(State(control): State<Control>, request: Request, next: Next) -> Response {
-    let ControlInner { origin, token, .. } = &*control.0;
+async fn require_console(
+    State(control): State<ControlPort>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let ControlState { origin, token, .. } = &*control.0;
     let headers = request.headers();
     let is_console = headers.get(header::ORIGIN) == Some(origin);
-    let wanted = format!("Bearer {token}");
+    let expected = format!("Bearer {token}");
     let has_token = headers
         .get(header::AUTHORIZATION)
-        .is_some_and(|sent| sent.as_bytes() == wanted.as_bytes());
+        .is_some_and(|sent| sent.as_bytes() == expected.as_bytes());
+
     let mut response = match (is_console, request.method()) {
         (true, &Method::OPTIONS) => StatusCode::NO_CONTENT.into_response(),
         (true, _) if has_token => next.run(request).await,
@@ -401,12 +452,13 @@ async fn guard(State(control): State<Control>, request: Request, next: Next) -> 
                 .into_response();
         }
     };
-    response.headers_mut().extend(shared(origin));
+
+    response.headers_mut().extend(cors_headers(origin));
     response
 }
 
 /// The headers that let the console read a response.
-fn shared(origin: &HeaderValue) -> HeaderMap {
+fn cors_headers(origin: &HeaderValue) -> HeaderMap {
     HeaderMap::from_iter([
         (header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone()),
         (
@@ -430,18 +482,20 @@ mod tests {
 
     #[test]
     fn a_node_that_is_cut_off_reaches_nobody_and_nobody_reaches_it() {
-        let node = |peer, condition| Controlled {
+        let node = |peer, condition| ControlledNode {
             ports: NodePorts { client: 1, peer },
-            orders: mpsc::channel(1).0,
+            commands: mpsc::channel(1).0,
             condition,
         };
         let nodes = BTreeMap::from([
-            ("n1".to_owned(), node(10, Condition::CutOff)),
-            ("n2".to_owned(), node(20, Condition::SlowDisk)),
-            ("n3".to_owned(), node(30, Condition::Running)),
+            ("n1".to_owned(), node(10, NodeCondition::CutOff)),
+            ("n2".to_owned(), node(20, NodeCondition::SlowDisk)),
+            ("n3".to_owned(), node(30, NodeCondition::Running)),
         ]);
-        let found = settings(&nodes);
-        let unreachable: Vec<Vec<&str>> = found
+
+        let by_port = fault_settings(&nodes);
+
+        let unreachable: Vec<Vec<&str>> = by_port
             .iter()
             .map(|(_, faults)| faults.unreachable.iter().map(String::as_str).collect())
             .collect();
@@ -453,7 +507,8 @@ mod tests {
                 vec!["127.0.0.1:10"]
             ]
         );
-        let delays: Vec<u64> = found
+
+        let delays: Vec<u64> = by_port
             .iter()
             .map(|(_, faults)| faults.sync_delay_ms)
             .collect();
@@ -463,7 +518,7 @@ mod tests {
     const CONSOLE: &str = "http://127.0.0.1:2379";
 
     /// Sends a request, and returns the status.
-    fn post(control: &Control, path: &str, origin: &str, token: &str) -> String {
+    fn post(control: &ControlPort, path: &str, origin: &str, token: &str) -> String {
         let mut stream = TcpStream::connect(("127.0.0.1", control.0.port)).unwrap();
         let request = format!(
             "POST {path} HTTP/1.1\r\nhost: 127.0.0.1\r\norigin: {origin}\r\n\
@@ -477,10 +532,13 @@ mod tests {
 
     /// Every page in the browser can send requests to this port.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn only_the_console_with_the_token_is_heard() {
-        let (newcomers, mut wanted) = mpsc::channel(1);
-        let control = Control::open(2379, None, newcomers).await.unwrap();
+    async fn requests_need_the_origin_and_token_of_the_console() {
+        let (add_node_sender, mut add_node_requests) = mpsc::channel(1);
+        let control = ControlPort::open(2379, None, add_node_sender)
+            .await
+            .unwrap();
         let token = &*control.0.token;
+
         for (origin, token) in [
             ("http://evil.example", token),
             ("http://localhost:2379", token),
@@ -489,19 +547,23 @@ mod tests {
         ] {
             assert_eq!(post(&control, "/nodes", origin, token), "403", "{origin}");
         }
-        assert!(wanted.try_recv().is_err());
+        assert!(add_node_requests.try_recv().is_err());
+
         assert_eq!(post(&control, "/nodes", CONSOLE, token), "202");
-        assert!(wanted.try_recv().is_ok());
+        assert!(add_node_requests.try_recv().is_ok());
     }
 
     /// The console comes from a node.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn the_last_node_keeps_running() {
-        let control = Control::open(2379, None, mpsc::channel(1).0).await.unwrap();
-        let (orders, _taken) = mpsc::channel(9);
+        let control = ControlPort::open(2379, None, mpsc::channel(1).0)
+            .await
+            .unwrap();
+        let (commands, _receiver) = mpsc::channel(9);
         for name in ["n1", "n2"] {
-            control.know(name, NodePorts { client: 1, peer: 1 }, orders.clone());
+            control.register_node(name, NodePorts { client: 1, peer: 1 }, commands.clone());
         }
+
         for (action, status) in [
             ("n1/kill", "204"),
             ("n2/pause", "409"),

@@ -18,7 +18,7 @@ const LOG_BYTES_MAX: u64 = 10 * 1024 * 1024;
 /// The settings that must not change while the data is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Shape {
+pub(crate) struct ClusterLayout {
     /// Number of nodes.
     pub(crate) nodes: u16,
     /// The value of `--base-port`.
@@ -41,47 +41,50 @@ impl DataDir {
     /// Opens or creates `path` for a demo with these settings.
     ///
     /// Fails if it is not writable, in use by another demo, or contains data with other settings.
-    pub(crate) fn open(path: &Path, shape: Shape) -> anyhow::Result<DataDir> {
-        private::create_dir(path).with_context(|| unwritable(path))?;
+    pub(crate) fn open(path: &Path, layout: ClusterLayout) -> anyhow::Result<DataDir> {
+        private::create_dir(path).with_context(|| unwritable_message(path))?;
         let path = path
             .canonicalize()
             .with_context(|| format!("cannot find {}", path.display()))?;
-        let lock = lock(&path)?;
-        check_shape(&path, shape)?;
+        let lock = lock_dir(&path)?;
+        store_or_check_layout(&path, layout)?;
+
         // Release 0.1.0 left it readable by others.
-        if let Err(error) = private::shut(&path, is_own) {
+        if let Err(error) = private::shut(&path, is_demo_file) {
             errln!(
                 "other users of this machine can read {}: {error}",
                 path.display()
             );
         }
+
         DataDir {
             path,
             ephemeral: false,
             _lock: lock,
         }
-        .with_logs()
+        .with_log_dir()
     }
 
     /// Creates a new directory below the system's temporary directory.
     pub(crate) fn ephemeral() -> anyhow::Result<DataDir> {
-        let place = std::env::temp_dir();
+        let temp_dir = std::env::temp_dir();
         // In a container, the process ID is the same at every start, and a killed demo leaves its
         // directory behind.
-        let path = place.join(format!("quorate-demo-{:08x}", rand::random::<u32>()));
+        let path = temp_dir.join(format!("quorate-demo-{:08x}", rand::random::<u32>()));
         fs::create_dir(&path).with_context(|| {
             format!(
                 "cannot create {} (set TMPDIR, or use --data-dir instead of --ephemeral)",
                 path.display()
             )
         })?;
-        let lock = lock(&path)?;
+
+        let lock = lock_dir(&path)?;
         DataDir {
             path,
             ephemeral: true,
             _lock: lock,
         }
-        .with_logs()
+        .with_log_dir()
     }
 
     /// The absolute path of the directory.
@@ -106,10 +109,12 @@ impl DataDir {
         struct Identity {
             removed: bool,
         }
+
         let dir = self.path.join(node);
         let identity = fs::read(dir.join("identity.json")).unwrap_or_default();
         let is_removed =
             serde_json::from_slice::<Identity>(&identity).is_ok_and(|identity| identity.removed);
+
         if is_removed {
             fs::remove_dir_all(&dir).with_context(|| format!("cannot empty {}", dir.display()))?;
         }
@@ -119,18 +124,12 @@ impl DataDir {
     /// Opens the log of one child for appending. If it is too large, it is renamed first.
     pub(crate) fn open_log(&self, child: &str) -> anyhow::Result<File> {
         let path = self.log_path(child);
-        let append = || {
-            if fs::metadata(&path).is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
-                fs::rename(&path, path.with_extension("log.1"))?;
-            }
-            File::options().create(true).append(true).open(&path)
-        };
-        append().with_context(|| format!("cannot write {}", path.display()))
+        rotate_and_open(&path).with_context(|| format!("cannot write {}", path.display()))
     }
 
-    fn with_logs(self) -> anyhow::Result<DataDir> {
+    fn with_log_dir(self) -> anyhow::Result<DataDir> {
         let logs = self.path.join("logs");
-        fs::create_dir_all(&logs).with_context(|| unwritable(&logs))?;
+        fs::create_dir_all(&logs).with_context(|| unwritable_message(&logs))?;
         Ok(self)
     }
 }
@@ -145,30 +144,37 @@ impl Drop for DataDir {
     }
 }
 
-/// Whether a file in the directory belongs to a demo.
-fn is_own(name: &str) -> bool {
-    let is_node = |name: &str| {
-        name.strip_prefix('n')
-            .is_some_and(|number| number.parse::<u16>().is_ok())
-    };
-    name.starts_with("demo.") || name == "logs" || name == "archive" || is_node(name)
+fn rotate_and_open(path: &Path) -> io::Result<File> {
+    if fs::metadata(path).is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
+        fs::rename(path, path.with_extension("log.1"))?;
+    }
+    File::options().create(true).append(true).open(path)
 }
 
-fn unwritable(path: &Path) -> String {
+/// Whether a file in the directory belongs to a demo.
+fn is_demo_file(name: &str) -> bool {
+    let is_node = name
+        .strip_prefix('n')
+        .is_some_and(|number| number.parse::<u16>().is_ok());
+    name.starts_with("demo.") || name == "logs" || name == "archive" || is_node
+}
+
+fn unwritable_message(path: &Path) -> String {
     format!(
         "cannot write to {} (choose another directory with --data-dir)",
         path.display()
     )
 }
 
-fn lock(path: &Path) -> anyhow::Result<File> {
+fn lock_dir(path: &Path) -> anyhow::Result<File> {
     let lock_path = path.join("demo.lock");
     let file = File::options()
         .create(true)
         .truncate(false)
         .write(true)
         .open(&lock_path)
-        .with_context(|| unwritable(path))?;
+        .with_context(|| unwritable_message(path))?;
+
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => {
@@ -183,46 +189,50 @@ fn lock(path: &Path) -> anyhow::Result<File> {
     }
 }
 
-fn check_shape(path: &Path, shape: Shape) -> anyhow::Result<()> {
+/// Stores the layout at the first start. Later, fails if it differs from the stored one.
+fn store_or_check_layout(path: &Path, layout: ClusterLayout) -> anyhow::Result<()> {
     let file = path.join("demo.json");
     let text = match fs::read_to_string(&file) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let text = serde_json::to_string(&shape).context("cannot encode demo.json")?;
-            return fs::write(&file, text).with_context(|| unwritable(&file));
+            let text = serde_json::to_string(&layout).context("cannot encode demo.json")?;
+            return fs::write(&file, text).with_context(|| unwritable_message(&file));
         }
         Err(error) => return Err(error).with_context(|| format!("cannot read {}", file.display())),
     };
-    let kept: Shape = serde_json::from_str(&text)
+    let stored: ClusterLayout = serde_json::from_str(&text)
         .with_context(|| format!("{} was not written by this program", file.display()))?;
-    let elsewhere = "remove it, or choose another directory with --data-dir";
-    if kept.nodes != shape.nodes {
+
+    let alternatives = "remove it, or choose another directory with --data-dir";
+    if stored.nodes != layout.nodes {
         bail!(
-            "{} contains a cluster of {} nodes, not {}: use --nodes {}, {elsewhere}",
+            "{} contains a cluster of {} nodes, not {}: use --nodes {}, {alternatives}",
             path.display(),
-            kept.nodes,
-            shape.nodes,
-            kept.nodes
+            stored.nodes,
+            layout.nodes,
+            stored.nodes
         );
     }
-    if kept.base_port != shape.base_port {
-        let remedy = match kept.base_port {
+
+    if stored.base_port != layout.base_port {
+        let remedy = match stored.base_port {
             Some(base) => format!("use --base-port {base}"),
             None => "omit --base-port".to_owned(),
         };
         bail!(
-            "{} contains a cluster with other ports: {remedy}, {elsewhere}",
+            "{} contains a cluster with other ports: {remedy}, {alternatives}",
             path.display()
         );
     }
-    if kept.tls != shape.tls {
-        let (made, remedy) = if kept.tls {
+
+    if stored.tls != layout.tls {
+        let (with_or_without, remedy) = if stored.tls {
             ("with", "use --tls")
         } else {
             ("without", "omit --tls")
         };
         bail!(
-            "{} contains a cluster {made} TLS: {remedy}, {elsewhere}",
+            "{} contains a cluster {with_or_without} TLS: {remedy}, {alternatives}",
             path.display()
         );
     }
@@ -233,33 +243,48 @@ fn check_shape(path: &Path, shape: Shape) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    const THREE: Shape = Shape {
+    const THREE_NODES: ClusterLayout = ClusterLayout {
         nodes: 3,
         base_port: None,
         tls: false,
     };
 
-    fn refusal(path: &Path, shape: Shape) -> String {
-        format!("{:#}", DataDir::open(path, shape).expect_err("refused"))
+    fn open_error(path: &Path, layout: ClusterLayout) -> String {
+        format!("{:#}", DataDir::open(path, layout).expect_err("refused"))
     }
 
     #[test]
-    fn kept_data_is_only_for_the_shape_it_was_made_with() {
+    fn reopening_with_another_layout_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
-        drop(DataDir::open(dir.path(), THREE).unwrap());
-        drop(DataDir::open(dir.path(), THREE).expect("a second start of the same shape"));
-        let other = refusal(dir.path(), Shape { nodes: 5, ..THREE });
-        assert!(other.contains("use --nodes 3"), "{other}");
-        let other = refusal(
+        drop(DataDir::open(dir.path(), THREE_NODES).unwrap());
+        drop(DataDir::open(dir.path(), THREE_NODES).expect("a second start of the same shape"));
+
+        let error = open_error(
             dir.path(),
-            Shape {
-                base_port: Some(4000),
-                ..THREE
+            ClusterLayout {
+                nodes: 5,
+                ..THREE_NODES
             },
         );
-        assert!(other.contains("omit --base-port"), "{other}");
-        let other = refusal(dir.path(), Shape { tls: true, ..THREE });
-        assert!(other.contains("omit --tls"), "{other}");
+        assert!(error.contains("use --nodes 3"), "{error}");
+
+        let error = open_error(
+            dir.path(),
+            ClusterLayout {
+                base_port: Some(4000),
+                ..THREE_NODES
+            },
+        );
+        assert!(error.contains("omit --base-port"), "{error}");
+
+        let error = open_error(
+            dir.path(),
+            ClusterLayout {
+                tls: true,
+                ..THREE_NODES
+            },
+        );
+        assert!(error.contains("omit --tls"), "{error}");
     }
 
     #[test]
@@ -270,7 +295,7 @@ mod tests {
         fs::create_dir(dir.path().join("demo.lock")).unwrap();
 
         for path in [dir.path(), &dir.path().join("file/data")] {
-            let text = refusal(path, THREE);
+            let text = open_error(path, THREE_NODES);
             assert!(
                 text.contains("cannot write") && text.contains("--data-dir"),
                 "{text}"
@@ -281,28 +306,32 @@ mod tests {
     #[test]
     fn two_demos_do_not_share_a_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let first = DataDir::open(dir.path(), THREE).unwrap();
-        let second = refusal(dir.path(), THREE);
+        let first = DataDir::open(dir.path(), THREE_NODES).unwrap();
+
+        let second = open_error(dir.path(), THREE_NODES);
         assert!(second.contains("in use by another demo"), "{second}");
+
         drop(first);
-        DataDir::open(dir.path(), THREE).expect("free again");
+        DataDir::open(dir.path(), THREE_NODES).expect("free again");
     }
 
     #[test]
-    fn a_file_that_is_not_ours_is_refused() {
+    fn malformed_demo_json_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("demo.json"), "{\"nodes\":3}garbage").unwrap();
-        let text = refusal(dir.path(), THREE);
+        let text = open_error(dir.path(), THREE_NODES);
         assert!(text.contains("not written by this program"), "{text}");
     }
 
     #[test]
-    fn an_overgrown_log_is_set_aside() {
+    fn oversized_log_is_rotated() {
         let dir = tempfile::tempdir().unwrap();
-        let data = DataDir::open(dir.path(), THREE).unwrap();
+        let data = DataDir::open(dir.path(), THREE_NODES).unwrap();
         let log = data.open_log("n1").unwrap();
         log.set_len(LOG_BYTES_MAX + 1).unwrap();
+
         let fresh = data.open_log("n1").unwrap();
+
         assert_eq!(fresh.metadata().unwrap().len(), 0);
         assert_eq!(
             fs::metadata(dir.path().join("logs/n1.log.1"))
@@ -313,11 +342,13 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_cannot_be_written_is_named() {
+    fn error_for_an_unwritable_log_names_its_path() {
         let dir = tempfile::tempdir().unwrap();
-        let data = DataDir::open(dir.path(), THREE).unwrap();
+        let data = DataDir::open(dir.path(), THREE_NODES).unwrap();
         fs::remove_dir(dir.path().join("logs")).unwrap();
+
         let error = format!("{:#}", data.open_log("n1").unwrap_err());
+
         let expected = format!(
             "cannot write {}: ",
             dir.path().join("logs/n1.log").display()

@@ -32,17 +32,18 @@ use tokio::time::timeout_at;
 
 use crate::certs::Certs;
 
-use child::{Event, EventKind, Order, Stop, Supervisor};
-use control::Control;
-use data::{DataDir, Shape};
+use child::{ChildEvent, ConsoleCommand, EventKind, StopMode, Supervisor};
+use control::ControlPort;
+use data::{ClusterLayout, DataDir};
 use plan::{
-    BASE_PORT_MAX, BASE_PORT_MIN, ChildSpec, Extra, NODES_ADDED_UP_TO, NODES_MAX, Ports, Role,
+    BASE_PORT_MAX, BASE_PORT_MIN, CONSOLE_NODES_MAX, ChildSpec, ExtraCommand, NODES_MAX, Ports,
+    Role,
 };
 
 /// Timeout until all children are ready.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// After this time, the demo prints which children are not ready yet.
-const LATE_AFTER: Duration = Duration::from_secs(10);
+const SLOW_START_NOTICE_AFTER: Duration = Duration::from_secs(10);
 /// The demo gives up if a child has died this often without ever being ready.
 const FAILED_STARTS_MAX: u32 = 3;
 /// Time between SIGTERM and SIGKILL of one child. The balancer needs up to 10 s for requests in
@@ -53,8 +54,8 @@ const STOP_GRACE: Duration = Duration::from_secs(15);
 const SECOND_INTERRUPT_AFTER: Duration = Duration::from_millis(500);
 /// Events waiting to be printed. If there are more, supervisors wait.
 const EVENTS_MAX: usize = 64;
-/// Orders from the console that a child has not carried out yet.
-const ORDERS_MAX: usize = 8;
+/// Commands from the console that a child has not carried out yet.
+const CONSOLE_COMMANDS_MAX: usize = 8;
 
 /// Arguments of `quorate demo`.
 #[derive(Debug, clap::Args)]
@@ -82,7 +83,7 @@ pub(crate) struct Args {
     /// Also run this command, and restart it if it fails, such as --run 'api=./my-service --port
     /// 3000'. Can be repeated
     #[arg(long = "run", value_name = "NAME=COMMAND")]
-    extras: Vec<Extra>,
+    extras: Vec<ExtraCommand>,
     /// Print the addresses only once this URL returns a status other than 404 or 5xx. Use with
     /// --run. Can be repeated
     #[arg(long, value_name = "URL")]
@@ -114,8 +115,9 @@ pub(crate) async fn run(
     if args.no_web_apps {
         ports.web.clear();
     }
-    refuse_taken_ports(&ports)?;
-    let shape = Shape {
+    ensure_ports_are_free(&ports)?;
+
+    let layout = ClusterLayout {
         nodes: args.nodes,
         base_port: args.base_port,
         tls: args.tls,
@@ -123,43 +125,46 @@ pub(crate) async fn run(
     let data = Arc::new(if args.ephemeral {
         DataDir::ephemeral()?
     } else {
-        DataDir::open(&args.data_dir, shape)?
+        DataDir::open(&args.data_dir, layout)?
     });
     let certs = args
         .tls
-        .then(|| Certs::make(&data.path().join("certs"), &[], &[]));
-    let (newcomers, wanted) = mpsc::channel(1);
+        .then(|| Certs::generate(&data.path().join("certs"), &[], &[]));
+
+    let (add_node_sender, add_node_requests) = mpsc::channel(1);
     // The load and the faults of the console need a cluster without TLS and users.
     let has_user = args
         .login
         .user
         .as_deref()
         .is_some_and(|user| !user.is_empty());
-    let form = (!args.no_web_apps).then(|| plan::store_url(ports.http, None));
+    let web_url = (!args.no_web_apps).then(|| plan::store_url(ports.http, None));
     let control = if args.tls || has_user {
         None
     } else {
-        Some(Control::open(ports.kv, form, newcomers).await?)
+        Some(ControlPort::open(ports.kv, web_url, add_node_sender).await?)
     };
+
     let mut demo = Demo::start(
         ports,
         data,
         certs.transpose()?,
         &args.login,
-        Additions {
-            extras: args.extras,
+        DemoOptions {
+            extra_commands: args.extras,
             web_files: args.web_files,
             control,
-            wanted,
+            add_node_requests,
             base_port: args.base_port,
             note: args.note,
-            awaited: args.wait_for.iter().map(ToString::to_string).collect(),
+            pending_urls: args.wait_for.iter().map(ToString::to_string).collect(),
         },
     )?;
     demo.start_added_nodes();
+
     let mut shutdown = std::pin::pin!(shutdown);
     let outcome = tokio::select! {
-        outcome = demo.watch() => outcome,
+        outcome = demo.monitor() => outcome,
         () = &mut shutdown => {
             outln!("\nStopping (press Ctrl-C again to kill the remaining processes).");
             Ok(())
@@ -169,17 +174,24 @@ pub(crate) async fn run(
     outcome.map(|()| ExitCode::SUCCESS)
 }
 
-fn refuse_taken_ports(ports: &Ports) -> anyhow::Result<()> {
-    let refused = ports::refused(&plan::children(ports, std::path::Path::new(""), None));
-    if refused.is_empty() {
+fn ensure_ports_are_free(ports: &Ports) -> anyhow::Result<()> {
+    let unavailable =
+        ports::find_unavailable(&plan::child_specs(ports, std::path::Path::new(""), None));
+    if unavailable.is_empty() {
         return Ok(());
     }
-    let lines: Vec<String> = refused.iter().map(ToString::to_string).collect();
+
+    let lines: Vec<String> = unavailable.iter().map(ToString::to_string).collect();
     bail!(
         "{}\nnothing was started; use other ports with --base-port PORT{}",
         lines.join("\n"),
-        ports::advice(&refused, ports::outgoing())
+        ports::ephemeral_range_hint(&unavailable, ports::ephemeral_range())
     );
+}
+
+/// Whether a URL of `--wait-for` is ready if it responds with this status.
+fn is_served(status: StatusCode) -> bool {
+    status != StatusCode::NOT_FOUND && !status.is_server_error()
 }
 
 /// Completes at the second interrupt.
@@ -203,48 +215,52 @@ struct LoginHints {
 fn login_hints(login: &LoginArgs) -> Option<LoginHints> {
     let user = login.user.as_deref().filter(|user| !user.is_empty())?;
     let name = user.split(':').next().unwrap_or_default();
-    Some(match login.password_file.as_deref().map(report::short) {
-        Some(file) => LoginHints {
-            console: format!("log in as \"{name}\" with the password in {file}"),
-            shell: format!("export ETCDCTL_USER=\"{name}:$(cat {file})\""),
+    Some(
+        match login.password_file.as_deref().map(report::display_path) {
+            Some(file) => LoginHints {
+                console: format!("log in as \"{name}\" with the password in {file}"),
+                shell: format!("export ETCDCTL_USER=\"{name}:$(cat {file})\""),
+            },
+            None => LoginHints {
+                console: format!("log in as \"{name}\""),
+                shell: format!("export ETCDCTL_USER={name}:PASSWORD"),
+            },
         },
-        None => LoginHints {
-            console: format!("log in as \"{name}\""),
-            shell: format!("export ETCDCTL_USER={name}:PASSWORD"),
-        },
-    })
+    )
 }
 
+/// A running demo.
 struct Demo {
     ports: Ports,
     base_port: Option<u16>,
     certs: Option<Certs>,
     data: Arc<DataDir>,
     children: Vec<ChildState>,
-    starter: Starter,
-    events: mpsc::Receiver<Event>,
-    control: Option<Control>,
+    launcher: ChildLauncher,
+    events: mpsc::Receiver<ChildEvent>,
+    control: Option<ControlPort>,
     /// Gets a message when the console wants another node.
-    wanted: mpsc::Receiver<()>,
-    supervisors: Vec<Supervised>,
+    add_node_requests: mpsc::Receiver<()>,
+    supervisors: Vec<SupervisorHandle>,
     started: Instant,
-    announced: bool,
+    /// Whether all children have been ready, and the addresses printed.
+    is_startup_complete: bool,
     /// If the demo itself logs in.
     login_hints: Option<LoginHints>,
     note: Option<String>,
     /// The URLs of `--wait-for` that are not served yet.
-    awaited: Vec<String>,
+    pending_urls: Vec<String>,
 }
 
 /// What the demo does besides running Quorate.
-struct Additions {
-    extras: Vec<Extra>,
+struct DemoOptions {
+    extra_commands: Vec<ExtraCommand>,
     web_files: Vec<String>,
-    control: Option<Control>,
-    wanted: mpsc::Receiver<()>,
+    control: Option<ControlPort>,
+    add_node_requests: mpsc::Receiver<()>,
     base_port: Option<u16>,
     note: Option<String>,
-    awaited: Vec<String>,
+    pending_urls: Vec<String>,
 }
 
 /// The password file, unless only this process can read it, such as a pipe or standard input.
@@ -253,55 +269,62 @@ fn shared_password_file(login: &LoginArgs) -> Option<String> {
     let is_descriptor = ["/dev/stdin", "/dev/fd", "/proc/self"]
         .iter()
         .any(|prefix| path.starts_with(prefix));
-    path.to_str()
-        .filter(|_| path.is_file() && !is_descriptor)
-        .map(str::to_owned)
+    if is_descriptor || !path.is_file() {
+        return None;
+    }
+    path.to_str().map(str::to_owned)
 }
 
-/// What every child needs.
-struct Starter {
+/// Starts children with the settings that they share.
+struct ChildLauncher {
     binary: PathBuf,
     tls: Option<ClientTls>,
     login: Option<Credentials>,
     password_file: Option<String>,
     data: Arc<DataDir>,
-    events: mpsc::Sender<Event>,
+    events: mpsc::Sender<ChildEvent>,
 }
 
-impl Starter {
-    /// Starts a child. Also returns the channel for orders from the console.
-    fn start(&self, index: usize, spec: &ChildSpec) -> (Supervised, mpsc::Sender<Order>) {
-        let (stop, stopped) = watch::channel(Stop::No);
-        let (orders, ordered) = mpsc::channel(ORDERS_MAX);
+impl ChildLauncher {
+    /// Starts a child. Also returns the channel for commands from the console.
+    fn start(
+        &self,
+        index: usize,
+        spec: &ChildSpec,
+    ) -> (SupervisorHandle, mpsc::Sender<ConsoleCommand>) {
+        let (stop, stop_receiver) = watch::channel(StopMode::KeepRunning);
+        let (commands, command_receiver) = mpsc::channel(CONSOLE_COMMANDS_MAX);
+        let login = match spec.role {
+            Role::Balancer | Role::Web => self.login.clone(),
+            Role::Node | Role::Extra => None,
+        };
+
         let supervisor = Supervisor {
             index,
             spec: spec.clone(),
             binary: self.binary.clone(),
             tls: self.tls.clone(),
-            login: self
-                .login
-                .clone()
-                .filter(|_| matches!(spec.role, Role::Balancer | Role::Web)),
+            login,
             password_file: self.password_file.clone(),
             data: Arc::clone(&self.data),
             events: self.events.clone(),
-            orders: ordered,
-            stop: stopped,
-            grace: STOP_GRACE,
+            commands: command_receiver,
+            stop: stop_receiver,
+            grace_period: STOP_GRACE,
         };
-        let supervised = Supervised {
+        let handle = SupervisorHandle {
             role: spec.role,
             stop,
             task: tokio::spawn(supervisor.run()),
         };
-        (supervised, orders)
+        (handle, commands)
     }
 }
 
 struct ChildState {
     spec: ChildSpec,
     pid: Option<u32>,
-    ready: bool,
+    is_ready: bool,
     failed_starts: u32,
 }
 
@@ -310,15 +333,16 @@ impl ChildState {
         ChildState {
             spec,
             pid: None,
-            ready: false,
+            is_ready: false,
             failed_starts: 0,
         }
     }
 }
 
-struct Supervised {
+/// Stops the supervisor of a child, and waits for it.
+struct SupervisorHandle {
     role: Role,
-    stop: watch::Sender<Stop>,
+    stop: watch::Sender<StopMode>,
     task: tokio::task::JoinHandle<()>,
 }
 
@@ -328,30 +352,37 @@ impl Demo {
         data: Arc<DataDir>,
         certs: Option<Certs>,
         login_args: &LoginArgs,
-        additions: Additions,
+        options: DemoOptions,
     ) -> anyhow::Result<Demo> {
         let login = login_args.credentials()?;
         let binary = std::env::current_exe().context("cannot find the path of this binary")?;
-        let mut plan = plan::children(&ports, data.path(), certs.as_ref());
+
+        let mut plan = plan::child_specs(&ports, data.path(), certs.as_ref());
         for balancer in plan.iter_mut().filter(|child| child.role == Role::Balancer) {
-            let files = additions
+            let files = options
                 .web_files
                 .iter()
                 .map(|files| format!("--web-files={files}"));
             balancer.args.extend(files);
         }
-        plan.extend(additions.extras.into_iter().map(Extra::child));
+        plan.extend(
+            options
+                .extra_commands
+                .into_iter()
+                .map(ExtraCommand::into_child_spec),
+        );
         let tls = certs
             .as_ref()
-            .map(|certs| certs.administrator().load())
+            .map(|certs| certs.administrator_tls().load())
             .transpose()?;
-        if additions.control.is_some() {
+        if options.control.is_some() {
             for node in plan.iter_mut().filter(|child| child.role == Role::Node) {
                 node.args.push("--demo".to_owned());
             }
         }
+
         let (sender, events) = mpsc::channel(EVENTS_MAX);
-        let starter = Starter {
+        let launcher = ChildLauncher {
             binary,
             tls,
             login,
@@ -359,55 +390,62 @@ impl Demo {
             data: Arc::clone(&data),
             events: sender,
         };
+
         let mut supervisors = Vec::with_capacity(plan.len());
         for (index, spec) in plan.iter().enumerate() {
-            let (supervised, orders) = starter.start(index, spec);
-            supervisors.push(supervised);
-            if let (Some(control), Some(ports)) = (&additions.control, ports.nodes.get(index)) {
-                control.know(&spec.name, *ports, orders);
+            let (handle, commands) = launcher.start(index, spec);
+            supervisors.push(handle);
+            if let (Some(control), Some(ports)) = (&options.control, ports.nodes.get(index)) {
+                control.register_node(&spec.name, *ports, commands);
             }
         }
+
         let children = plan.into_iter().map(ChildState::new).collect();
         Ok(Demo {
             ports,
-            base_port: additions.base_port,
+            base_port: options.base_port,
             certs,
             data,
             children,
-            starter,
+            launcher,
             events,
-            control: additions.control,
-            wanted: additions.wanted,
+            control: options.control,
+            add_node_requests: options.add_node_requests,
             supervisors,
             started: Instant::now(),
-            announced: false,
+            is_startup_complete: false,
             login_hints: login_hints(login_args),
-            note: additions.note,
-            awaited: additions.awaited,
+            note: options.note,
+            pending_urls: options.pending_urls,
         })
     }
 
     /// Prints the children's events. Returns only if there is an error.
-    async fn watch(&mut self) -> anyhow::Result<()> {
-        report::starting(&self.children, &self.data);
-        let late = self.started + LATE_AFTER;
-        let deadline = self.started + READY_WITHIN;
-        if let Ok(ready) = timeout_at(late.into(), self.until_ready()).await {
-            ready?;
+    async fn monitor(&mut self) -> anyhow::Result<()> {
+        report::print_starting(&self.children, &self.data);
+
+        let notice_at = self.started + SLOW_START_NOTICE_AFTER;
+        let deadline = self.started + READY_TIMEOUT;
+        if let Ok(result) = timeout_at(notice_at.into(), self.wait_until_ready()).await {
+            result?;
         } else {
-            report::late(&self.late(), &self.data);
-            let ready = timeout_at(deadline.into(), self.until_ready()).await;
-            ready.map_err(|_| self.not_ready())??;
+            report::print_still_waiting(&self.waiting_for(), &self.data);
+            let result = timeout_at(deadline.into(), self.wait_until_ready()).await;
+            result.map_err(|_| self.report_ready_timeout())??;
         }
-        self.remove_guests().await;
-        self.announced = true;
-        let after = self.started.elapsed();
-        report::ready(self, after).await;
+
+        self.remove_chaos_members().await;
+        self.is_startup_complete = true;
+        let elapsed = self.started.elapsed();
+        report::print_ready(self, elapsed).await;
+
         loop {
             tokio::select! {
-                event = self.events.recv() => self.note(event.context("all supervisors ended")?)?,
-                Some(()) = self.wanted.recv() => {
-                    if self.ports.nodes.len() < NODES_ADDED_UP_TO.into() {
+                event = self.events.recv() => {
+                    self.handle_event(event.context("all supervisors ended")?)?;
+                }
+                Some(()) = self.add_node_requests.recv() => {
+                    if self.ports.nodes.len() < CONSOLE_NODES_MAX.into() {
                         self.add_node();
                     }
                 }
@@ -417,26 +455,31 @@ impl Demo {
 
     /// Removes the members that `quorate chaos` had added when the demo was last stopped, if there
     /// are any.
-    async fn remove_guests(&self) {
-        let url = |node: &plan::NodePorts| plan::store_url(node.client, None);
-        let urls: Vec<String> = self.ports.nodes.iter().map(url).collect();
+    async fn remove_chaos_members(&self) {
+        let urls: Vec<String> = self
+            .ports
+            .nodes
+            .iter()
+            .map(|node| plan::store_url(node.client, None))
+            .collect();
         if let Err(error) =
-            remove_left_guests(self.data.path(), &urls, self.starter.login.clone()).await
+            remove_left_guests(self.data.path(), &urls, self.launcher.login.clone()).await
         {
             errln!("warning: cannot clean up after `quorate chaos`: {error:#}");
         }
     }
 
     /// Prints the children's events until everything is ready. Can be cancelled and called again.
-    async fn until_ready(&mut self) -> anyhow::Result<()> {
-        while !self.late().is_empty() {
-            let url = self.awaited.first().map(String::as_str);
-            let is_served =
-                |status: StatusCode| status != StatusCode::NOT_FOUND && !status.is_server_error();
+    async fn wait_until_ready(&mut self) -> anyhow::Result<()> {
+        while !self.waiting_for().is_empty() {
+            let url = self.pending_urls.first().map(String::as_str);
+            let tls = self.launcher.tls.as_ref();
             tokio::select! {
-                event = self.events.recv() => self.note(event.context("all supervisors ended")?)?,
-                () = child::responds(url, self.starter.tls.as_ref(), is_served), if url.is_some() => {
-                    self.awaited.remove(0);
+                event = self.events.recv() => {
+                    self.handle_event(event.context("all supervisors ended")?)?;
+                }
+                () = child::wait_for_status(url, tls, is_served), if url.is_some() => {
+                    self.pending_urls.remove(0);
                 }
             }
         }
@@ -445,7 +488,7 @@ impl Demo {
 
     /// Starts the nodes that were added in the console before the demo was last stopped.
     fn start_added_nodes(&mut self) {
-        let numbers = self.ports.nodes.len() as u16 + 1..=NODES_ADDED_UP_TO;
+        let numbers = self.ports.nodes.len() as u16 + 1..=CONSOLE_NODES_MAX;
         let last = numbers
             .rev()
             .find(|number| self.data.path().join(format!("n{number}")).is_dir());
@@ -456,55 +499,61 @@ impl Demo {
 
     /// Starts one more node, which joins the others.
     fn add_node(&mut self) {
-        let added = self.ports.nodes.len();
-        self.ports.nodes = Ports::new(added as u16 + 1, self.base_port).nodes;
-        let mut spec = plan::newcomer(&self.ports, self.data.path());
-        spec.args
-            .extend(self.control.as_ref().map(|_| "--demo".to_owned()));
-        let (supervised, orders) = self.starter.start(self.children.len(), &spec);
-        self.supervisors.push(supervised);
+        let index = self.ports.nodes.len();
+        self.ports.nodes = Ports::new(index as u16 + 1, self.base_port).nodes;
+        let mut spec = plan::added_node_spec(&self.ports, self.data.path());
+        if self.control.is_some() {
+            spec.args.push("--demo".to_owned());
+        }
+
+        let (handle, commands) = self.launcher.start(self.children.len(), &spec);
+        self.supervisors.push(handle);
         if let Some(control) = &self.control {
-            control.know(&spec.name, self.ports.nodes[added], orders);
+            control.register_node(&spec.name, self.ports.nodes[index], commands);
         }
         self.children.push(ChildState::new(spec));
     }
 
-    fn note(&mut self, Event { child, what }: Event) -> anyhow::Result<()> {
-        let announced = self.announced;
+    /// Prints an event and updates the state of its child. Fails if the child keeps failing to
+    /// start.
+    fn handle_event(&mut self, ChildEvent { child, kind }: ChildEvent) -> anyhow::Result<()> {
+        let is_startup_complete = self.is_startup_complete;
         let child = &mut self.children[child];
         // The demo cannot tell when a user's command is ready.
-        if child.spec.role != Role::Extra || !matches!(what, EventKind::Ready { .. }) {
-            report::event(&child.spec.name, child.pid, &what, announced);
+        if child.spec.role != Role::Extra || !matches!(kind, EventKind::Ready { .. }) {
+            report::print_event(&child.spec.name, child.pid, &kind, is_startup_complete);
         }
-        let failed = match what {
+
+        let start_failed = match kind {
             EventKind::Started { pid } => {
                 child.pid = Some(pid);
                 false
             }
             EventKind::Ready { .. } => {
-                child.ready = true;
+                child.is_ready = true;
                 false
             }
-            EventKind::Died { death, .. } => {
+            EventKind::Died { exit, .. } => {
                 child.pid = None;
-                child.ready &= announced;
-                let was_stopped = death.status.success() && child.spec.role != Role::Node;
+                child.is_ready &= is_startup_complete;
+                let was_stopped = exit.status.success() && child.spec.role != Role::Node;
                 // If the process was killed or stopped by a signal, its log does not explain why.
-                if death.status.code().is_some() && !was_stopped {
-                    report::log_tail(&self.data.log_path(&child.spec.name), death.log_from);
+                if exit.status.code().is_some() && !was_stopped {
+                    report::print_log_tail(&self.data.log_path(&child.spec.name), exit.log_offset);
                 }
-                !death.was_ready
+                !exit.was_ready
             }
-            EventKind::NotStarted { .. } => true,
-            EventKind::Ordered(order) => {
-                child.ready = order != Order::Kill;
+            EventKind::StartFailed { .. } => true,
+            EventKind::Console(command) => {
+                child.is_ready = command != ConsoleCommand::Kill;
                 false
             }
             EventKind::Killed => false,
         };
-        if failed && !child.ready && child.spec.role != Role::Extra {
+
+        if start_failed && !child.is_ready && child.spec.role != Role::Extra {
             child.failed_starts += 1;
-            if child.failed_starts >= FAILED_STARTS_MAX && !announced {
+            if child.failed_starts >= FAILED_STARTS_MAX && !is_startup_complete {
                 let log = self.data.log_path(&child.spec.name);
                 bail!(
                     "{} cannot be started; see its log: {}",
@@ -517,101 +566,111 @@ impl Demo {
     }
 
     /// Names of the children that are not ready yet, and the next URL that is not served.
-    fn late(&self) -> Vec<&str> {
-        let is_late = |child: &&ChildState| !child.ready && child.spec.role != Role::Extra;
-        let late = self.children.iter().filter(is_late);
-        let names = late.map(|child| &child.spec.name);
-        names
-            .chain(self.awaited.first())
+    fn waiting_for(&self) -> Vec<&str> {
+        self.children
+            .iter()
+            .filter(|child| !child.is_ready && child.spec.role != Role::Extra)
+            .map(|child| &child.spec.name)
+            .chain(self.pending_urls.first())
             .map(String::as_str)
             .collect()
     }
 
-    fn not_ready(&self) -> anyhow::Error {
-        let names = self.late();
-        // Any command of the user may be the reason why a URL is not served.
-        let is_suspect = |child: &&ChildState| match child.spec.role {
-            Role::Extra => !self.awaited.is_empty(),
-            _ => !child.ready,
-        };
-        for name in self
-            .children
-            .iter()
-            .filter(is_suspect)
-            .map(|child| &child.spec.name)
-        {
-            let log = self.data.log_path(name);
-            errln!("last lines of {}:", log.display());
-            report::log_tail(&log, 0);
+    /// Prints the logs of the children that may have held up the start, and returns the error.
+    fn report_ready_timeout(&self) -> anyhow::Error {
+        let names = self.waiting_for();
+        for child in &self.children {
+            // Any command of the user may be the reason why a URL is not served.
+            let is_suspect = match child.spec.role {
+                Role::Extra => !self.pending_urls.is_empty(),
+                _ => !child.is_ready,
+            };
+            if is_suspect {
+                let log = self.data.log_path(&child.spec.name);
+                errln!("last lines of {}:", log.display());
+                report::print_log_tail(&log, 0);
+            }
         }
+
         anyhow::anyhow!(
             "not ready within {} s: {}",
-            READY_WITHIN.as_secs(),
+            READY_TIMEOUT.as_secs(),
             names.join(", ")
         )
     }
 
-    /// Stops the web apps, then the balancer, then the nodes, so that clients stop before their
-    /// servers.
+    /// Stops all children, and prints what happens to the data.
     async fn stop(self) -> anyhow::Result<()> {
         let Demo {
             children,
             mut events,
             supervisors,
             data,
-            starter,
+            launcher,
             ..
         } = self;
+
         // The printer below ends when all senders of events are gone.
-        drop(starter);
-        let mut again = std::pin::pin!(second_interrupt());
+        drop(launcher);
         let printer = tokio::spawn(async move {
-            while let Some(Event { child, what }) = events.recv().await {
-                if matches!(what, EventKind::Killed) {
-                    report::event(&children[child].spec.name, children[child].pid, &what, true);
+            while let Some(ChildEvent { child, kind }) = events.recv().await {
+                if matches!(kind, EventKind::Killed) {
+                    report::print_event(
+                        &children[child].spec.name,
+                        children[child].pid,
+                        &kind,
+                        true,
+                    );
                 }
             }
         });
-        let mut rest = supervisors;
-        let mut now = false;
-        for role in [Role::Extra, Role::Web, Role::Balancer, Role::Node] {
-            let (stage, later): (Vec<_>, Vec<_>) =
-                rest.into_iter().partition(|child| child.role == role);
-            rest = later;
-            let mut stopping = JoinSet::new();
-            let stops: Vec<watch::Sender<Stop>> = stage
-                .into_iter()
-                .map(|child| {
-                    stopping.spawn(child.task);
-                    child
-                        .stop
-                        .send_replace(if now { Stop::Now } else { Stop::Politely });
-                    child.stop
-                })
-                .collect();
-            loop {
-                tokio::select! {
-                    joined = stopping.join_next() => if joined.is_none() { break },
-                    () = &mut again, if !now => {
-                        now = true;
-                        for stop in &stops {
-                            stop.send_replace(Stop::Now);
-                        }
-                    }
-                }
-            }
-        }
+
+        stop_in_order(supervisors).await;
         printer
             .await
             .context("the task that prints events failed")?;
+
         if data.is_ephemeral() {
             outln!("Stopped; the data is removed.");
         } else {
             outln!(
                 "Stopped; the data is kept in {}.",
-                report::short(data.path())
+                report::display_path(data.path())
             );
         }
         Ok(())
+    }
+}
+
+/// Stops the web apps, then the balancer, then the nodes, so that clients stop before their
+/// servers. A second interrupt kills all that remain.
+async fn stop_in_order(mut remaining: Vec<SupervisorHandle>) {
+    let mut interrupt = std::pin::pin!(second_interrupt());
+    let mut mode = StopMode::Graceful;
+
+    for role in [Role::Extra, Role::Web, Role::Balancer, Role::Node] {
+        let (stage, later): (Vec<_>, Vec<_>) =
+            remaining.into_iter().partition(|child| child.role == role);
+        remaining = later;
+
+        let mut tasks = JoinSet::new();
+        let mut stop_senders = Vec::new();
+        for child in stage {
+            tasks.spawn(child.task);
+            child.stop.send_replace(mode);
+            stop_senders.push(child.stop);
+        }
+
+        loop {
+            tokio::select! {
+                joined = tasks.join_next() => if joined.is_none() { break },
+                () = &mut interrupt, if mode == StopMode::Graceful => {
+                    mode = StopMode::Immediate;
+                    for sender in &stop_senders {
+                        sender.send_replace(mode);
+                    }
+                }
+            }
+        }
     }
 }

@@ -12,18 +12,19 @@ use hyper_util::rt::TokioExecutor;
 /// Maximum size of a request and of its response, each of which contains one name.
 pub(super) const BYTES_MAX: usize = 16 << 10;
 /// Longer than a web app waits for the store, so that its own explanation arrives.
-const WITHIN: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Sends JSON to `POST /api/names` of the site at `form`, and returns the response.
-pub(super) async fn register(form: &str, json: String) -> anyhow::Result<Response> {
+/// Sends JSON to `POST /api/names` of the site at `web_url`, and returns the response.
+pub(super) async fn register(web_url: &str, json: String) -> anyhow::Result<Response> {
     let client = Client::builder(TokioExecutor::new()).build_http::<String>();
-    let request = Request::post(format!("{form}/api/names"))
+    let request = Request::post(format!("{web_url}/api/names"))
         .header(header::CONTENT_TYPE, "application/json")
         .body(json)?;
+
     let exchange = async {
         let (head, body) = client.request(request).await?.into_parts();
         let body = to_bytes(Body::new(body), BYTES_MAX).await?;
         Ok(Response::builder().status(head.status).body(body.into())?)
     };
-    tokio::time::timeout(WITHIN, exchange).await?
+    tokio::time::timeout(REQUEST_TIMEOUT, exchange).await?
 }

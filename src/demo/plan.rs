@@ -14,7 +14,7 @@ use crate::certs::Certs;
 pub(crate) const NODES_MAX: u16 = 6;
 
 /// The console adds nodes up to this number. Autopilot would not let more of them vote.
-pub(crate) const NODES_ADDED_UP_TO: u16 = 5;
+pub(crate) const CONSOLE_NODES_MAX: u16 = 5;
 
 /// No port of a demo is further above `--base-port` than this.
 const BASE_PORT_SPAN: u16 = 10 * NODES_MAX + 2;
@@ -60,6 +60,7 @@ impl Ports {
             (1..=NODES_MAX).contains(&nodes),
             "clap bounds the number of nodes"
         );
+
         let node = |first: u16| NodePorts {
             client: first,
             peer: first + 1,
@@ -88,30 +89,35 @@ impl Ports {
 
 /// A command that the demo runs as well: `NAME=COMMAND`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Extra {
+pub(crate) struct ExtraCommand {
     name: String,
     words: Vec<String>,
 }
 
-impl FromStr for Extra {
+impl FromStr for ExtraCommand {
     type Err = &'static str;
 
-    fn from_str(text: &str) -> Result<Extra, &'static str> {
+    fn from_str(text: &str) -> Result<ExtraCommand, &'static str> {
         let example = "expected a name and a command, such as 'api=./my-service --port 3000'";
         let (name, command) = text.split_once('=').ok_or(example)?;
-        let is_name =
+        let is_valid_name =
             !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
-        let words = shlex::split(command).filter(|words| is_name && !words.is_empty());
-        Ok(Extra {
+
+        let words = shlex::split(command).ok_or(example)?;
+        if !is_valid_name || words.is_empty() {
+            return Err(example);
+        }
+
+        Ok(ExtraCommand {
             name: name.to_owned(),
-            words: words.ok_or(example)?,
+            words,
         })
     }
 }
 
-impl Extra {
+impl ExtraCommand {
     /// The child that runs the command. It counts as ready as soon as it runs.
-    pub(crate) fn child(self) -> ChildSpec {
+    pub(crate) fn into_child_spec(self) -> ChildSpec {
         let mut words = self.words.into_iter();
         ChildSpec {
             name: self.name,
@@ -154,7 +160,7 @@ pub(crate) struct ChildSpec {
     pub(crate) ports: Vec<(u16, &'static str)>,
 }
 
-fn url(port: u16) -> String {
+fn http_url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
@@ -164,121 +170,125 @@ pub(crate) fn store_url(port: u16, certs: Option<&Certs>) -> String {
     format!("{scheme}://127.0.0.1:{port}")
 }
 
-fn address(port: u16) -> String {
+fn loopback_address(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-fn joined(parts: impl IntoIterator<Item = String>) -> String {
+fn join_with_commas(parts: impl IntoIterator<Item = String>) -> String {
     parts.into_iter().collect::<Vec<_>>().join(",")
 }
 
 /// The children of a demo, in the order in which they are started. With certificates, they use TLS.
-pub(crate) fn children(ports: &Ports, data: &Path, certs: Option<&Certs>) -> Vec<ChildSpec> {
-    let nodes = (0..ports.nodes.len()).map(|i| node(ports, i, data, certs));
+pub(crate) fn child_specs(ports: &Ports, data_dir: &Path, certs: Option<&Certs>) -> Vec<ChildSpec> {
+    let nodes = (0..ports.nodes.len()).map(|i| node_spec(ports, i, data_dir, certs));
     let mut children: Vec<ChildSpec> = nodes.collect();
-    children.push(balancer(ports, certs));
-    children.extend((0..ports.web.len()).map(|i| web(ports, i, certs)));
+    children.push(balancer_spec(ports, certs));
+    children.extend((0..ports.web.len()).map(|i| web_spec(ports, i, certs)));
     children
 }
 
 /// The last node of `ports`, which joins the others.
-pub(crate) fn newcomer(ports: &Ports, data: &Path) -> ChildSpec {
-    let mut node = node(ports, ports.nodes.len() - 1, data, None);
-    join(&mut node.args);
+pub(crate) fn added_node_spec(ports: &Ports, data_dir: &Path) -> ChildSpec {
+    let mut node = node_spec(ports, ports.nodes.len() - 1, data_dir, None);
+    switch_to_join_flags(&mut node.args);
     node
 }
 
-/// Lets a node join the cluster that `--initial-cluster` lists, instead of founding it.
-pub(crate) fn join(args: &mut Vec<String>) {
-    let mut take = |flag: &str| {
-        let at = args.iter().position(|arg| arg == flag)?;
-        args.drain(at..at + 2).next_back()
+/// Lets a node join the cluster that `--initial-cluster` lists, instead of bootstrapping it.
+pub(crate) fn switch_to_join_flags(args: &mut Vec<String>) {
+    let mut remove_flag = |flag: &str| {
+        let index = args.iter().position(|arg| arg == flag)?;
+        args.drain(index..index + 2).next_back()
     };
-    let Some(members) = take("--initial-cluster") else {
+    let Some(members) = remove_flag("--initial-cluster") else {
         return;
     };
-    take("--initial-cluster-state");
+    remove_flag("--initial-cluster-state");
+
     let urls = members
         .split(',')
         .filter_map(|member| member.split_once('='));
-    let urls = joined(urls.map(|(_, url)| url.to_owned()));
-    // Like the founders, it never removes dead members. Otherwise, that would depend on which node
-    // leads.
+    let urls = join_with_commas(urls.map(|(_, url)| url.to_owned()));
+    // Like the initial members, it never removes dead members. Otherwise, that would depend on
+    // which node leads.
     args.extend(["--join", &urls, "--reap-after", "0"].map(str::to_owned));
 }
 
 /// The archive of a demo, unless its directory has a name that no URL can have.
-pub(crate) fn archive_url(data: &Path) -> Option<String> {
-    kv_archive::Archive::url_of(&data.join("archive"))
+pub(crate) fn archive_url(data_dir: &Path) -> Option<String> {
+    kv_archive::Archive::url_of(&data_dir.join("archive"))
 }
 
-fn node(ports: &Ports, index: usize, data: &Path, certs: Option<&Certs>) -> ChildSpec {
+fn node_spec(ports: &Ports, index: usize, data_dir: &Path, certs: Option<&Certs>) -> ChildSpec {
     let url = |port| store_url(port, certs);
     let name = format!("n{}", index + 1);
-    let own = ports.nodes[index];
-    let member = |(i, node): (usize, &NodePorts)| (format!("n{}", i + 1), url(node.peer));
+    let node_ports = ports.nodes[index];
+    let members: Vec<_> = ports
+        .nodes
+        .iter()
+        .enumerate()
+        .map(|(i, member)| (format!("n{}", i + 1), url(member.peer)))
+        .collect();
     let flags = NodeFlags {
         name: &name,
-        data_dir: &data.join(&name),
-        client_url: &url(own.client),
-        peer_url: &url(own.peer),
-        members: &ports
-            .nodes
-            .iter()
-            .enumerate()
-            .map(member)
-            .collect::<Vec<_>>(),
+        data_dir: &data_dir.join(&name),
+        client_url: &url(node_ports.client),
+        peer_url: &url(node_ports.peer),
+        members: &members,
         is_added: false,
     };
-    let tls = certs.map(Certs::node).unwrap_or_default();
-    let archive = archive_url(data).map(|url| {
-        vec![
-            format!("--archive={url}"),
-            "--archive-retention=1h".to_owned(),
-        ]
-    });
+
+    let mut args = vec!["node".to_owned()];
+    args.extend(flags.arguments());
+    if let Some(certs) = certs {
+        args.extend(certs.node_flags());
+    }
+    if let Some(archive) = archive_url(data_dir) {
+        args.push(format!("--archive={archive}"));
+        args.push("--archive-retention=1h".to_owned());
+    }
+
     ChildSpec {
         role: Role::Node,
-        args: [
-            vec!["node".to_owned()],
-            flags.arguments(),
-            tls,
-            archive.unwrap_or_default(),
-        ]
-        .concat(),
+        args,
         program: None,
-        ready_url: Some(format!("{}/readyz", url(own.client))),
-        ports: vec![(own.client, "its clients"), (own.peer, "its peers")],
+        ready_url: Some(format!("{}/readyz", url(node_ports.client))),
+        ports: vec![
+            (node_ports.client, "its clients"),
+            (node_ports.peer, "its peers"),
+        ],
         name,
     }
 }
 
-fn balancer(ports: &Ports, certs: Option<&Certs>) -> ChildSpec {
+fn balancer_spec(ports: &Ports, certs: Option<&Certs>) -> ChildSpec {
     let seeds = ports.nodes.iter().map(|node| match certs {
         Some(_) => store_url(node.client, certs),
-        None => address(node.client),
+        None => loopback_address(node.client),
     });
     let flags = [
-        ("--listen-client", address(ports.kv)),
-        ("--listen-http", address(ports.http)),
-        ("--listen-stats", address(ports.stats)),
-        ("--seed", joined(seeds)),
+        ("--listen-client", loopback_address(ports.kv)),
+        ("--listen-http", loopback_address(ports.http)),
+        ("--listen-stats", loopback_address(ports.stats)),
+        ("--seed", join_with_commas(seeds)),
         // All processes share one machine. If that is busy, the default would take a node for
         // frozen, and fail the writes in flight. With a longer timeout, visitors would wait for
         // more than 3 s at a frozen web app.
         ("--check-timeout", "1s".to_owned()),
     ];
-    let mut args = command("balancer", flags, certs.map(Certs::balancer));
+
+    let mut args = build_args("balancer", flags, certs.map(Certs::balancer_flags));
     args.push("--web-routes".to_owned());
     if !ports.web.is_empty() {
         args.push("--web-service=webapp".to_owned());
     }
+
     ChildSpec {
         name: "balancer".to_owned(),
         role: Role::Balancer,
         args,
         program: None,
-        ready_url: Some(format!("{}/readyz", url(ports.stats))),
+        ready_url: Some(format!("{}/readyz", http_url(ports.stats))),
         ports: vec![
             (ports.kv, "key-value clients"),
             (ports.http, "browsers"),
@@ -287,41 +297,40 @@ fn balancer(ports: &Ports, certs: Option<&Certs>) -> ChildSpec {
     }
 }
 
-fn web(ports: &Ports, index: usize, certs: Option<&Certs>) -> ChildSpec {
+fn web_spec(ports: &Ports, index: usize, certs: Option<&Certs>) -> ChildSpec {
     let name = format!("web{}", index + 1);
     let port = ports.web[index];
     let flags = [
-        ("--listen", address(port)),
+        ("--listen", loopback_address(port)),
         ("--endpoints", store_url(ports.kv, certs)),
         ("--host-name", name.clone()),
         (
             "--console",
             format!("{}/console/", store_url(ports.kv, certs)),
         ),
-        ("--advertise", url(port)),
+        ("--advertise", http_url(port)),
     ];
+
     ChildSpec {
         role: Role::Web,
-        args: command("web", flags, certs.map(Certs::web)),
+        args: build_args("web", flags, certs.map(Certs::web_flags)),
         program: None,
-        ready_url: Some(format!("{}/readyz", url(port))),
+        ready_url: Some(format!("{}/readyz", http_url(port))),
         ports: vec![(port, "the balancer")],
         name,
     }
 }
 
-fn command<const N: usize>(
+fn build_args<const N: usize>(
     subcommand: &str,
     flags: [(&str, String); N],
-    certs: Option<Vec<String>>,
+    tls_flags: Option<Vec<String>>,
 ) -> Vec<String> {
     let mut args = vec![subcommand.to_owned()];
-    args.extend(
-        flags
-            .into_iter()
-            .flat_map(|(flag, value)| [flag.to_owned(), value]),
-    );
-    args.extend(certs.unwrap_or_default());
+    for (flag, value) in flags {
+        args.extend([flag.to_owned(), value]);
+    }
+    args.extend(tls_flags.unwrap_or_default());
     args
 }
 
@@ -331,10 +340,10 @@ mod tests {
 
     use super::*;
 
-    fn all(ports: &Ports) -> Vec<u16> {
-        children(ports, Path::new("/data"), None)
+    fn all_ports(ports: &Ports) -> Vec<u16> {
+        child_specs(ports, Path::new("/data"), None)
             .iter()
-            .flat_map(|c| c.ports.iter().map(|(port, _)| *port))
+            .flat_map(|child| child.ports.iter().map(|(port, _)| *port))
             .collect()
     }
 
@@ -342,7 +351,7 @@ mod tests {
     fn default_ports_are_those_of_the_documentation() {
         let ports = Ports::new(3, None);
         assert_eq!(
-            all(&ports),
+            all_ports(&ports),
             [
                 12379, 12380, 22379, 22380, 32379, 32380, 2379, 8080, 8404, 3001, 3002
             ],
@@ -353,14 +362,15 @@ mod tests {
     #[test]
     fn extra_commands_are_parsed_like_in_a_shell() {
         let child = "api=./my-service --title 'Two words'"
-            .parse::<Extra>()
+            .parse::<ExtraCommand>()
             .unwrap()
-            .child();
+            .into_child_spec();
         assert_eq!(child.name, "api");
         assert_eq!(child.program, Some("./my-service".into()));
         assert_eq!(child.args, ["--title", "Two words"]);
-        for wrong in ["./my-service", "=a", "a b=c", "api=", "api='"] {
-            assert!(wrong.parse::<Extra>().is_err(), "{wrong}");
+
+        for invalid in ["./my-service", "=a", "a b=c", "api=", "api='"] {
+            assert!(invalid.parse::<ExtraCommand>().is_err(), "{invalid}");
         }
     }
 
@@ -368,7 +378,7 @@ mod tests {
     fn no_two_children_share_a_port() {
         for nodes in 1..=NODES_MAX {
             for base in [None, Some(BASE_PORT_MIN), Some(BASE_PORT_MAX)] {
-                let ports = all(&Ports::new(nodes, base));
+                let ports = all_ports(&Ports::new(nodes, base));
                 let distinct: BTreeSet<u16> = ports.iter().copied().collect();
                 assert_eq!(
                     distinct.len(),
@@ -385,7 +395,7 @@ mod tests {
 
     #[test]
     fn a_node_is_started_as_etcd_would_be() {
-        let children = children(&Ports::new(2, Some(5000)), Path::new("/data"), None);
+        let children = child_specs(&Ports::new(2, Some(5000)), Path::new("/data"), None);
         assert_eq!(
             children[1].args.join(" "),
             "node --name n2 --data-dir /data/n2 --listen-client-urls http://127.0.0.1:5020 \

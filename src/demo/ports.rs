@@ -8,65 +8,73 @@ use super::plan::ChildSpec;
 
 /// A port that the demo cannot listen on.
 #[derive(Debug)]
-pub(crate) struct Refused {
+pub(crate) struct UnavailablePort {
     port: u16,
-    wanted_by: String,
+    needed_by: String,
     error: io::Error,
 }
 
-impl std::fmt::Display for Refused {
+impl std::fmt::Display for UnavailablePort {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.error.kind() {
             io::ErrorKind::AddrInUse => {
-                write!(f, "port {} is in use ({})", self.port, self.wanted_by)
+                write!(f, "port {} is in use ({})", self.port, self.needed_by)
             }
             _ => write!(
                 f,
                 "port {} cannot be used ({}): {}",
-                self.port, self.wanted_by, self.error
+                self.port, self.needed_by, self.error
             ),
         }
     }
 }
 
 /// Returns the ports that are not free, with the children that need them.
-pub(crate) fn refused(children: &[ChildSpec]) -> Vec<Refused> {
-    let mut refused = Vec::new();
+pub(crate) fn find_unavailable(children: &[ChildSpec]) -> Vec<UnavailablePort> {
+    let mut unavailable = Vec::new();
     for child in children {
         for (port, purpose) in &child.ports {
             if let Err(error) = TcpListener::bind((Ipv4Addr::LOCALHOST, *port)) {
-                let wanted_by = format!("needed by {} for {purpose}", child.name);
-                refused.push(Refused {
+                let needed_by = format!("needed by {} for {purpose}", child.name);
+                unavailable.push(UnavailablePort {
                     port: *port,
-                    wanted_by,
+                    needed_by,
                     error,
                 });
             }
         }
     }
-    refused
+    unavailable
 }
 
 /// The ports that the system gives to outgoing connections, if it tells.
-pub(crate) fn outgoing() -> Option<RangeInclusive<u16>> {
+pub(crate) fn ephemeral_range() -> Option<RangeInclusive<u16>> {
     let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
-    let mut ends = range.split_whitespace().map(|end| end.parse().ok());
-    Some(ends.next()??..=ends.next()??)
+    let mut bounds = range.split_whitespace();
+    let first = bounds.next()?.parse().ok()?;
+    let last = bounds.next()?.parse().ok()?;
+    Some(first..=last)
 }
 
 /// What else to say about ports that are not free. A closed outgoing connection keeps its port for
 /// a minute, and then even `SO_REUSEADDR`, which every listener here sets, does not help. So there
 /// is no process to be found.
-pub(crate) fn advice(refused: &[Refused], outgoing: Option<RangeInclusive<u16>>) -> String {
-    let taken =
-        |range: &RangeInclusive<u16>| refused.iter().any(|refused| range.contains(&refused.port));
-    outgoing.filter(taken).map_or_else(String::new, |range| {
-        let (first, last) = range.into_inner();
-        format!(
-            "\nthe system also uses {first} to {last} for outgoing connections, even for a minute after they have ended: \
-             choose a lower PORT"
-        )
-    })
+pub(crate) fn ephemeral_range_hint(
+    unavailable: &[UnavailablePort],
+    ephemeral: Option<RangeInclusive<u16>>,
+) -> String {
+    let Some(range) = ephemeral else {
+        return String::new();
+    };
+    if !unavailable.iter().any(|taken| range.contains(&taken.port)) {
+        return String::new();
+    }
+
+    let (first, last) = range.into_inner();
+    format!(
+        "\nthe system also uses {first} to {last} for outgoing connections, \
+         even for a minute after they have ended: choose a lower PORT"
+    )
 }
 
 #[cfg(test)]
@@ -74,17 +82,18 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::demo::plan::{Ports, children};
+    use crate::demo::plan::{Ports, child_specs};
 
     #[test]
-    fn a_taken_port_is_named_with_who_wanted_it() {
+    fn taken_port_is_reported_with_the_child_that_needs_it() {
         // The reservation keeps the system and other tests from taking the port once it is free.
         let port = kv_process::ports::reserve(1).unwrap();
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
-        let mut plan = children(&Ports::new(1, None), Path::new("/data"), None);
+        let mut plan = child_specs(&Ports::new(1, None), Path::new("/data"), None);
         plan.truncate(1);
         plan[0].ports = vec![(port, "its clients")];
-        let text = refused(&plan)
+
+        let text = find_unavailable(&plan)
             .iter()
             .map(ToString::to_string)
             .collect::<Vec<_>>();
@@ -94,10 +103,12 @@ mod tests {
                 "port {port} is in use (needed by n1 for its clients)"
             )]
         );
-        let advice = |outgoing| advice(&refused(&plan), Some(outgoing));
-        assert_eq!(advice(port + 1..=60_999), "");
-        assert!(advice(port..=60_999).contains("choose a lower PORT"));
+
+        let hint = |ephemeral| ephemeral_range_hint(&find_unavailable(&plan), Some(ephemeral));
+        assert_eq!(hint(port + 1..=60_999), "");
+        assert!(hint(port..=60_999).contains("choose a lower PORT"));
+
         drop(taken);
-        assert!(refused(&plan).is_empty(), "free again");
+        assert!(find_unavailable(&plan).is_empty(), "free again");
     }
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use kv_process::{errln, outln};
 
-use crate::http_get::get;
+use crate::http_client::get;
 
-use super::child::{EventKind, Order};
-use super::control::Control;
+use super::child::{ConsoleCommand, EventKind};
+use super::control::ControlPort;
 use super::data::DataDir;
 use super::plan::{Ports, Role, archive_url, store_url};
 use super::{ChildState, Demo};
@@ -22,10 +22,10 @@ const TAIL_BYTES_MAX: u64 = 8 * 1024;
 const TAIL_LINES_MAX: usize = 8;
 
 /// Timeout for the response of a node.
-const ASK_WITHIN: Duration = Duration::from_secs(2);
+const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Prints what is being started.
-pub(crate) fn starting(children: &[ChildState], data: &DataDir) {
+pub(crate) fn print_starting(children: &[ChildState], data: &DataDir) {
     let names: Vec<&str> = children
         .iter()
         .map(|child| child.spec.name.as_str())
@@ -33,85 +33,105 @@ pub(crate) fn starting(children: &[ChildState], data: &DataDir) {
     outln!(
         "Starting {} (logs in {}).",
         names.join(", "),
-        short(&data.path().join("logs"))
+        display_path(&data.path().join("logs"))
     );
 }
 
 /// Prints an event of a child. Once the demo is ready, only the progress of children that start
 /// later is printed.
-pub(crate) fn event(name: &str, pid: Option<u32>, what: &EventKind, announced: bool) {
+pub(crate) fn print_event(
+    name: &str,
+    pid: Option<u32>,
+    event: &EventKind,
+    is_startup_complete: bool,
+) {
     let process = pid.map_or_else(String::new, |pid| format!(" (process {pid})"));
-    match what {
-        EventKind::Started { pid } if announced => outln!("{name} started as process {pid}."),
-        EventKind::Started { .. } => {}
-        EventKind::Ready { after } if announced => {
-            outln!("{name}{process} is ready after {}.", seconds(*after))
+    match event {
+        EventKind::Started { pid } if is_startup_complete => {
+            outln!("{name} started as process {pid}.")
         }
-        EventKind::Ready { after } => outln!("  {name:<10} ready after {}", seconds(*after)),
-        EventKind::Died { again_in, .. } if again_in.is_zero() => {
+        EventKind::Started { .. } => {}
+        EventKind::Ready { elapsed } if is_startup_complete => {
+            outln!(
+                "{name}{process} is ready after {}.",
+                format_seconds(*elapsed)
+            )
+        }
+        EventKind::Ready { elapsed } => {
+            outln!("  {name:<10} ready after {}", format_seconds(*elapsed))
+        }
+        EventKind::Died { restart_delay, .. } if restart_delay.is_zero() => {
             outln!("{name}{process} was stopped; restarting it.");
         }
-        EventKind::Died { death, again_in } => {
+        EventKind::Died {
+            exit,
+            restart_delay,
+        } => {
             outln!(
                 "{name}{process} died: {}; restarting it in {}.",
-                death.status,
-                seconds(*again_in)
+                exit.status,
+                format_seconds(*restart_delay)
             );
         }
-        EventKind::NotStarted { error, again_in } => {
+        EventKind::StartFailed {
+            error,
+            restart_delay,
+        } => {
             outln!(
                 "{name} could not be started: {error:#}; trying again in {}.",
-                seconds(*again_in)
+                format_seconds(*restart_delay)
             );
         }
-        EventKind::Ordered(Order::Kill) => {
+        EventKind::Console(ConsoleCommand::Kill) => {
             outln!(
                 "{name}{process} was killed from the console, and stays down until it is started there."
             )
         }
-        EventKind::Ordered(Order::Start) => outln!("{name} was started from the console."),
-        EventKind::Ordered(Order::Pause) => outln!("{name}{process} was paused from the console."),
-        EventKind::Ordered(Order::Continue) => outln!("{name}{process} continues."),
+        EventKind::Console(ConsoleCommand::Start) => outln!("{name} was started from the console."),
+        EventKind::Console(ConsoleCommand::Pause) => {
+            outln!("{name}{process} was paused from the console.")
+        }
+        EventKind::Console(ConsoleCommand::Continue) => outln!("{name}{process} continues."),
         EventKind::Killed => outln!("{name}{process} did not stop when asked, and was killed."),
     }
 }
 
 /// Prints which children are not ready yet, and the likely reason.
-pub(crate) fn late(names: &[&str], data: &DataDir) {
+pub(crate) fn print_still_waiting(names: &[&str], data: &DataDir) {
     outln!("  still waiting for {}", names.join(", "));
     if !data.is_ephemeral() {
         outln!(
             "  If authentication is enabled in {}, the balancer and the web apps need a user: --user root:PASSWORD",
-            short(data.path())
+            display_path(data.path())
         );
     }
 }
 
 /// Prints the addresses and a few commands to try.
-pub(crate) async fn ready(demo: &Demo, after: Duration) {
-    let Demo { ports, data, .. } = demo;
-    let certs = demo.certs.as_ref();
-    let nodes = demo
-        .children
-        .iter()
-        .filter(|child| child.spec.role == Role::Node);
-    let pids: Vec<Option<u32>> = nodes.map(|child| child.pid).collect();
-    let program = program();
-    let kept = if data.is_ephemeral() {
-        "removed at the end"
-    } else {
-        "kept for the next start"
-    };
-    outln!("\nReady after {}.\n", seconds(after));
+pub(crate) async fn print_ready(demo: &Demo, elapsed: Duration) {
+    outln!("\nReady after {}.\n", format_seconds(elapsed));
     if let Some(note) = &demo.note {
         outln!("{note}\n");
     }
+    print_addresses(demo);
+
+    let leader = find_leader(&demo.ports, demo.certs.as_ref()).await;
+    print_processes(demo, leader);
+    print_directories(demo);
+    print_example_commands(demo, leader);
+    outln!("\nCtrl-C stops everything.");
+}
+
+fn print_addresses(demo: &Demo) {
+    let ports = &demo.ports;
+    let certs = demo.certs.as_ref();
+
     let console = format!("{}/console/", store_url(ports.kv, certs));
-    let lesson = demo
+    let fragment = demo
         .control
         .as_ref()
-        .map_or_else(String::new, Control::fragment);
-    outln!("  see the cluster   {console}{lesson}");
+        .map_or_else(String::new, ControlPort::url_fragment);
+    outln!("  see the cluster   {console}{fragment}");
     if let Some(login) = &demo.login_hints {
         outln!("                    ({})", login.console);
     }
@@ -122,6 +142,7 @@ pub(crate) async fn ready(demo: &Demo, after: Duration) {
             "                    (the guided tour, with load and faults, needs a demo without --tls and --user)"
         );
     }
+
     let purpose = if ports.web.is_empty() {
         "services"
     } else {
@@ -135,13 +156,13 @@ pub(crate) async fn ready(demo: &Demo, after: Duration) {
         "  key-value API     127.0.0.1:{} (etcd v3 over gRPC; /v1/kv/KEY over HTTP)",
         ports.kv
     );
-    let leader = leader(ports, certs).await;
-    for (index, node) in ports.nodes.iter().enumerate() {
-        let pid = pids
-            .get(index)
-            .copied()
-            .flatten()
-            .map_or_else(String::new, |pid| format!("process {pid}"));
+}
+
+/// Prints the nodes and the user's commands. `leader` is the index of a node.
+fn print_processes(demo: &Demo, leader: Option<usize>) {
+    let certs = demo.certs.as_ref();
+    for (index, node) in demo.ports.nodes.iter().enumerate() {
+        let pid = node_pid(demo, index).map_or_else(String::new, |pid| format!("process {pid}"));
         let role = if leader == Some(index) {
             ", leader"
         } else {
@@ -153,46 +174,76 @@ pub(crate) async fn ready(demo: &Demo, after: Duration) {
             store_url(node.client, certs)
         );
     }
-    for child in demo
-        .children
-        .iter()
-        .filter(|child| child.spec.role == Role::Extra)
-    {
-        if let Some(pid) = child.pid {
+
+    for child in &demo.children {
+        if child.spec.role == Role::Extra
+            && let Some(pid) = child.pid
+        {
             outln!("  {:<17} process {pid}", child.spec.name);
         }
     }
-    outln!("  data              {} ({kept})", short(data.path()));
+}
+
+fn print_directories(demo: &Demo) {
+    let data = &demo.data;
+    let retention = if data.is_ephemeral() {
+        "removed at the end"
+    } else {
+        "kept for the next start"
+    };
+
+    outln!(
+        "  data              {} ({retention})",
+        display_path(data.path())
+    );
     if let Some(url) = archive_url(data.path()) {
         outln!("  archive           {url} (the last hour, for `revert --from`)");
     }
+    if let Some(certs) = &demo.certs {
+        outln!(
+            "  certificates      {}: browsers show a warning, because they do not know the CA",
+            display_path(certs.dir())
+        );
+    }
+}
+
+fn print_example_commands(demo: &Demo, leader: Option<usize>) {
+    let ports = &demo.ports;
+    let program = program_command();
     let endpoint = match ports.kv {
         2379 => String::new(),
         port => format!(" --endpoints 127.0.0.1:{port}"),
     };
-    if let Some(certs) = certs {
-        outln!(
-            "  certificates      {}: browsers show a warning, because they do not know the CA",
-            short(certs.dir())
-        );
-    }
+
     outln!("\nTry this in another terminal:\n");
-    if let Some(certs) = certs {
-        outln!("  {}", certs.environment());
+    if let Some(certs) = &demo.certs {
+        outln!("  {}", certs.export_command());
     }
     if let Some(login) = &demo.login_hints {
         outln!("  {}", login.shell);
     }
+
     outln!("  {program} put{endpoint} greeting hello");
     outln!("  {program} get{endpoint} greeting");
-    if let Some(pid) = leader.and_then(|index| pids.get(index).copied().flatten()) {
-        outln!("  kill -9 {pid}    # {}", after_a_kill(ports.nodes.len()));
+    if let Some(pid) = leader.and_then(|index| node_pid(demo, index)) {
+        outln!(
+            "  kill -9 {pid}    # {}",
+            describe_leader_kill(ports.nodes.len())
+        );
     }
-    outln!("\nCtrl-C stops everything.");
+}
+
+/// The process ID of the node with this index, if it is running.
+fn node_pid(demo: &Demo, index: usize) -> Option<u32> {
+    demo.children
+        .iter()
+        .filter(|child| child.spec.role == Role::Node)
+        .nth(index)?
+        .pid
 }
 
 /// What happens when the leader of a cluster with this many nodes is killed.
-fn after_a_kill(nodes: usize) -> &'static str {
+fn describe_leader_kill(nodes: usize) -> &'static str {
     match nodes {
         1 => "the only node: the demo restarts it, with all data",
         // One of two is not a majority, so there is no leader until the other one is back.
@@ -205,11 +256,11 @@ fn after_a_kill(nodes: usize) -> &'static str {
 
 /// Index of the leader, if it can be found. Uses the nodes' metrics, which do not require
 /// authentication.
-async fn leader(ports: &Ports, certs: Option<&Certs>) -> Option<usize> {
-    let tls = certs.and_then(|certs| certs.administrator().load().ok());
+async fn find_leader(ports: &Ports, certs: Option<&Certs>) -> Option<usize> {
+    let tls = certs.and_then(|certs| certs.administrator_tls().load().ok());
     for (index, node) in ports.nodes.iter().enumerate() {
         let metrics = format!("{}/metrics", store_url(node.client, certs));
-        if let Ok((_, page)) = get(&metrics, tls.clone(), ASK_WITHIN).await
+        if let Ok((_, page)) = get(&metrics, tls.clone(), METRICS_TIMEOUT).await
             && page.lines().any(|line| line == "etcd_server_is_leader 1")
         {
             return Some(index);
@@ -219,51 +270,52 @@ async fn leader(ports: &Ports, certs: Option<&Certs>) -> Option<usize> {
 }
 
 /// Prints the last lines of a log to standard error, starting at an offset.
-pub(crate) fn log_tail(path: &Path, from: u64) {
-    for line in last_lines(path, from).unwrap_or_default() {
+pub(crate) fn print_log_tail(path: &Path, offset: u64) {
+    for line in read_last_lines(path, offset).unwrap_or_default() {
         errln!("    {line}");
     }
 }
 
-fn last_lines(path: &Path, from: u64) -> std::io::Result<Vec<String>> {
+fn read_last_lines(path: &Path, offset: u64) -> std::io::Result<Vec<String>> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
     file.seek(SeekFrom::Start(
-        from.max(length.saturating_sub(TAIL_BYTES_MAX)),
+        offset.max(length.saturating_sub(TAIL_BYTES_MAX)),
     ))?;
     let mut bytes = Vec::new();
     file.take(TAIL_BYTES_MAX).read_to_end(&mut bytes)?;
+
     let text = String::from_utf8_lossy(&bytes);
     let lines: Vec<&str> = text.lines().collect();
-    let from = lines.len().saturating_sub(TAIL_LINES_MAX);
-    Ok(lines[from..]
+    let first_line = lines.len().saturating_sub(TAIL_LINES_MAX);
+    Ok(lines[first_line..]
         .iter()
         .map(|line| (*line).to_owned())
         .collect())
 }
 
 /// A path as it would be typed in the current directory.
-pub(crate) fn short(path: &Path) -> String {
-    let here = std::env::current_dir().unwrap_or_default();
-    match path.strip_prefix(&here) {
-        Ok(below) if !below.as_os_str().is_empty() => format!("./{}", below.display()),
+pub(crate) fn display_path(path: &Path) -> String {
+    let current_dir = std::env::current_dir().unwrap_or_default();
+    match path.strip_prefix(&current_dir) {
+        Ok(relative) if !relative.as_os_str().is_empty() => format!("./{}", relative.display()),
         _ => path.display().to_string(),
     }
 }
 
 /// The command that starts this program again.
-fn program() -> String {
-    let called = std::env::args_os()
+fn program_command() -> String {
+    let arg0 = std::env::args_os()
         .next()
         .map(PathBuf::from)
         .unwrap_or_default();
-    if called.components().count() <= 1 {
+    if arg0.components().count() <= 1 {
         return "quorate".to_owned();
     }
-    std::env::current_exe().map_or_else(|_| "quorate".to_owned(), |binary| short(&binary))
+    std::env::current_exe().map_or_else(|_| "quorate".to_owned(), |binary| display_path(&binary))
 }
 
-fn seconds(time: Duration) -> String {
+fn format_seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
 }
 
@@ -276,7 +328,7 @@ mod tests {
         for nodes in 1..=6_usize {
             let rest_is_majority = nodes - 1 > nodes / 2;
             assert_eq!(
-                after_a_kill(nodes).contains("takes over"),
+                describe_leader_kill(nodes).contains("takes over"),
                 rest_is_majority,
                 "{nodes}"
             );
@@ -289,12 +341,14 @@ mod tests {
         let path = dir.path().join("n1.log");
         let text: String = (0..10_000).map(|line| format!("line {line}\n")).collect();
         std::fs::write(&path, text).unwrap();
-        let lines = last_lines(&path, 0).unwrap();
+
+        let lines = read_last_lines(&path, 0).unwrap();
         assert_eq!(lines.len(), TAIL_LINES_MAX);
         assert_eq!(lines.last().map(String::as_str), Some("line 9999"));
+
         let length = std::fs::metadata(&path).unwrap().len();
         assert_eq!(
-            last_lines(&path, length - 10).unwrap(),
+            read_last_lines(&path, length - 10).unwrap(),
             ["line 9999"],
             "nothing before the offset"
         );

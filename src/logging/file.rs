@@ -1,6 +1,7 @@
 //! A log file, and its rotation with the settings and file names of etcd.
 
 use std::{
+    ffi::OsStr,
     fs::{self, File},
     io::{self, Write},
     path::{Path, PathBuf},
@@ -12,20 +13,20 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 
 /// The time in the name of a full file: `etcd.log` becomes `etcd-2006-01-02T15-04-05.000.log`.
-const STAMP: &str = "%Y-%m-%dT%H-%M-%S%.3f";
+const TIMESTAMP_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 /// The size of a full file in MiB, unless another is given.
-const DEFAULT_MIB: u32 = 100;
+const DEFAULT_SIZE_MIB: u32 = 100;
 
 /// `--log-rotation-config-json`. Zero means the default size, and no limit on old files.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Rotation {
     #[serde(rename = "maxsize")]
-    mib: u32,
+    size_max_mib: u32,
     #[serde(rename = "maxage")]
-    days: u32,
+    age_max_days: u32,
     #[serde(rename = "maxbackups")]
-    files: usize,
+    backups_max: usize,
     localtime: bool,
     compress: bool,
 }
@@ -46,7 +47,11 @@ impl Rotation {
     }
 
     fn bytes_max(self) -> u64 {
-        u64::from(if self.mib == 0 { DEFAULT_MIB } else { self.mib }) << 20
+        let size_mib = match self.size_max_mib {
+            0 => DEFAULT_SIZE_MIB,
+            size_mib => size_mib,
+        };
+        u64::from(size_mib) << 20
     }
 }
 
@@ -62,7 +67,7 @@ impl LogFile {
         Ok(LogFile {
             path: std::path::absolute(path)?,
             rotation,
-            file: Mutex::new(open(path)?),
+            file: Mutex::new(open_for_append(path)?),
         })
     }
 
@@ -72,32 +77,44 @@ impl LogFile {
 
     fn append_at(&self, line: &[u8], now: DateTime<Utc>) -> io::Result<()> {
         let mut file = self.file.lock();
-        let rotated = self.rotation.map_or(Ok(()), |rotation| {
-            let full = file.metadata()?;
-            if full.len() + line.len() as u64 <= rotation.bytes_max() {
-                return Ok(());
-            }
-            let (before, after) = self.name_around_stamp();
-            match fs::rename(
-                &self.path,
-                self.path
-                    .with_file_name(format!("{before}{}{after}", now.format(STAMP))),
-            ) {
-                // Somebody has removed it, or an earlier attempt could not create the new file.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                renamed => renamed?,
-            }
-            *file = open(&self.path)?;
-            // A running node creates files that only its user can read, but a collector may be
-            // another user.
-            kv_process::private::ignore_refusal(file.set_permissions(full.permissions()))?;
-            self.remove_old(rotation, now)
-        });
+        let rotated = self.rotate_if_full(&mut file, line.len(), now);
         // If the rotation has failed, a file that is too large is better than a lost line.
         file.write_all(line).and(rotated)
     }
 
-    fn name_around_stamp(&self) -> (String, String) {
+    /// Starts a new file if rotation is enabled and a line of this size no longer fits.
+    fn rotate_if_full(
+        &self,
+        file: &mut File,
+        line_bytes: usize,
+        now: DateTime<Utc>,
+    ) -> io::Result<()> {
+        let Some(rotation) = self.rotation else {
+            return Ok(());
+        };
+        let metadata = file.metadata()?;
+        if metadata.len() + line_bytes as u64 <= rotation.bytes_max() {
+            return Ok(());
+        }
+
+        let (prefix, suffix) = self.backup_prefix_and_suffix();
+        let backup_name = format!("{prefix}{}{suffix}", now.format(TIMESTAMP_FORMAT));
+        match fs::rename(&self.path, self.path.with_file_name(backup_name)) {
+            // Somebody has removed it, or an earlier attempt could not create the new file.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            renamed => renamed?,
+        }
+
+        *file = open_for_append(&self.path)?;
+        // A running node creates files that only its user can read, but a collector may be another
+        // user.
+        kv_process::private::ignore_refusal(file.set_permissions(metadata.permissions()))?;
+
+        self.remove_old_backups(rotation, now)
+    }
+
+    /// What comes before and after the timestamp in the name of a rotated file.
+    fn backup_prefix_and_suffix(&self) -> (String, String) {
         let stem = self.path.file_stem().unwrap_or_default().to_string_lossy();
         let extension = self
             .path
@@ -106,23 +123,31 @@ impl LogFile {
         (format!("{stem}-"), extension.unwrap_or_default())
     }
 
-    fn remove_old(&self, rotation: Rotation, now: DateTime<Utc>) -> io::Result<()> {
-        let (before, after) = self.name_around_stamp();
-        let rotated = |entry: fs::DirEntry| {
-            let name = entry.file_name();
-            let stamp = name.to_str()?.strip_prefix(&before)?.strip_suffix(&after)?;
-            Some((
-                NaiveDateTime::parse_from_str(stamp, STAMP).ok()?.and_utc(),
-                entry.path(),
-            ))
-        };
+    /// When the file with this name was rotated, if it is a backup of this log.
+    fn backup_time(&self, name: &OsStr) -> Option<DateTime<Utc>> {
+        let (prefix, suffix) = self.backup_prefix_and_suffix();
+        let timestamp = name
+            .to_str()?
+            .strip_prefix(&prefix)?
+            .strip_suffix(&suffix)?;
+        let time = NaiveDateTime::parse_from_str(timestamp, TIMESTAMP_FORMAT).ok()?;
+        Some(time.and_utc())
+    }
+
+    fn remove_old_backups(&self, rotation: Rotation, now: DateTime<Utc>) -> io::Result<()> {
         let entries = fs::read_dir(self.path.parent().unwrap_or(&self.path))?;
-        let mut old: Vec<_> = entries.flatten().filter_map(rotated).collect();
-        old.sort();
-        for (newer, (time, path)) in old.iter().rev().enumerate() {
-            let is_surplus = rotation.files > 0 && newer >= rotation.files;
-            let has_expired =
-                rotation.days > 0 && now - time > TimeDelta::days(rotation.days.into());
+        let mut backups = Vec::new();
+        for entry in entries.flatten() {
+            if let Some(time) = self.backup_time(&entry.file_name()) {
+                backups.push((time, entry.path()));
+            }
+        }
+        backups.sort();
+
+        for (newer_count, (time, path)) in backups.iter().rev().enumerate() {
+            let is_surplus = rotation.backups_max > 0 && newer_count >= rotation.backups_max;
+            let has_expired = rotation.age_max_days > 0
+                && now - time > TimeDelta::days(rotation.age_max_days.into());
             if is_surplus || has_expired {
                 fs::remove_file(path)?;
             }
@@ -131,7 +156,7 @@ impl LogFile {
     }
 }
 
-fn open(path: &Path) -> io::Result<File> {
+fn open_for_append(path: &Path) -> io::Result<File> {
     File::options().append(true).create(true).open(path)
 }
 
@@ -143,7 +168,7 @@ mod tests {
 
     /// The files after a line of 0.6 MiB on each of the first five days of 1970, with the day of
     /// their line.
-    fn after_five_days(config: &str) -> Vec<String> {
+    fn files_after_five_days(config: &str) -> Vec<String> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("etcd.log");
         fs::write(dir.path().join("etcd-audit.log"), "x").unwrap();
@@ -151,20 +176,19 @@ mod tests {
         let file = LogFile::open(&path, Some(Rotation::parse(config, &mut warnings))).unwrap();
         assert_eq!(warnings, [""; 0]);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
+
         for day in 0..5 {
             let now = DateTime::UNIX_EPOCH + TimeDelta::days(day.into());
             file.append_at(&vec![b'1' + day; 600 << 10], now).unwrap();
         }
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o640);
-        let describe = |entry: io::Result<fs::DirEntry>| {
+
+        let mut files = Vec::new();
+        for entry in fs::read_dir(dir.path()).unwrap() {
             let entry = entry.unwrap();
-            format!(
-                "{} {}",
-                entry.file_name().display(),
-                char::from(fs::read(entry.path()).unwrap()[0])
-            )
-        };
-        let mut files: Vec<_> = fs::read_dir(dir.path()).unwrap().map(describe).collect();
+            let first_char = char::from(fs::read(entry.path()).unwrap()[0]);
+            files.push(format!("{} {}", entry.file_name().display(), first_char));
+        }
         files.sort();
         files
     }
@@ -177,9 +201,19 @@ mod tests {
             "etcd-audit.log x",
             "etcd.log 5",
         ];
-        assert_eq!(after_five_days(r#"{"maxsize": 1, "maxbackups": 2}"#), kept);
-        assert_eq!(after_five_days(r#"{"MaxSize": 1, "MaxAge": 1}"#), kept);
-        assert_eq!(after_five_days(r#"{"maxsize": 1}"#).len(), 6);
-        assert_eq!(after_five_days("{}"), ["etcd-audit.log x", "etcd.log 1"]);
+
+        assert_eq!(
+            files_after_five_days(r#"{"maxsize": 1, "maxbackups": 2}"#),
+            kept
+        );
+        assert_eq!(
+            files_after_five_days(r#"{"MaxSize": 1, "MaxAge": 1}"#),
+            kept
+        );
+        assert_eq!(files_after_five_days(r#"{"maxsize": 1}"#).len(), 6);
+        assert_eq!(
+            files_after_five_days("{}"),
+            ["etcd-audit.log x", "etcd.log 1"]
+        );
     }
 }

@@ -12,9 +12,9 @@ use tracing_subscriber::{
     registry::LookupSpan,
 };
 
-pub(super) struct Json;
+pub(super) struct JsonFormat;
 
-impl<S, N> FormatEvent<S, N> for Json
+impl<S, N> FormatEvent<S, N> for JsonFormat
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -25,17 +25,18 @@ where
         mut out: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        let site = event.metadata();
-        let mut fields = Fields {
+        let metadata = event.metadata();
+        let mut fields = EventFields {
             message: "".into(),
-            file: site.file().into(),
-            line: site.line().into(),
-            others: Vec::new(),
+            file: metadata.file().into(),
+            line: metadata.line().into(),
+            extra: Vec::new(),
         };
         for (name, value) in event_fields::<Value>(event) {
             fields.add(name, value);
         }
-        let level = match *site.level() {
+
+        let level = match *metadata.level() {
             Level::ERROR => "error",
             Level::WARN => "warn",
             Level::INFO => "info",
@@ -45,11 +46,12 @@ where
             DateTime::<Utc>::from(SystemTime::now()).to_rfc3339_opts(SecondsFormat::Micros, true);
         let caller = Value::from(fields.caller());
         let msg = &fields.message;
+
         write!(
             out,
             r#"{{"level":"{level}","ts":"{ts}","caller":{caller},"msg":{msg}"#
         )?;
-        for (name, value) in &fields.others {
+        for (name, value) in &fields.extra {
             write!(out, ",{}:{value}", Value::from(*name))?;
         }
         writeln!(out, "}}")
@@ -57,14 +59,14 @@ where
 }
 
 /// The fields of an event.
-struct Fields {
+struct EventFields {
     message: Value,
     file: Value,
     line: Value,
-    others: Vec<(&'static str, Value)>,
+    extra: Vec<(&'static str, Value)>,
 }
 
-impl Fields {
+impl EventFields {
     fn add(&mut self, name: &'static str, value: Value) {
         match name {
             "message" => self.message = value,
@@ -72,7 +74,7 @@ impl Fields {
             "log.file" => self.file = value,
             "log.line" => self.line = value,
             "log.target" | "log.module_path" => {}
-            name => self.others.push((name, value)),
+            name => self.extra.push((name, value)),
         }
     }
 

@@ -19,71 +19,83 @@ const PERIOD: Duration = Duration::from_secs(60);
 
 /// The layer that drops events above the limit.
 #[derive(Default)]
-pub(super) struct Limit(Mutex<HashMap<Identifier, Period>>);
+pub(super) struct RateLimitLayer(Mutex<HashMap<Identifier, PeriodCounter>>);
 
+/// Counts the events of one call site within the current period.
 #[derive(Default)]
-struct Period {
-    began: Option<Instant>,
+struct PeriodCounter {
+    started_at: Option<Instant>,
     events: u32,
 }
 
 /// What to log about an event.
 #[derive(Debug, PartialEq, Eq)]
-enum Line {
+enum LogDecision {
     /// The event, preceded by the number of events of an earlier period that were not logged.
-    This {
-        left_out: u32,
+    Emit {
+        suppressed: u32,
     },
     /// A notice that the next events are not logged.
-    Enough,
-    Nothing,
+    StartSuppressing,
+    Suppress,
 }
 
-impl Period {
-    fn count(&mut self, now: Instant) -> Line {
-        if self.began.is_some_and(|began| now < began + PERIOD) {
+impl PeriodCounter {
+    fn record_event(&mut self, now: Instant) -> LogDecision {
+        if self
+            .started_at
+            .is_some_and(|started_at| now < started_at + PERIOD)
+        {
             self.events = self.events.saturating_add(1);
             return match self.events {
-                ..=LINES_MAX => Line::This { left_out: 0 },
-                events if events == LINES_MAX + 1 => Line::Enough,
-                _ => Line::Nothing,
+                ..=LINES_MAX => LogDecision::Emit { suppressed: 0 },
+                events if events == LINES_MAX + 1 => LogDecision::StartSuppressing,
+                _ => LogDecision::Suppress,
             };
         }
-        let left_out = self.events.saturating_sub(LINES_MAX);
-        *self = Period {
-            began: Some(now),
+
+        let suppressed = self.events.saturating_sub(LINES_MAX);
+        *self = PeriodCounter {
+            started_at: Some(now),
             events: 1,
         };
-        Line::This { left_out }
+        LogDecision::Emit { suppressed }
     }
 }
 
-impl<S: Subscriber> Layer<S> for Limit {
+impl<S: Subscriber> Layer<S> for RateLimitLayer {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
-        let site = event.metadata();
-        if *site.level() > Level::WARN || site.target() == module_path!() {
+        let metadata = event.metadata();
+        if *metadata.level() > Level::WARN || metadata.target() == module_path!() {
             return true;
         }
-        let line = self
+
+        let decision = self
             .0
             .lock()
-            .entry(site.callsite())
+            .entry(metadata.callsite())
             .or_default()
-            .count(Instant::now());
-        let origin = site.target();
-        match line {
-            Line::This { left_out: 0 } | Line::Nothing => {}
-            Line::This { left_out } => {
-                tracing::warn!(origin, left_out, "repeats of the next line were suppressed")
+            .record_event(Instant::now());
+
+        let origin = metadata.target();
+        match decision {
+            LogDecision::Emit { suppressed: 0 } | LogDecision::Suppress => {}
+            LogDecision::Emit { suppressed } => {
+                tracing::warn!(
+                    origin,
+                    left_out = suppressed,
+                    "repeats of the next line were suppressed"
+                )
             }
-            Line::Enough => {
+            LogDecision::StartSuppressing => {
                 tracing::warn!(
                     origin,
                     "a line is repeated too often: it is suppressed for the rest of this minute"
                 );
             }
         }
-        matches!(line, Line::This { .. })
+
+        matches!(decision, LogDecision::Emit { .. })
     }
 }
 
@@ -94,15 +106,23 @@ mod tests {
     #[test]
     fn a_flood_is_counted_and_not_logged() {
         let start = Instant::now();
-        let mut period = Period::default();
-        let first: Vec<Line> = (0..1000).map(|_| period.count(start)).collect();
-        let written = first.iter().filter(|line| **line != Line::Nothing).count();
+        let mut counter = PeriodCounter::default();
+
+        let decisions: Vec<LogDecision> = (0..1000).map(|_| counter.record_event(start)).collect();
+        let written = decisions
+            .iter()
+            .filter(|decision| **decision != LogDecision::Suppress)
+            .count();
         assert_eq!(written, 21);
-        assert_eq!(first[20], Line::Enough);
-        assert_eq!(period.count(start + PERIOD), Line::This { left_out: 980 });
+        assert_eq!(decisions[20], LogDecision::StartSuppressing);
+
         assert_eq!(
-            period.count(start + PERIOD),
-            Line::This { left_out: 0 },
+            counter.record_event(start + PERIOD),
+            LogDecision::Emit { suppressed: 980 }
+        );
+        assert_eq!(
+            counter.record_event(start + PERIOD),
+            LogDecision::Emit { suppressed: 0 },
             "the next period starts from zero"
         );
     }

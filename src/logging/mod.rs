@@ -25,7 +25,7 @@ use tracing_subscriber::{
 use file::{LogFile, Rotation};
 
 /// Maximum size of the queued lines. Further ones are dropped.
-const WAITING_BYTES_MAX: usize = 4 << 20;
+const QUEUED_BYTES_MAX: usize = 4 << 20;
 /// How long a thread waits for its line to be written. Short, so that a stalled output cannot cause
 /// an election.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(10);
@@ -35,10 +35,11 @@ const ERROR_WRITE_TIMEOUT: Duration = Duration::from_millis(200);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Set once the log has started.
-static LOG: OnceLock<Log> = OnceLock::new();
+static LOG: OnceLock<LogOutputs> = OnceLock::new();
 static QUEUE: OnceLock<Arc<LineQueue>> = OnceLock::new();
 
-struct Log {
+/// The format of the log, and where its lines go.
+struct LogOutputs {
     is_json: bool,
     to_stderr: bool,
     to_stdout: bool,
@@ -48,31 +49,40 @@ struct Log {
 /// Starts the log. A flag that cannot be followed causes a warning, and the default applies.
 pub(crate) fn start(filter: Targets, flags: &LogArgs) -> io::Result<()> {
     let mut warnings = Vec::new();
-    let log = LOG.get_or_init(|| Log::open(flags, &mut warnings));
-    let report = |lines| {
-        tracing::warn!(
-            lines,
-            "lines were dropped from this log: its output was too slow"
-        )
+    let log = LOG.get_or_init(|| LogOutputs::open(flags, &mut warnings));
+
+    let queue = LineQueue::start(
+        QUEUED_BYTES_MAX,
+        |line| log.write(line),
+        |lines| {
+            tracing::warn!(
+                lines,
+                "lines were dropped from this log: its output was too slow"
+            )
+        },
+    )?;
+    let writer = QueueWriter {
+        queue: QUEUE.get_or_init(|| queue),
+        timeout: WRITE_TIMEOUT,
     };
-    let queue = LineQueue::start(WAITING_BYTES_MAX, |line| log.write(line), report)?;
-    let queue = Lines(QUEUE.get_or_init(|| queue), WRITE_TIMEOUT);
+
     // A failed write would be reported to standard error, with a panic if that fails, too.
-    let lines = fmt::layer().with_writer(queue).log_internal_errors(false);
-    let lines = if log.is_json {
-        lines.event_format(json::Json).boxed()
+    let layer = fmt::layer().with_writer(writer).log_internal_errors(false);
+    let layer = if log.is_json {
+        layer.event_format(json::JsonFormat).boxed()
     } else {
-        lines
+        layer
             .fmt_fields(LogFields)
             .with_ansi(log.is_terminal())
             .boxed()
     };
-    let limit = limit::Limit::default();
+    let limit = limit::RateLimitLayer::default();
     tracing_subscriber::registry()
-        .with(lines)
+        .with(layer)
         .with(limit)
         .with(filter)
         .init();
+
     for warning in warnings {
         tracing::warn!("{warning}");
     }
@@ -89,24 +99,19 @@ pub(crate) fn flush() {
 /// Logs why the server ends, unless the log is just text on standard error. Returns whether
 /// standard error now has the reason.
 pub(crate) fn log_failure(reason: &str) -> bool {
-    let is_plain =
-        |log: &Log| !log.is_json && log.to_stderr && !log.to_stdout && log.files.is_empty();
-    let Some(log) = LOG.get().filter(|log| !is_plain(log)) else {
+    let Some(log) = LOG.get().filter(|log| !log.is_plain_stderr()) else {
         return false;
     };
+
     tracing::error!("{reason}");
     flush();
     log.to_stderr && tracing::enabled!(Level::ERROR)
 }
 
-impl Log {
-    fn open(flags: &LogArgs, warnings: &mut Vec<String>) -> Log {
-        let is_json = match flags
-            .log_format
-            .as_deref()
-            .map(str::to_ascii_lowercase)
-            .as_deref()
-        {
+impl LogOutputs {
+    fn open(flags: &LogArgs, warnings: &mut Vec<String>) -> LogOutputs {
+        let format = flags.log_format.as_deref().map(str::to_ascii_lowercase);
+        let is_json = match format.as_deref() {
             Some("json") => true,
             Some("console") => false,
             Some(other) => {
@@ -117,11 +122,13 @@ impl Log {
             }
             None => flags.logger.as_deref() == Some("zap"),
         };
+
         let config = flags.log_rotation_config_json.as_deref().unwrap_or("{}");
         let rotation = flags
             .enable_log_rotation
             .then(|| Rotation::parse(config, warnings));
-        let mut log = Log {
+
+        let mut log = LogOutputs {
             is_json,
             to_stderr: false,
             to_stdout: false,
@@ -147,6 +154,10 @@ impl Log {
         log
     }
 
+    fn is_plain_stderr(&self) -> bool {
+        !self.is_json && self.to_stderr && !self.to_stdout && self.files.is_empty()
+    }
+
     fn is_terminal(&self) -> bool {
         self.files.is_empty()
             && (!self.to_stderr || io::stderr().is_terminal())
@@ -168,31 +179,33 @@ impl Log {
 }
 
 /// Adds lines to the queue, and waits for each up to the given timeout.
-struct Lines(&'static LineQueue, Duration);
+struct QueueWriter {
+    queue: &'static LineQueue,
+    timeout: Duration,
+}
 
-impl MakeWriter<'_> for Lines {
-    type Writer = Lines;
+impl MakeWriter<'_> for QueueWriter {
+    type Writer = QueueWriter;
 
-    fn make_writer(&self) -> Lines {
-        Lines(self.0, self.1)
+    fn make_writer(&self) -> QueueWriter {
+        QueueWriter {
+            queue: self.queue,
+            timeout: self.timeout,
+        }
     }
 
-    fn make_writer_for(&self, event: &Metadata<'_>) -> Lines {
-        let is_error = *event.level() == Level::ERROR;
-        Lines(
-            self.0,
-            if is_error {
-                ERROR_WRITE_TIMEOUT
-            } else {
-                self.1
-            },
-        )
+    fn make_writer_for(&self, event: &Metadata<'_>) -> QueueWriter {
+        let mut writer = self.make_writer();
+        if *event.level() == Level::ERROR {
+            writer.timeout = ERROR_WRITE_TIMEOUT;
+        }
+        writer
     }
 }
 
-impl Write for Lines {
+impl Write for QueueWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.0.push(line, self.1);
+        self.queue.push(line, self.timeout);
         Ok(line.len())
     }
 

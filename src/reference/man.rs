@@ -8,14 +8,14 @@ use clap_mangen::{
     roff::{Roff, roman},
 };
 
-use super::{is_laid_out, notes, path, usage};
+use super::{command_path, is_preformatted, notes, usage};
 
-pub(super) fn page(command: &Command) -> io::Result<String> {
+pub(super) fn render_page(command: &Command) -> io::Result<String> {
     // clap_mangen would list every flag in the synopsis, and reflow the tables and examples in the
     // notes.
     let short = command.clone().override_usage(usage(command));
     let man = Man::new(short.after_help(Reset).after_long_help(Reset))
-        .title(path(command).replace(' ', "-").to_uppercase())
+        .title(command_path(command).replace(' ', "-").to_uppercase())
         // An empty date would shift the other fields of the title.
         .date(r#""""#)
         .source(concat!("Quorate ", env!("CARGO_PKG_VERSION")))
@@ -23,22 +23,29 @@ pub(super) fn page(command: &Command) -> io::Result<String> {
     let mut page = Vec::new();
     man.render(&mut page)?;
 
-    let mut end = Roff::new();
+    let mut footer = Roff::new();
     let notes = notes(command);
     if !notes.is_empty() {
-        end.control("SH", ["NOTES"]);
+        footer.control("SH", ["NOTES"]);
     }
     for paragraph in notes.split_terminator("\n\n") {
-        let filling = if is_laid_out(paragraph) { "nf" } else { "fi" };
-        end.control("PP", []).control(filling, []);
+        // In roff, `nf` keeps the lines as they are, and `fi` reflows them.
+        let fill_mode = if is_preformatted(paragraph) {
+            "nf"
+        } else {
+            "fi"
+        };
+        footer.control("PP", []).control(fill_mode, []);
         for line in paragraph.lines() {
-            end.text([roman(line)]);
+            footer.text([roman(line)]);
         }
     }
-    if let Some((parent, _)) = path(command).rsplit_once(' ') {
-        end.control("SH", ["SEE ALSO"]);
-        end.text([roman(format!("{}(1)", parent.replace(' ', "-")))]);
+
+    if let Some((parent, _)) = command_path(command).rsplit_once(' ') {
+        footer.control("SH", ["SEE ALSO"]);
+        footer.text([roman(format!("{}(1)", parent.replace(' ', "-")))]);
     }
-    end.to_writer(&mut page)?;
+
+    footer.to_writer(&mut page)?;
     String::from_utf8(page).map_err(io::Error::other)
 }

@@ -14,25 +14,26 @@ use std::{env, fs, path::Path};
 use clap::{Arg, Command};
 
 /// If this variable is set, the pages are written instead of compared.
-const WRITE: &str = "QUORATE_REFERENCE_WRITE";
-/// The folder for the man pages. Without it, they are checked and thrown away.
-const MAN_DIR: &str = "QUORATE_MAN_DIR";
+const WRITE_VARIABLE: &str = "QUORATE_REFERENCE_WRITE";
+/// The directory for the man pages. Without it, they are checked and thrown away.
+const MAN_DIR_VARIABLE: &str = "QUORATE_MAN_DIR";
 /// Hidden flags that only `quorate` passes to itself, or that a command inherits but does not use.
-const INTERNAL: [(&str, &str); 3] = [
+const INTERNAL_FLAGS: [(&str, &str); 3] = [
     ("node", "demo"),
     ("demo", "note"),
     ("announce", "write_out"),
 ];
 
 /// All commands, with their global flags passed on.
-fn tree() -> Command {
+fn command_tree() -> Command {
     // A flag forgets its variable while that is empty.
-    let is_setting = |name: &str| name.starts_with("QUORATE_") || name.starts_with("ETCDCTL_");
     for (name, value) in env::vars_os() {
         let name = name.to_string_lossy();
-        assert!(!is_setting(&name) || !value.is_empty(), "unset {name}");
+        let is_setting = name.starts_with("QUORATE_") || name.starts_with("ETCDCTL_");
+        assert!(!is_setting || !value.is_empty(), "unset {name}");
     }
-    let mut tree = crate::cli::whole().disable_help_subcommand(true);
+
+    let mut tree = crate::cli::full_parser().disable_help_subcommand(true);
     tree.build();
     tree
 }
@@ -44,12 +45,17 @@ fn descendants(command: &Command) -> Vec<&Command> {
         .filter(|child| !child.is_hide_set())
         .collect();
     children.sort_by_key(|child| (child.get_display_order(), child.get_name()));
-    let with_descendants = |child| [vec![child], descendants(child)].concat();
-    children.into_iter().flat_map(with_descendants).collect()
+
+    let mut commands = Vec::new();
+    for child in children {
+        commands.push(child);
+        commands.extend(descendants(child));
+    }
+    commands
 }
 
 /// The words that run a command, such as `quorate member add`.
-fn path(command: &Command) -> &str {
+fn command_path(command: &Command) -> &str {
     command.get_bin_name().unwrap_or(command.get_name())
 }
 
@@ -71,57 +77,59 @@ fn notes(command: &Command) -> String {
 }
 
 /// Whether a paragraph is a table or an example, whose lines must stay as they are.
-fn is_laid_out(paragraph: &str) -> bool {
+fn is_preformatted(paragraph: &str) -> bool {
     paragraph.lines().any(|line| line.starts_with(' '))
 }
 
 /// The arguments and flags that are for users. etcd's flags without effect have no help, and a page
 /// of their own.
-fn documented(command: &Command) -> impl Iterator<Item = &Arg> {
+fn documented_args(command: &Command) -> impl Iterator<Item = &Arg> {
     command.get_arguments().filter(|arg| {
         let id = arg.get_id().as_str();
-        let is_internal = INTERNAL.contains(&(command.get_name(), id));
-        let is_only_accepted = arg.is_hide_set() && arg.get_help().is_none();
-        id != "help" && !is_internal && !is_only_accepted
+        let is_internal = INTERNAL_FLAGS.contains(&(command.get_name(), id));
+        let has_no_effect = arg.is_hide_set() && arg.get_help().is_none();
+        id != "help" && !is_internal && !has_no_effect
     })
 }
 
-fn check(name: &str, expected: &str) {
+/// Asserts that a page in docs/reference is up to date, or writes it if [`WRITE_VARIABLE`] is set.
+fn check_or_write_page(name: &str, expected: &str) {
     let file = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("docs/reference")
         .join(name);
-    if env::var_os(WRITE).is_some() {
+    if env::var_os(WRITE_VARIABLE).is_some() {
         return fs::write(file, expected).unwrap();
     }
-    let found = fs::read_to_string(file).unwrap();
-    let difference = found
+
+    let actual = fs::read_to_string(file).unwrap();
+    let difference = actual
         .lines()
         .zip(expected.lines())
         .find(|(old, new)| old != new);
     let (old, new) = difference.unwrap_or_default();
     assert!(
-        found == expected,
+        actual == expected,
         "docs/reference/{name} is out of date: run scripts/reference\n- {old}\n+ {new}"
     );
 }
 
 #[test]
 fn the_page_of_commands_is_current() {
-    check("commands.md", &commands::page(&tree()));
+    check_or_write_page("commands.md", &commands::render_page(&command_tree()));
 }
 
 #[test]
 fn the_page_of_variables_is_current() {
-    check("variables.md", &variables::page(&tree()));
+    check_or_write_page("variables.md", &variables::render_page(&command_tree()));
 }
 
 #[test]
 fn every_command_and_flag_has_a_help_text() {
-    let tree = tree();
+    let tree = command_tree();
     for command in descendants(&tree) {
-        assert!(command.get_about().is_some(), "{}", path(command));
-        for arg in documented(command) {
-            assert!(arg.get_help().is_some(), "{}: {arg}", path(command));
+        assert!(command.get_about().is_some(), "{}", command_path(command));
+        for arg in documented_args(command) {
+            assert!(arg.get_help().is_some(), "{}: {arg}", command_path(command));
         }
     }
 }
@@ -129,12 +137,13 @@ fn every_command_and_flag_has_a_help_text() {
 #[test]
 fn every_command_has_a_man_page() {
     let temporary = tempfile::tempdir().unwrap();
-    let dir = env::var_os(MAN_DIR).map_or(temporary.path().to_owned(), Into::into);
-    let tree = tree();
+    let dir = env::var_os(MAN_DIR_VARIABLE).map_or(temporary.path().to_owned(), Into::into);
+    let tree = command_tree();
+
     for command in [vec![&tree], descendants(&tree)].concat() {
-        let name = path(command).replace(' ', "-");
-        let page = man::page(command).unwrap();
-        for flag in documented(command).filter(|arg| !arg.is_hide_set()) {
+        let name = command_path(command).replace(' ', "-");
+        let page = man::render_page(command).unwrap();
+        for flag in documented_args(command).filter(|arg| !arg.is_hide_set()) {
             let long = flag.get_long().unwrap_or_default().replace('-', r"\-");
             assert!(page.contains(&long), "{name}: {flag}");
         }

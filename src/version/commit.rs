@@ -3,36 +3,43 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const DIGITS: usize = 12;
+const SHORT_HASH_DIGITS: usize = 12;
 
 /// The commit that is checked out, if `root` is the top of a repository and git is installed.
 pub(crate) fn head(root: &Path) -> Option<String> {
-    git(root, &["rev-parse", "--verify", "HEAD"])
+    run_git(root, &["rev-parse", "--verify", "HEAD"])
 }
 
 /// Shortens a hash. Other text stays as it is.
 pub(crate) fn abbreviate(commit: &str) -> &str {
     let is_hash = commit.bytes().all(|byte| byte.is_ascii_hexdigit());
-    commit.get(..DIGITS).filter(|_| is_hash).unwrap_or(commit)
+    if is_hash && commit.len() > SHORT_HASH_DIGITS {
+        &commit[..SHORT_HASH_DIGITS]
+    } else {
+        commit
+    }
 }
 
-/// Files and folders of which one changes with [`head`]. All exist, because a missing one would
+/// Files and directories of which one changes with [`head`]. All exist, because a missing one would
 /// make cargo rebuild every time.
 pub(crate) fn paths_to_watch(root: &Path) -> Vec<PathBuf> {
-    let folder = |flag| git(root, &["rev-parse", flag]).map(|path| root.join(path));
+    let find_dir = |flag| run_git(root, &["rev-parse", flag]).map(|path| root.join(path));
     // The two directories differ in a linked work tree.
-    let Some((own, common)) = folder("--git-dir").zip(folder("--git-common-dir")) else {
+    let (Some(git_dir), Some(common_dir)) = (find_dir("--git-dir"), find_dir("--git-common-dir"))
+    else {
         return Vec::new();
     };
+
     let mut paths = vec![
-        own.join("HEAD"),
-        own.join("reftable"),
-        common.join("reftable"),
+        git_dir.join("HEAD"),
+        git_dir.join("reftable"),
+        common_dir.join("reftable"),
     ];
     paths.retain(|path| path.exists());
-    if let Some(branch) = git(root, &["symbolic-ref", "HEAD"]) {
+
+    if let Some(branch) = run_git(root, &["symbolic-ref", "HEAD"]) {
         // A packed branch has no file until its next commit.
-        let file = common.join(branch);
+        let file = common_dir.join(branch);
         paths.extend(
             file.ancestors()
                 .find(|path| path.exists())
@@ -42,7 +49,7 @@ pub(crate) fn paths_to_watch(root: &Path) -> Vec<PathBuf> {
     paths
 }
 
-fn git(root: &Path, args: &[&str]) -> Option<String> {
+fn run_git(root: &Path, args: &[&str]) -> Option<String> {
     let mut git = Command::new("git");
     // A hook of another repository sets these.
     for name in ["GIT_COMMON_DIR", "GIT_INDEX_FILE", "GIT_WORK_TREE"] {
@@ -51,6 +58,7 @@ fn git(root: &Path, args: &[&str]) -> Option<String> {
     // Otherwise git would search upwards, and find any repository in which a source archive was
     // unpacked.
     git.current_dir(root).arg("--git-dir=.git");
+
     let output = git.args(args).output().ok()?;
     let text = String::from_utf8(output.stdout).ok()?;
     output.status.success().then(|| text.trim().to_owned())
@@ -64,27 +72,29 @@ mod tests {
 
     use super::*;
 
-    const COMMIT: &str = "-c user.name=t -c user.email=t@example.com commit --allow-empty --no-gpg-sign --no-verify -m t";
+    const COMMIT_COMMAND: &str = "-c user.name=t -c user.email=t@example.com commit --allow-empty --no-gpg-sign --no-verify -m t";
 
-    fn run(root: &Path, line: &str) -> String {
-        git(root, &line.split(' ').collect::<Vec<_>>()).expect(line)
+    fn run_git_line(root: &Path, line: &str) -> String {
+        run_git(root, &line.split(' ').collect::<Vec<_>>()).expect(line)
     }
 
-    fn repository() -> Option<TempDir> {
+    /// A repository with one commit, or `None` if git is not installed.
+    fn create_repository() -> Option<TempDir> {
         let need = quorate_needs::Need {
             what: "git",
             cure: "install the Debian package git",
         };
-        need.is_met(Command::new("git").arg("--version").output().is_ok())
-            .then(|| {
-                let dir = tempfile::tempdir().unwrap();
-                run(dir.path(), "init");
-                run(dir.path(), COMMIT);
-                dir
-            })
+        if !need.is_met(Command::new("git").arg("--version").output().is_ok()) {
+            return None;
+        }
+
+        let dir = tempfile::tempdir().unwrap();
+        run_git_line(dir.path(), "init");
+        run_git_line(dir.path(), COMMIT_COMMAND);
+        Some(dir)
     }
 
-    /// The bytes of a file, or of all files below a folder.
+    /// The bytes of a file, or of all files below a directory.
     fn contents(path: &Path) -> Vec<u8> {
         match fs::read_dir(path) {
             Ok(entries) => entries
@@ -96,9 +106,12 @@ mod tests {
 
     #[test]
     fn an_enclosing_repository_is_ignored() {
-        let Some(outer) = repository() else { return };
+        let Some(outer) = create_repository() else {
+            return;
+        };
         let unpacked = outer.path().join("quorate");
         fs::create_dir(&unpacked).unwrap();
+
         assert!(head(outer.path()).is_some());
         assert_eq!(head(&unpacked), None);
         assert!(paths_to_watch(&unpacked).is_empty());
@@ -106,21 +119,29 @@ mod tests {
 
     #[test]
     fn every_commit_changes_a_watched_path() {
-        let Some(dir) = repository() else { return };
-        for (setup, folder) in [
+        let Some(dir) = create_repository() else {
+            return;
+        };
+        for (setup, work_tree) in [
             ("checkout -b topic/one", "."),
             ("pack-refs --all", "."),
             ("checkout --detach", "."),
             ("worktree add linked", "linked"),
         ] {
-            run(dir.path(), setup);
-            let root = dir.path().join(folder);
+            run_git_line(dir.path(), setup);
+            let root = dir.path().join(work_tree);
             let paths = paths_to_watch(&root);
-            let watched = || paths.iter().map(|path| contents(path)).collect::<Vec<_>>();
-            let before = watched();
-            run(&root, COMMIT);
-            assert_ne!(watched(), before, "{setup}");
-            assert_eq!(head(&root), Some(run(&root, "rev-list -1 HEAD")), "{setup}");
+            let read_watched = || paths.iter().map(|path| contents(path)).collect::<Vec<_>>();
+            let before = read_watched();
+
+            run_git_line(&root, COMMIT_COMMAND);
+
+            assert_ne!(read_watched(), before, "{setup}");
+            assert_eq!(
+                head(&root),
+                Some(run_git_line(&root, "rev-list -1 HEAD")),
+                "{setup}"
+            );
         }
     }
 

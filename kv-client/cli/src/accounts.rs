@@ -30,7 +30,7 @@ use super::{
     text,
     values::{bytes_parser, range_end_parser},
 };
-use kv_client::{internals::ZERO, prefix_end};
+use kv_client::{internals::ZERO_KEY, prefix_end};
 
 /// Commands about users.
 #[derive(Clone, Debug, Subcommand)]
@@ -516,7 +516,7 @@ fn role_lines(role: &str, answer: &AuthRoleGetResponse) -> String {
 fn permitted(permission: &Permission) -> String {
     let Permission { key, range_end, .. } = permission;
     let range = range_text(key, range_end);
-    if !range_end.is_empty() && &range_end[..] != ZERO && *range_end == prefix_end(key) {
+    if !range_end.is_empty() && &range_end[..] != ZERO_KEY && *range_end == prefix_end(key) {
         return format!("{range} (prefix {})", text::key(key));
     }
     range
@@ -526,7 +526,7 @@ fn range_text(key: &Bytes, range_end: &Bytes) -> String {
     let first = text::key(key);
     match &range_end[..] {
         [] => first.into_owned(),
-        ZERO => format!("[{first}, <open ended>"),
+        ZERO_KEY => format!("[{first}, <open ended>"),
         end => format!("[{first}, {})", text::key(end)),
     }
 }

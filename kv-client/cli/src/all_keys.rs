@@ -4,12 +4,12 @@
 //! Scripts also clear a store in this way on purpose, and some of them have a terminal, as with
 //! `docker exec -t`. A question would block them, so a terminal only gets time to cancel.
 
-use kv_client::internals::ZERO;
+use kv_client::internals::ZERO_KEY;
 use kv_process::{errln, words::count};
 use kv_proto::etcdserverpb::{RequestOp, TxnResponse, request_op::Request, response_op::Response};
 
 pub(crate) fn is_all_keys(key: &[u8], range_end: &[u8]) -> bool {
-    key == ZERO && range_end == ZERO
+    key == ZERO_KEY && range_end == ZERO_KEY
 }
 
 /// Whether a branch of a transaction deletes all keys.

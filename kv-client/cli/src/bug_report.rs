@@ -13,7 +13,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use kv_client::{Config, Error, internals::document};
+use kv_client::{Config, Error, internals::fetch_document};
 use kv_process::words::count;
 use serde_json::{Value, json};
 
@@ -101,9 +101,9 @@ impl Session {
             };
             let seen = async {
                 let client = self.global.connect_for_diagnosis(config)?;
-                let cluster = document(&client, "v1/cluster").await?;
+                let cluster = fetch_document(&client, "v1/cluster").await?;
                 // An earlier release has none.
-                let evidence = document(&client, "v1/cluster/evidence")
+                let evidence = fetch_document(&client, "v1/cluster/evidence")
                     .await
                     .unwrap_or_default();
                 let kept = FIELDS.map(|field| (field, cluster[field].clone()));

@@ -27,7 +27,7 @@ use super::{
 };
 use kv_client::{
     Client, Config, Error,
-    internals::{ZERO, range_streamed},
+    internals::{ZERO_KEY, range_streamed},
 };
 
 /// The exit code of a command, or why it failed.
@@ -244,7 +244,8 @@ impl Session {
             answer => answer?,
         };
         if warns_of_all && all_keys::has_deleted(&answer) {
-            self.offer_undo(answer.header.as_ref(), ZERO, ZERO).await;
+            self.offer_undo(answer.header.as_ref(), ZERO_KEY, ZERO_KEY)
+                .await;
         }
 
         let views = if answer.succeeded {

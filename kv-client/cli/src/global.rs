@@ -13,7 +13,7 @@ use super::text::Notation;
 use super::tls::TlsArgs;
 use super::transport::TransportArgs;
 use super::values::parse_duration;
-use kv_client::internals::{Options, PasswordFile, client_with, set_password_file};
+use kv_client::internals::{Options, PasswordFile, client_with_options, set_password_file};
 use kv_client::{Client, Config, Credentials, Error};
 
 /// All global flags. A new one is a field here, because [`GlobalArgs`] is released and cannot grow.
@@ -80,7 +80,7 @@ impl Global {
             .as_deref()
             .filter(|_| is_own_user && self.is_password_from_file);
 
-        let client = client_with(config, options)?;
+        let client = client_with_options(config, options)?;
         set_password_file(&client, file.map(PasswordFile::new));
         Ok(client)
     }

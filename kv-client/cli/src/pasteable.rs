@@ -9,7 +9,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use kv_client::{internals::ZERO, prefix_end};
+use kv_client::{internals::ZERO_KEY, prefix_end};
 use kv_process::shell;
 
 use crate::{caller::Caller, global::Global, program::NODE_PROGRAM};
@@ -123,8 +123,8 @@ pub(crate) fn path_word(path: &Path) -> String {
 pub(crate) fn key_arguments(key: &[u8], range_end: &[u8]) -> String {
     let (keys, flag) = match range_end {
         [] => (vec![key], None),
-        ZERO if key == ZERO => (vec![&b""[..]], Some("--prefix")),
-        ZERO => (vec![key], Some("--from-key")),
+        ZERO_KEY if key == ZERO_KEY => (vec![&b""[..]], Some("--prefix")),
+        ZERO_KEY => (vec![key], Some("--from-key")),
         end if end == prefix_end(key) => (vec![key], Some("--prefix")),
         end => (vec![key, end], None),
     };

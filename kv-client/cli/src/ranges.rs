@@ -5,7 +5,7 @@ use kv_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
 use super::key_args::{Consistency, DelArgs, Order, PutArgs, RangeArgs, RevisionArgs, SortBy};
-use kv_client::{internals::ZERO, prefix_end};
+use kv_client::{internals::ZERO_KEY, prefix_end};
 
 /// `key` and `range_end` of a request. An empty key with `--prefix` or `--from-key` means every
 /// key, as in etcdctl.
@@ -17,13 +17,13 @@ pub(super) fn bounds(
 ) -> (Bytes, Bytes) {
     let first = || {
         if key.is_empty() {
-            Bytes::from_static(ZERO)
+            Bytes::from_static(ZERO_KEY)
         } else {
             key.clone()
         }
     };
     if from_key {
-        (first(), Bytes::from_static(ZERO))
+        (first(), Bytes::from_static(ZERO_KEY))
     } else if prefix {
         (first(), prefix_end(key))
     } else {

@@ -2,7 +2,7 @@
 //! text with etcd's.
 
 use bytes::Bytes;
-use kv_client::{Client, Config, internals::ZERO, prefix_end};
+use kv_client::{Client, Config, internals::ZERO_KEY, prefix_end};
 use kv_process::words::list;
 use kv_proto::{
     authpb::{Permission, permission::Type},
@@ -169,9 +169,9 @@ impl Right {
         let end = &permission.range_end[..];
         let has_keys = match &self.range_end[..] {
             _ if self.key < first => false,
-            _ if end == ZERO => true,
+            _ if end == ZERO_KEY => true,
             [] => self.key == first || self.key < end,
-            ZERO => false,
+            ZERO_KEY => false,
             own_end => own_end <= end,
         };
         has_keys && [self.access, Type::Readwrite].contains(&permission.perm_type())
@@ -189,8 +189,8 @@ impl Right {
         let key = text::quoted(&self.key);
         let keys = match &self.range_end[..] {
             [] => format!("the key {key}"),
-            ZERO if self.key == ZERO => "all keys".to_owned(),
-            ZERO => format!("all keys from {key} on"),
+            ZERO_KEY if self.key == ZERO_KEY => "all keys".to_owned(),
+            ZERO_KEY => format!("all keys from {key} on"),
             end if end == prefix_end(&self.key) => format!("the prefix {key}"),
             end => format!("the keys from {key} up to {}", text::quoted(end)),
         };

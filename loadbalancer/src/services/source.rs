@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_client::Client;
-use kv_client::internals::client_of_node;
+use kv_client::internals::single_node_client;
 
 use crate::backend::Backend;
 use crate::cluster::Cluster;
@@ -71,7 +71,7 @@ impl Sources {
             tls: name.is_some(),
         };
         Some(Source {
-            client: client_of_node(&self.store, &seed.url(), backend.addr).ok()?,
+            client: single_node_client(&self.store, &seed.url(), backend.addr).ok()?,
             backend: Some(backend),
         })
     }

@@ -17,7 +17,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 /// From now on, the client's requests come from this process.
 pub(crate) fn attach(client: &Client, net: Arc<Net>, process: Process) {
-    kv_client::internals::connect_with(client, move |host| {
+    kv_client::internals::set_connector(client, move |host| {
         let transport = net.client_in(process, host);
         let carry = service_fn(move |request: Request<Incoming>| {
             transport.clone().oneshot(request.map(Body::new))

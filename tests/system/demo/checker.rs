@@ -165,7 +165,7 @@ async fn a_compaction_excuses_its_own_round_but_no_later_loss() {
     // With the checker's own address as its author, a deletion is a loss that no other client
     // accounts for.
     let as_checker = client_at(visit.demo.base_port + 10);
-    kv_client::internals::forward_for(&as_checker, "127.0.0.99");
+    kv_client::internals::set_forwarded_for(&as_checker, "127.0.0.99");
     let element = visit.key_of_new_round("/set/").await;
     delete(&as_checker, &element.key).await;
     let own_change = delete(&visit.client, b"greeting").await;

@@ -2,7 +2,7 @@
 //! visitor.
 
 use kv_client::Client;
-use kv_client::internals::forward_for;
+use kv_client::internals::set_forwarded_for;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
@@ -24,7 +24,7 @@ impl Role {
     /// Marks the writes of a new client.
     pub(super) fn mark(self, client: &Client) {
         if self == Role::DemoChecker {
-            forward_for(client, CHECKER_ADDRESS);
+            set_forwarded_for(client, CHECKER_ADDRESS);
         }
     }
 

@@ -258,7 +258,7 @@ impl Worker {
         let channel = self
             .shared
             .auth
-            .sign(channel, deadline)
+            .attach_token(channel, deadline)
             .await
             .map_err(|failure| unavailable(failure.message))?;
         let origin = channel.origin.clone();

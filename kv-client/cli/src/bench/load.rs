@@ -20,7 +20,7 @@ use tonic::Status;
 
 use kv_client::internals::Auth;
 use kv_client::internals::{Channel, Connection};
-use kv_client::internals::{Failure, Kind};
+use kv_client::internals::{Failure, FailureKind};
 
 /// The largest latency that a histogram can hold, in microseconds. Larger ones count as this.
 const LATENCY_US_MAX: u64 = 600_000_000;
@@ -338,7 +338,7 @@ async fn request(
 ) -> Result<i64, Failure> {
     let channel = connection.channel().await?;
     let deadline = Instant::now() + plan.request_timeout;
-    let channel = plan.auth.sign(channel, deadline).await?;
+    let channel = plan.auth.attach_token(channel, deadline).await?;
     let origin = channel.origin.clone();
     let mut kv = KvClient::with_origin(channel, origin).max_decoding_message_size(usize::MAX);
     let read = RangeRequest {
@@ -364,7 +364,7 @@ async fn request(
     .map_err(|status| {
         let failure = Failure::from(status);
         // Discards an invalid token, so that the next request gets a new one.
-        plan.auth.is_outdated(&failure);
+        plan.auth.discard_rejected_token(&failure);
         failure
     })
 }
@@ -420,8 +420,10 @@ impl Unanswered {
             Unanswered::Failed(failure) => failure,
         };
         match failure.kind {
-            Kind::Unreachable => "unreachable",
-            Kind::Lost if !failure.message.starts_with("etcdserver:") => "connection lost",
+            FailureKind::Unreachable => "unreachable",
+            FailureKind::ResponseLost if !failure.message.starts_with("etcdserver:") => {
+                "connection lost"
+            }
             _ => &failure.message,
         }
     }

@@ -173,6 +173,6 @@ impl Contender {
     async fn channel(&self) -> Result<Channel, internals::Failure> {
         let channel = self.connection.channel().await?;
         let deadline = Instant::now() + self.plan.request_timeout;
-        self.plan.auth.sign(channel, deadline).await
+        self.plan.auth.attach_token(channel, deadline).await
     }
 }

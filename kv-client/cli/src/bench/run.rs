@@ -255,7 +255,7 @@ fn keys(args: &BenchArgs) -> Result<Keys, Failure> {
 /// Opens all connections before the clock starts. Fails if one cannot be opened, because the load
 /// would not be the requested one.
 pub(super) async fn connect(global: &Global, count: u32) -> Result<Vec<Arc<Connection>>, Failure> {
-    let dialer = Dialer::new(&global.config())?.with(global.transport.options());
+    let dialer = Dialer::new(&global.config())?.with_options(global.transport.options());
     let mut connections = Vec::new();
     for text in global.endpoints.iter().cycle().take(count as usize) {
         let connection = Connection::new(Endpoint::parse(text)?, &dialer);

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
-use kv_client::{Client, Config, Error, internals::document};
+use kv_client::{Client, Config, Error, internals::fetch_document};
 use kv_proto::diagnosis::Finding;
 use serde_json::Value;
 use tonic::Code;
@@ -155,8 +155,8 @@ impl<'a> Answer<'a> {
         });
 
         let documents = tokio::try_join!(
-            document(&client, "v1/cluster"),
-            document(&client, "v1/cluster/evidence")
+            fetch_document(&client, "v1/cluster"),
+            fetch_document(&client, "v1/cluster/evidence")
         );
         let (report, evidence) = match documents {
             Err(Error::Rejected {

@@ -1,7 +1,7 @@
 //! `export`: prints keys as they are read, with a line for each, so that differences between two
 //! files are easy to read.
 
-use kv_client::{Client, internals::Pages};
+use kv_client::{Client, internals::RangePages};
 use kv_proto::rewrite::Data;
 use serde_json::json;
 
@@ -13,7 +13,7 @@ use crate::{commands::Outcome, exit::Exit, output::print};
 pub(super) const END: &str = "\n  ]\n}\n";
 
 pub(super) async fn run(client: &Client, prefix: &[u8], revision: i64) -> Outcome {
-    let mut pages = Pages::new(client, prefix, revision);
+    let mut pages = RangePages::new(client, prefix, revision);
     // Lines of the file would get between those of the bar.
     let template = if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
         ""

@@ -55,7 +55,7 @@ impl Job {
             Job::Undo {
                 later: Later::Refuse,
                 ..
-            } if is_resumed => Some(self.request(Dump::default()).with("resume", "")),
+            } if is_resumed => Some(self.request(Dump::default()).with_parameter("resume", "")),
             Job::Import { spool, .. } if spool.bytes() > DUMP_BYTES_MAX => None,
             Job::Import { spool, .. } => Some(self.request(spool.dump(&[], usize::MAX)?.0))
                 .filter(|request| request.body_bytes() <= DUMP_BYTES_MAX),
@@ -71,21 +71,21 @@ impl Job {
         };
         let request = self
             .request(dump)
-            .with("part_of", part_of.to_string())
-            .with("from", from);
+            .with_parameter("part_of", part_of.to_string())
+            .with_parameter("from", from);
         let request = match (self, &end) {
             (
                 Job::Undo {
                     all_parts: true, ..
                 },
                 _,
-            ) => request.with("all_parts", ""),
+            ) => request.with_parameter("all_parts", ""),
             // The node also counts the old values. If it ends the part earlier, the rest is sent
             // again.
             (_, Some(end)) => request
-                .with("part_bytes", (2 * bytes).to_string())
-                .with("before", end),
-            (_, None) => request.with("part_bytes", bytes.to_string()),
+                .with_parameter("part_bytes", (2 * bytes).to_string())
+                .with_parameter("before", end),
+            (_, None) => request.with_parameter("part_bytes", bytes.to_string()),
         };
         Ok(Part { request, end })
     }
@@ -95,7 +95,7 @@ impl Job {
     fn request(&self, mut dump: Dump) -> Rewrite {
         let with = |request: Rewrite, name, is_set| {
             if is_set {
-                request.with(name, "")
+                request.with_parameter(name, "")
             } else {
                 request
             }

@@ -48,7 +48,9 @@ pub(super) async fn preview(client: &Client, job: &Job) -> Result<Total, Failure
     while let Some(from) = next {
         // A preview leaves no mark, so any revision will do.
         let part = job.part(1, &from, bytes)?;
-        let request = part.request.with("keys", total.unlisted_room().to_string());
+        let request = part
+            .request
+            .with_parameter("keys", total.unlisted_room().to_string());
         let (report, _) = patiently(&progress, async || client.preview(&request).await)
             .await
             .map_err(|(error, _)| error)?;
@@ -108,7 +110,7 @@ pub(super) async fn write(
         let part = job
             .part(began, &from, PART_BYTES)
             .map_err(|failure| stopped(session, failure, &total, false))?;
-        let request = part.request.with("keys", "0");
+        let request = part.request.with_parameter("keys", "0");
         let sent = Instant::now();
         let report = send(
             session,

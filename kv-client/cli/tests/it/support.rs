@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::channel::mpsc;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use kv_client::internals::connect_with;
+use kv_client::internals::set_connector;
 use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::kv_server::{Kv, KvServer};
 use kv_proto::etcdserverpb::{
@@ -279,7 +279,7 @@ pub(crate) fn client_in_memory<const N: usize>(servers: [&Scripted; N]) -> Clien
     let hosts: [String; N] = std::array::from_fn(|at| format!("server-{at}.test"));
     let client = client(hosts.each_ref().map(|host| format!("{host}:2379")));
     let listeners = servers.map(|server| server.in_memory.clone());
-    connect_with(&client, move |host| {
+    set_connector(&client, move |host| {
         let at = hosts.iter().position(|known| known == host).unwrap();
         let (near, far) = duplex(64 << 10);
         listeners[at].unbounded_send(far).unwrap();

@@ -479,7 +479,7 @@ pub(super) async fn fence(
     let primary_term =
         primary_term.map(|primary_term| (primary_term.history, primary_term.promotions));
     Ok(client
-        .change_standby_in(change.into(), primary_term)
+        .change_standby_in_epoch(change.into(), primary_term)
         .await
         .map(drop)?)
 }

@@ -148,14 +148,14 @@ impl Writes {
         let channel = connection.channel().await?;
         let channel = self
             .auth
-            .sign(channel, Instant::now() + self.request_timeout)
+            .attach_token(channel, Instant::now() + self.request_timeout)
             .await?;
         let origin = channel.origin.clone();
         let response = KvClient::with_origin(channel, origin).txn(request).await;
         response.map(tonic::Response::into_inner).map_err(|status| {
             let failure = Failure::from(status);
             // Discards an invalid token, so that the next request gets a new one.
-            self.auth.is_outdated(&failure);
+            self.auth.discard_rejected_token(&failure);
             failure
         })
     }

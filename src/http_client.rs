@@ -10,7 +10,7 @@ use hyper_util::rt::TokioExecutor;
 use kv_tls::{Alpn, ClientTls, Connector};
 
 /// The maximum size of a response.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Requests a page, with `tls` for https. Returns the status and text of the response.
 ///
@@ -19,27 +19,28 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 pub(crate) async fn get(
     url: &str,
     tls: Option<ClientTls>,
-    within: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<(StatusCode, String)> {
-    let uri = web_address(url).context("not a URL such as http://127.0.0.1:2379/readyz")?;
+    let uri = parse_http_url(url).context("not a URL such as http://127.0.0.1:2379/readyz")?;
     let connector = Connector {
         tls,
         alpn: Alpn::Http1,
         server_name: None,
     };
     let client = Client::builder(TokioExecutor::new()).build::<_, String>(connector);
-    let answer = async {
+
+    let exchange = async {
         let response = client.get(uri).await?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX)
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
             .collect()
             .await;
         let body = body.map_err(anyhow::Error::from_boxed)?.to_bytes();
         Ok((status, String::from_utf8_lossy(&body).into_owned()))
     };
-    tokio::time::timeout(within, answer)
+    tokio::time::timeout(timeout, exchange)
         .await
-        .with_context(|| format!("no response within {} s", within.as_secs()))?
+        .with_context(|| format!("no response within {} s", timeout.as_secs()))?
 }
 
 /// Sends a value as JSON with PUT, without TLS.
@@ -50,13 +51,14 @@ pub(crate) async fn get(
 pub(crate) async fn put_json(
     url: &str,
     value: &impl serde::Serialize,
-    within: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<()> {
     let client = Client::builder(TokioExecutor::new()).build_http::<String>();
     let request = http::Request::put(url)
         .header(http::header::CONTENT_TYPE, "application/json")
         .body(serde_json::to_string(value)?)?;
-    let response = tokio::time::timeout(within, client.request(request)).await??;
+
+    let response = tokio::time::timeout(timeout, client.request(request)).await??;
     anyhow::ensure!(
         response.status().is_success(),
         "{url} responded with {}",
@@ -67,7 +69,7 @@ pub(crate) async fn put_json(
 
 /// Parses an http or https URL. The parser would also accept `localhost:2379`, with `localhost` as
 /// the scheme.
-fn web_address(text: &str) -> Option<Uri> {
+fn parse_http_url(text: &str) -> Option<Uri> {
     text.parse()
         .ok()
         .filter(|uri: &Uri| matches!(uri.scheme_str(), Some("http" | "https")))
@@ -78,11 +80,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_url_of_the_web_is_asked() {
-        assert!(web_address("http://127.0.0.1:2379/readyz").is_some());
-        assert!(web_address("https://localhost:2379/readyz").is_some());
+    fn only_http_and_https_urls_are_accepted() {
+        assert!(parse_http_url("http://127.0.0.1:2379/readyz").is_some());
+        assert!(parse_http_url("https://localhost:2379/readyz").is_some());
         for text in ["127.0.0.1:2379", "localhost:2379", "/readyz", "", "http://"] {
-            assert!(web_address(text).is_none(), "{text}");
+            assert!(parse_http_url(text).is_none(), "{text}");
         }
     }
 }
