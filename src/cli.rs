@@ -35,7 +35,7 @@ const CLIENT_DISPLAY_ORDER: usize = 100;
 
 /// Replicated, strongly consistent key-value store that any etcd v3 client can use.
 #[derive(Debug, Parser)]
-#[current_command(name = "quorate", version = version::text(), arg_required_else_help = true)]
+#[command(name = "quorate", version = version::text(), arg_required_else_help = true)]
 struct MainCli {
     #[command(subcommand)]
     command: MainCommand,
