@@ -18,7 +18,7 @@ pub use rustix::process::Signal;
 pub const EXIT_WITH_PARENT: &str = "QUORATE_EXIT_WITH_PARENT";
 /// The only `QUORATE_` variable that children inherit. Others could give the nodes of a cluster
 /// settings that do not fit together.
-const SHARED: &str = "QUORATE_LOG_LEVEL";
+const INHERITED_VARIABLE: &str = "QUORATE_LOG_LEVEL";
 
 /// A [`Program::prefix`] for other programs than ours, which do not exit when their standard input
 /// is closed. With it, the kernel kills them when the thread that has started them ends.
@@ -52,6 +52,7 @@ impl NodeFlags<'_> {
             .map(|(name, url)| format!("{name}={url}"))
             .collect();
         let state = if self.is_added { "existing" } else { "new" };
+
         let flags = [
             ["--name", self.name],
             ["--data-dir", &self.data_dir.to_string_lossy()],
@@ -99,10 +100,11 @@ impl Program {
         let mut command = Command::new(words.next().unwrap_or_default());
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
-            if text.starts_with("QUORATE_") && text != SHARED {
+            if text.starts_with("QUORATE_") && text != INHERITED_VARIABLE {
                 command.env_remove(&name);
             }
         }
+
         let mut child = command
             .args(words)
             .args(&self.arguments)
@@ -118,6 +120,7 @@ impl Program {
                 let text = format!("cannot run {}: {error}", self.binary.display());
                 io::Error::new(error.kind(), text)
             })?;
+
         // Taken out of `child`, because waiting for a child closes its standard input.
         let lifeline = child.stdin.take();
         let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
@@ -149,11 +152,13 @@ impl Restartable {
         if self.running.is_some() {
             return Err(io::Error::other("it is already running"));
         }
+
         let log = File::options().create(true).append(true).open(&self.log);
         let log = log.map_err(|error| {
-            let text = format!("cannot open {}: {error}", self.log.display());
-            io::Error::new(error.kind(), text)
+            let message = format!("cannot open {}: {error}", self.log.display());
+            io::Error::new(error.kind(), message)
         })?;
+
         self.running = Some(self.program.start(log)?);
         Ok(())
     }
@@ -163,39 +168,43 @@ impl Restartable {
     /// # Errors
     /// If the system call fails.
     pub fn exit_status(&mut self) -> io::Result<Option<ExitStatus>> {
-        let ended = self.running.as_mut().map(Running::ended);
-        let status = ended.transpose()?.flatten();
+        let Some(running) = &mut self.running else {
+            return Ok(None);
+        };
+
+        let status = running.ended()?;
         if status.is_some() {
             self.running = None;
         }
         Ok(status)
     }
 
-    /// Waits until the process has ended. If that takes longer than `within`, it is killed.
+    /// Waits until the process has ended. If that takes longer than `timeout`, it is killed.
     ///
     /// # Errors
     /// If it is not running, or had to be killed.
-    pub async fn wait(&mut self, within: Duration) -> io::Result<ExitStatus> {
+    pub async fn wait(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
         let Some(running) = &mut self.running else {
             return Err(io::Error::other("it is not running"));
         };
-        let ended = tokio::time::timeout(within, running.wait()).await;
-        if ended.is_err() {
+
+        let result = tokio::time::timeout(timeout, running.wait()).await;
+        if result.is_err() {
             running.kill().await?;
         }
         self.running = None;
-        ended?
+        result?
     }
 
     /// Sends SIGTERM, and then does the same as [`Restartable::wait`].
     ///
     /// # Errors
     /// As for [`Restartable::wait`].
-    pub async fn terminate(&mut self, within: Duration) -> io::Result<ExitStatus> {
+    pub async fn terminate(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
         if let Some(running) = &self.running {
             running.signal(Signal::TERM)?;
         }
-        self.wait(within).await
+        self.wait(timeout).await
     }
 
     /// Kills the process, if it is running, and waits until it has ended.
@@ -237,13 +246,13 @@ impl Drop for Group {
     }
 }
 
-/// Asks a child to end, and with `group` also the rest of the group that it was started in with
-/// `process_group(0)`.
-pub fn terminate(child: &Child, group: bool) {
+/// Asks a child to end, and with `whole_group` also the rest of the group that it was started in
+/// with `process_group(0)`.
+pub fn terminate(child: &Child, whole_group: bool) {
     // Without an ID, it has ended, and been waited for.
     if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
         // Fails only if it has ended.
-        let _ = if group {
+        let _ = if whole_group {
             kill_process_group(pid, Signal::TERM)
         } else {
             kill_process(pid, Signal::TERM)

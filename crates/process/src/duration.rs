@@ -20,15 +20,17 @@ pub fn parse(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
     }
+
     let mut rest = text;
     let mut nanoseconds = 0_u64;
+    // An empty text enters the loop to be rejected there.
     while !rest.is_empty() || text.is_empty() {
         let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
         let (number, after) = rest.split_at(end);
-        let (unit, after) = UNITS
+        let (unit_ns, after) = UNITS
             .iter()
-            .find_map(|(name, unit)| Some((*unit, after.strip_prefix(name)?)))?;
-        nanoseconds = nanoseconds.checked_add(multiply(number, unit)?)?;
+            .find_map(|(name, unit_ns)| Some((*unit_ns, after.strip_prefix(name)?)))?;
+        nanoseconds = nanoseconds.checked_add(multiply(number, unit_ns)?)?;
         rest = after;
     }
     Some(Duration::from_nanos(nanoseconds))
@@ -40,11 +42,16 @@ pub fn with_days(text: &str) -> Option<Duration> {
         return parse(text);
     };
     let rest = if rest.is_empty() { "0" } else { rest };
+
     let is_number = days
         .bytes()
         .all(|byte| byte.is_ascii_digit() || byte == b'.');
-    let days = parse(&format!("{days}h")).filter(|_| is_number)?;
-    days.checked_mul(24)?.checked_add(parse(rest)?)
+    if !is_number {
+        return None;
+    }
+
+    let days_as_hours = parse(&format!("{days}h"))?;
+    days_as_hours.checked_mul(24)?.checked_add(parse(rest)?)
 }
 
 /// Parses a TTL such as `30s`, `7d` or `30` into seconds, rounded up so that nothing expires early;
@@ -58,22 +65,23 @@ pub fn parse_ttl_s(text: &str) -> Option<i64> {
 }
 
 /// Multiplies a decimal number by a unit. The result is exact for whole numbers.
-fn multiply(number: &str, unit: u64) -> Option<u64> {
+fn multiply(number: &str, unit_ns: u64) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if whole.is_empty() && fraction.is_empty() {
         return None;
     }
+
     let whole = if whole.is_empty() {
         0
     } else {
         whole.parse::<u64>().ok()?
     };
-    let part = if fraction.is_empty() {
+    let fraction_ns = if fraction.is_empty() {
         0.0
     } else {
-        format!("0.{fraction}").parse::<f64>().ok()? * unit as f64
+        format!("0.{fraction}").parse::<f64>().ok()? * unit_ns as f64
     };
-    whole.checked_mul(unit)?.checked_add(part as u64)
+    whole.checked_mul(unit_ns)?.checked_add(fraction_ns as u64)
 }
 
 #[cfg(test)]
@@ -95,6 +103,7 @@ mod tests {
         ] {
             assert_eq!(parse(text), Some(Duration::from_millis(ms)), "{text}");
         }
+
         for text in [
             "",
             "5",
@@ -110,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ttl_is_whole_seconds_and_may_have_days() {
+    fn ttl_is_rounded_up_to_seconds_and_accepts_days() {
         for (text, seconds) in [
             ("30", 30),
             ("1500ms", 2),
@@ -119,6 +128,7 @@ mod tests {
         ] {
             assert_eq!(parse_ttl_s(text), Some(seconds), "{text}");
         }
+
         for text in ["", "0", "0d", "-5", "d", "1w"] {
             assert_eq!(parse_ttl_s(text), None, "{text}");
         }
@@ -126,7 +136,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_a_duration_or_none(text in "[-+.0-9a-zµ ]{0,12}|.*") {
+        fn parse_never_panics(text in "[-+.0-9a-zµ ]{0,12}|.*") {
             parse(&text);
         }
 

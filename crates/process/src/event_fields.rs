@@ -14,14 +14,14 @@ pub fn event_fields<V>(event: &Event<'_>) -> Vec<(&'static str, V)>
 where
     V: From<String> + From<bool> + From<i64> + From<u64> + From<f64>,
 {
-    let mut fields = Fields::<V>(Vec::new());
+    let mut fields = FieldCollector::<V>(Vec::new());
     event.record(&mut fields);
     fields.0
 }
 
-struct Fields<V>(Vec<(&'static str, V)>);
+struct FieldCollector<V>(Vec<(&'static str, V)>);
 
-impl<V: From<String> + From<bool> + From<i64> + From<u64> + From<f64>> Visit for Fields<V> {
+impl<V: From<String> + From<bool> + From<i64> + From<u64> + From<f64>> Visit for FieldCollector<V> {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         self.0.push((field.name(), V::from(format!("{value:?}"))));
     }

@@ -68,7 +68,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// How long to wait for remaining tasks when a program ends, so that an unresponsive disk or name
 /// server cannot block it.
-const LAST_TASKS: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs a program on a new runtime, by default with as many threads as `TOKIO_WORKER_THREADS` says,
 /// or else one per core. Without worker threads, everything runs on the thread that calls this. A
@@ -79,9 +79,9 @@ const LAST_TASKS: Duration = Duration::from_secs(1);
 pub fn run<T>(worker_threads: Option<usize>, program: impl Future<Output = T>) -> io::Result<T> {
     panics::end_the_process();
     let runtime = threads::runtime(worker_threads)?;
-    let outcome = runtime.block_on(program);
-    runtime.shutdown_timeout(LAST_TASKS);
-    Ok(outcome)
+    let output = runtime.block_on(program);
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    Ok(output)
 }
 
 /// Like `tokio::spawn`, for tasks that are rarely started. tokio's code for a task is large, and
@@ -113,9 +113,9 @@ pub fn log(filter: Targets) {
 /// or `kv_node=debug,info`, or else `default`.
 pub fn log_filter_of_env(default: LevelFilter) -> Targets {
     let mut warn = |warning| errln!("warning: RUST_LOG: {warning}");
-    let written = std::env::var("RUST_LOG").unwrap_or_default();
-    let wanted = log_level::normalize(&written, default, &mut warn).parse();
-    wanted.unwrap_or_else(|error| {
+    let value = std::env::var("RUST_LOG").unwrap_or_default();
+    let filter = log_level::normalize(&value, default, &mut warn).parse();
+    filter.unwrap_or_else(|error| {
         warn(format!("it has no effect: {error}"));
         Targets::new().with_default(default)
     })

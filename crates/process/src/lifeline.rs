@@ -22,26 +22,27 @@ const ORPHAN_STOP_SECONDS_MAX: u64 = 15;
 /// # Errors
 /// If the signals cannot be caught.
 pub fn shutdown() -> std::io::Result<impl Future<Output = ()> + Send + 'static> {
-    let asked = stop::asked()?;
-    let parent = std::env::var_os(EXIT_WITH_PARENT).map(|_| parent_gone());
+    let stop_signal = stop::asked()?;
+    let parent_exit = std::env::var_os(EXIT_WITH_PARENT).map(|_| watch_parent_exit());
+
     Ok(async move {
-        let parent = async {
-            match parent {
-                Some(gone) => drop(gone.await),
+        let parent_exit = async {
+            match parent_exit {
+                Some(receiver) => drop(receiver.await),
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            () = asked => {}
-            () = parent => {}
+            () = stop_signal => {}
+            () = parent_exit => {}
         }
     })
 }
 
 /// Completes at the end of standard input. A separate thread waits for it, because a read of
 /// standard input cannot be cancelled, and would keep the runtime from stopping.
-fn parent_gone() -> oneshot::Receiver<()> {
-    let (gone, receiver) = oneshot::channel();
+fn watch_parent_exit() -> oneshot::Receiver<()> {
+    let (sender, receiver) = oneshot::channel();
     std::thread::spawn(move || {
         let mut byte = [0];
         loop {
@@ -51,7 +52,8 @@ fn parent_gone() -> oneshot::Receiver<()> {
                 Ok(_) | Err(_) => {}
             }
         }
-        drop(gone);
+        drop(sender);
+
         // If stopping hangs, the process exits anyway.
         std::thread::sleep(Duration::from_secs(ORPHAN_STOP_SECONDS_MAX));
         std::process::exit(1);

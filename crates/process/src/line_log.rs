@@ -20,17 +20,18 @@ use crate::line_queue::LineQueue;
 /// Maximum size of the lines that wait to be written. As much again can be on its way to the disk.
 const WAITING_BYTES_MAX: usize = 16 << 20;
 /// Pause after a write. Without it, each request would wake the thread.
-const PAUSE: Duration = Duration::from_millis(20);
+const WRITE_PAUSE: Duration = Duration::from_millis(20);
 /// Interval between checks whether the file has been moved away.
-const ROTATION_INTERVAL: Duration = Duration::from_secs(1);
+const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The writing end. Dropping it writes the waiting lines.
 pub struct LineLog {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     writer: Option<JoinHandle<()>>,
 }
 
-struct Shared {
+/// The state that the log shares with its writer thread.
+struct SharedState {
     name: &'static str,
     queue: Arc<LineQueue>,
     on_loss: Box<dyn Fn(u64) + Send + Sync>,
@@ -53,15 +54,16 @@ impl LineLog {
         name: &'static str,
         on_loss: impl Fn(u64) + Send + Sync + 'static,
     ) -> io::Result<LineLog> {
-        let output = Output::open(path)?;
-        let shared = Arc::new(Shared {
+        let output = LogOutput::open(path)?;
+        let shared = Arc::new(SharedState {
             name,
             queue: LineQueue::new(WAITING_BYTES_MAX),
             on_loss: Box::new(on_loss),
         });
-        let theirs = shared.clone();
-        let writer = std::thread::Builder::new().name(name.replace(' ', "-"));
-        let writer = Some(writer.spawn(move || theirs.write(output))?);
+
+        let writer_state = shared.clone();
+        let builder = std::thread::Builder::new().name(name.replace(' ', "-"));
+        let writer = Some(builder.spawn(move || writer_state.run_writer(output))?);
         Ok(LineLog { shared, writer })
     }
 
@@ -83,37 +85,40 @@ impl Drop for LineLog {
     }
 }
 
-impl Shared {
-    fn write(&self, mut output: Output) {
+impl SharedState {
+    /// Writes batches of lines until the queue is closed and empty.
+    fn run_writer(&self, mut output: LogOutput) {
         let name = self.name;
         let mut is_failing = false;
-        while let Some((batch, lines)) = self.queue.take_batch() {
+        while let Some((batch, dropped_lines)) = self.queue.take_batch() {
             // A failed write may have ended within a line.
-            let ended = if is_failing {
+            let line_terminated = if is_failing {
                 output.write(b"\n")
             } else {
                 Ok(())
             };
-            let written = ended.and_then(|()| output.write(&batch));
-            if let Err(error) = &written {
+            let result = line_terminated.and_then(|()| output.write(&batch));
+            if let Err(error) = &result {
                 (self.on_loss)(batch.iter().filter(|byte| **byte == b'\n').count() as u64);
                 if !is_failing {
                     tracing::warn!(%error, "cannot write the {name}");
                 }
             }
-            is_failing = written.is_err();
-            if lines > 0 {
+            is_failing = result.is_err();
+
+            if dropped_lines > 0 {
                 tracing::warn!(
-                    lines,
+                    lines = dropped_lines,
                     "lines dropped from the {name}: writing it is too slow"
                 );
             }
-            std::thread::sleep(PAUSE);
+
+            std::thread::sleep(WRITE_PAUSE);
         }
     }
 }
 
-enum Output {
+enum LogOutput {
     Stdout,
     File {
         path: PathBuf,
@@ -122,34 +127,35 @@ enum Output {
     },
 }
 
-impl Output {
-    fn open(path: &Path) -> io::Result<Output> {
+impl LogOutput {
+    fn open(path: &Path) -> io::Result<LogOutput> {
         if path.as_os_str() == "-" {
-            return Ok(Output::Stdout);
+            return Ok(LogOutput::Stdout);
         }
-        Ok(Output::File {
+
+        Ok(LogOutput::File {
             path: path.to_owned(),
-            file: append_to(path)?,
+            file: open_for_append(path)?,
             checked_at: Instant::now(),
         })
     }
 
     fn write(&mut self, lines: &[u8]) -> io::Result<()> {
         match self {
-            Output::Stdout => {
+            LogOutput::Stdout => {
                 let mut stdout = io::stdout().lock();
                 stdout.write_all(lines)?;
                 stdout.flush()
             }
-            Output::File {
+            LogOutput::File {
                 path,
                 file,
                 checked_at,
             } => {
-                if checked_at.elapsed() >= ROTATION_INTERVAL {
+                if checked_at.elapsed() >= ROTATION_CHECK_INTERVAL {
                     *checked_at = Instant::now();
                     if has_moved(path, file)? {
-                        *file = append_to(path)?;
+                        *file = open_for_append(path)?;
                     }
                 }
                 file.write_all(lines)
@@ -158,15 +164,15 @@ impl Output {
     }
 }
 
-fn append_to(path: &Path) -> io::Result<File> {
+fn open_for_append(path: &Path) -> io::Result<File> {
     File::options().append(true).create(true).open(path)
 }
 
 /// Whether the path now refers to another file or to none, as after a rotation.
 fn has_moved(path: &Path, file: &File) -> io::Result<bool> {
-    let own = file.metadata()?;
+    let opened = file.metadata()?;
     Ok(match std::fs::metadata(path) {
-        Ok(found) => (found.dev(), found.ino()) != (own.dev(), own.ino()),
+        Ok(current) => (current.dev(), current.ino()) != (opened.dev(), opened.ino()),
         Err(_) => true,
     })
 }
@@ -181,30 +187,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reader_that_hangs_costs_lines_and_no_time() {
+    fn stalled_reader_drops_lines_without_blocking_push() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pipe");
-        let made = std::process::Command::new("mkfifo").arg(&path).status();
-        assert!(made.unwrap().success());
-        let opening = std::thread::spawn({
+        let status = std::process::Command::new("mkfifo").arg(&path).status();
+        assert!(status.unwrap().success());
+        let open_thread = std::thread::spawn({
             let path = path.clone();
             move || File::open(path).unwrap()
         });
+
         let lost = Arc::new(AtomicU64::new(0));
         let counter = lost.clone();
         let log = LineLog::open(&path, "test log", move |lines| {
             counter.fetch_add(lines, Ordering::SeqCst);
         })
         .unwrap();
+
         let line = [&[b'a'; 1023][..], b"\n"].concat();
         let lines = 3 * WAITING_BYTES_MAX / line.len();
         (0..lines).for_each(|_| log.push(&line));
         let lost = lost.load(Ordering::SeqCst) as usize;
 
-        let closing = std::thread::spawn(move || drop(log));
+        let close_thread = std::thread::spawn(move || drop(log));
         let mut written = Vec::new();
-        opening.join().unwrap().read_to_end(&mut written).unwrap();
-        closing.join().unwrap();
+        open_thread
+            .join()
+            .unwrap()
+            .read_to_end(&mut written)
+            .unwrap();
+        close_thread.join().unwrap();
+
         assert_eq!(written.len(), (lines - lost) * line.len());
         // One batch was being written and one was waiting. Small batches before them fit into the
         // pipe, which has 16 pages.

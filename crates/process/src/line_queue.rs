@@ -19,13 +19,13 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 pub struct LineQueue {
     /// New lines are dropped while at least this many bytes are queued.
     bytes_max: usize,
-    state: Mutex<State>,
-    added: Condvar,
-    written: Condvar,
+    state: Mutex<QueueState>,
+    line_added: Condvar,
+    line_written: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct QueueState {
     /// The text of all queued lines. One buffer avoids an allocation for each request.
     bytes: VecDeque<u8>,
     /// The time at which each line was added, and its length in bytes.
@@ -42,8 +42,8 @@ impl LineQueue {
         Arc::new(LineQueue {
             bytes_max,
             state: Mutex::default(),
-            added: Condvar::new(),
-            written: Condvar::new(),
+            line_added: Condvar::new(),
+            line_written: Condvar::new(),
         })
     }
 
@@ -58,18 +58,17 @@ impl LineQueue {
         report: impl Fn(u64) + Send + 'static,
     ) -> io::Result<Arc<LineQueue>> {
         let queue = LineQueue::new(bytes_max);
-        let theirs = queue.clone();
-        let work = move || {
-            while let Some(line) = theirs.first() {
+        let writer_queue = queue.clone();
+
+        let builder = std::thread::Builder::new().name("log".to_owned());
+        builder.spawn(move || {
+            while let Some(line) = writer_queue.wait_for_oldest() {
                 write(&line);
-                if let Some(dropped) = theirs.remove_first() {
+                if let Some(dropped) = writer_queue.remove_oldest() {
                     report(dropped);
                 }
             }
-        };
-        std::thread::Builder::new()
-            .name("log".to_owned())
-            .spawn(work)?;
+        })?;
         Ok(queue)
     }
 
@@ -81,9 +80,11 @@ impl LineQueue {
             state.dropped += 1;
             return false;
         }
+
         state.bytes.extend(line);
         state.lines.push_back((Instant::now(), line.len()));
-        self.added.notify_one();
+        self.line_added.notify_one();
+
         if !timeout.is_zero() {
             self.wait_until_written(state, timeout);
         }
@@ -99,7 +100,7 @@ impl LineQueue {
     /// Lets the writer end once the queue is empty.
     pub(crate) fn close(&self) {
         self.state.lock().is_closed = true;
-        self.added.notify_one();
+        self.line_added.notify_one();
     }
 
     /// Waits for lines, and removes all of them. Also returns the number of dropped lines.
@@ -110,38 +111,43 @@ impl LineQueue {
         Some((batch, mem::take(&mut state.dropped)))
     }
 
-    fn wait_until_written(&self, mut state: MutexGuard<'_, State>, timeout: Duration) {
-        let Some(deadline) = state.lines.front().map(|(added, _)| *added + timeout) else {
+    fn wait_until_written(&self, mut state: MutexGuard<'_, QueueState>, timeout: Duration) {
+        let Some(deadline) = state.lines.front().map(|(added_at, _)| *added_at + timeout) else {
             return;
         };
-        let all = state.written + state.lines.len() as u64;
-        self.written
-            .wait_while_until(&mut state, |state| state.written < all, deadline);
+
+        let target_count = state.written + state.lines.len() as u64;
+        self.line_written.wait_while_until(
+            &mut state,
+            |state| state.written < target_count,
+            deadline,
+        );
     }
 
     /// Returns `None` once the queue is closed and empty.
-    fn wait_for_lines(&self) -> Option<MutexGuard<'_, State>> {
+    fn wait_for_lines(&self) -> Option<MutexGuard<'_, QueueState>> {
         let mut state = self.state.lock();
-        self.added.wait_while(&mut state, |state| {
+        self.line_added.wait_while(&mut state, |state| {
             state.lines.is_empty() && !state.is_closed
         });
         (!state.lines.is_empty()).then_some(state)
     }
 
     /// Copies the oldest line, which stays in the queue while it is being written.
-    fn first(&self) -> Option<Vec<u8>> {
+    fn wait_for_oldest(&self) -> Option<Vec<u8>> {
         let state = self.wait_for_lines()?;
         let (_, length) = state.lines[0];
         Some(state.bytes.range(..length).copied().collect())
     }
 
     /// Returns the number of dropped lines, if there are some and this line was the last.
-    fn remove_first(&self) -> Option<u64> {
+    fn remove_oldest(&self) -> Option<u64> {
         let mut state = self.state.lock();
         let (_, length) = state.lines.pop_front()?;
         state.bytes.drain(..length);
         state.written += 1;
-        self.written.notify_all();
+        self.line_written.notify_all();
+
         (state.lines.is_empty() && state.dropped > 0).then(|| mem::take(&mut state.dropped))
     }
 }
@@ -153,7 +159,7 @@ mod tests {
     use super::*;
 
     const CAPACITY_BYTES: usize = 4 << 20;
-    const LONG: Duration = Duration::from_secs(600);
+    const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 
     #[test]
     fn a_line_is_written_before_its_caller_continues() {
@@ -164,27 +170,31 @@ mod tests {
             |_| {},
         )
         .unwrap();
+
         for line in [b"one", b"two"] {
-            queue.push(line, LONG);
+            queue.push(line, LONG_TIMEOUT);
             assert_eq!(written.try_recv().unwrap(), line);
         }
     }
 
     #[test]
-    fn an_output_that_hangs_costs_the_newest_lines_and_their_number_is_reported() {
+    fn stalled_output_drops_newest_lines_and_reports_their_count() {
         let (output, written) = mpsc::sync_channel(0);
         let (report, reported) = mpsc::channel();
-        let write = move |line: &[u8]| output.send(line[0]).unwrap();
-        let queue = LineQueue::start(CAPACITY_BYTES, write, move |lines| {
-            report.send(lines).unwrap()
-        })
+        let queue = LineQueue::start(
+            CAPACITY_BYTES,
+            move |line| output.send(line[0]).unwrap(),
+            move |lines| report.send(lines).unwrap(),
+        )
         .unwrap();
+
         for number in 0..10 {
             queue.push(&vec![number; CAPACITY_BYTES / 4], Duration::from_millis(1));
         }
         assert_eq!(written.iter().take(4).collect::<Vec<_>>(), [0, 1, 2, 3]);
-        assert_eq!(reported.recv_timeout(LONG), Ok(6));
+        assert_eq!(reported.recv_timeout(LONG_TIMEOUT), Ok(6));
+
         queue.push(&[10], Duration::ZERO);
-        assert_eq!(written.recv_timeout(LONG), Ok(10));
+        assert_eq!(written.recv_timeout(LONG_TIMEOUT), Ok(10));
     }
 }

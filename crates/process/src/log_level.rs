@@ -45,23 +45,26 @@ const MOVED: &[(&str, &str)] = &[
 /// Rewrites a level, or a list such as `kv_node=debug,info`, to a filter that has a level for all
 /// modules. That is `default` if there is none, but at most `warn` if levels are only given for
 /// modules. `warn` is told about words that are probably misspelled levels.
-pub fn normalize(written: &str, default: LevelFilter, warn: &mut dyn FnMut(String)) -> String {
+pub fn normalize(input: &str, default: LevelFilter, warn: &mut dyn FnMut(String)) -> String {
     let mut directives = Vec::new();
     let mut has_level = false;
     let mut has_modules = false;
-    for text in clean(written)
+    for text in clean(input)
         .split(',')
         .map(clean)
         .filter(|text| !text.is_empty())
     {
-        if let Some(level) = level(text) {
+        if let Some(level) = canonical_level(text) {
             has_level = true;
             directives.push(level);
-        } else if let Some((module, wanted)) = text.split_once('=') {
+        } else if let Some((module, module_level)) = text.split_once('=') {
             has_modules = true;
-            let wanted = level(clean(wanted)).unwrap_or_else(|| wanted.to_owned());
-            directives.push(format!("{}={wanted}", clean(module)));
-            directives.extend(moved(clean(module)).map(|module| format!("{module}={wanted}")));
+            let module_level =
+                canonical_level(clean(module_level)).unwrap_or_else(|| module_level.to_owned());
+            directives.push(format!("{}={module_level}", clean(module)));
+            directives.extend(
+                moved_module_paths(clean(module)).map(|module| format!("{module}={module_level}")),
+            );
         } else {
             if !text.contains(['_', ':']) {
                 warn(format!(
@@ -69,38 +72,44 @@ pub fn normalize(written: &str, default: LevelFilter, warn: &mut dyn FnMut(Strin
                 ));
             }
             directives.push(text.to_owned());
-            directives.extend(moved(text));
+            directives.extend(moved_module_paths(text));
         }
     }
+
     if !has_level {
-        let others = if has_modules {
+        let fallback_level = if has_modules {
             default.min(LevelFilter::WARN)
         } else {
             default
         };
-        directives.push(others.to_string());
+        directives.push(fallback_level.to_string());
     }
     directives.join(",")
 }
 
 /// The current paths of what a former module of `kv_node` contained.
-fn moved(module: &str) -> impl Iterator<Item = String> {
+fn moved_module_paths(module: &str) -> impl Iterator<Item = String> {
     let module = module.strip_prefix("kv_node::").unwrap_or_default();
     MOVED.iter().filter_map(move |(former, current)| {
-        let contains = |path: &str| {
+        let is_in_module = |path: &str| {
             path.strip_prefix(module)
                 .is_some_and(|rest| rest.starts_with("::"))
         };
+
         // A move within the module needs no directive, and one could override a more specific
         // directive of the user.
-        let has_left = contains(former) && !contains(current);
-        let rest = module.strip_prefix(former).or(has_left.then_some(""))?;
+        let has_moved_out = is_in_module(former) && !is_in_module(current);
+        let rest = match module.strip_prefix(former) {
+            Some(rest) => rest,
+            None if has_moved_out => "",
+            None => return None,
+        };
         Some(format!("kv_node::{current}{rest}"))
     })
 }
 
 /// The name that `tracing` has for a level of its own, of etcd or of syslog.
-fn level(text: &str) -> Option<String> {
+fn canonical_level(text: &str) -> Option<String> {
     let level = match text.to_ascii_lowercase().as_str() {
         "notice" => LevelFilter::INFO,
         "warning" => LevelFilter::WARN,
@@ -116,7 +125,7 @@ mod tests {
 
     #[test]
     fn only_off_turns_the_log_off() {
-        for (written, expected, warnings) in [
+        for (input, expected, warnings) in [
             ("", "info", 0),
             ("\"INFO\"\r", "info", 0),
             ("Warning", "warn", 0),
@@ -128,16 +137,16 @@ mod tests {
             ("kv_node = WARNING, error,", "kv_node=warn,error", 0),
         ] {
             let mut count = 0;
-            let found = normalize(written, LevelFilter::INFO, &mut |_| count += 1);
-            assert_eq!((found.as_str(), count), (expected, warnings), "{written:?}");
+            let actual = normalize(input, LevelFilter::INFO, &mut |_| count += 1);
+            assert_eq!((actual.as_str(), count), (expected, warnings), "{input:?}");
         }
     }
 
     #[test]
-    fn former_modules_of_the_node_still_select_their_code() {
+    fn former_module_paths_still_match_moved_modules() {
         use tracing::Level;
 
-        for (written, target, is_logged) in [
+        for (input, target, is_logged) in [
             (
                 "kv_node::raft=debug,info",
                 "consensus::raft::elections",
@@ -181,10 +190,10 @@ mod tests {
                 true,
             ),
         ] {
-            let filter = normalize(written, LevelFilter::INFO, &mut drop);
+            let filter = normalize(input, LevelFilter::INFO, &mut drop);
             let filter: tracing_subscriber::filter::Targets = filter.parse().unwrap();
-            let found = filter.would_enable(&format!("kv_node::{target}"), &Level::DEBUG);
-            assert_eq!(found, is_logged, "{written} for {target}");
+            let actual = filter.would_enable(&format!("kv_node::{target}"), &Level::DEBUG);
+            assert_eq!(actual, is_logged, "{input} for {target}");
         }
     }
 }

@@ -15,13 +15,15 @@ pub fn ungrouped(text: &str) -> Cow<'_, str> {
     let Some(separator) = text.chars().find(|c| SEPARATORS.contains(c)) else {
         return text.into();
     };
-    let is_grouped = text.split(separator).enumerate().all(|(at, group)| {
-        let has_length = match at {
+
+    let is_grouped = text.split(separator).enumerate().all(|(index, group)| {
+        let has_valid_length = match index {
             0 => (1..=3).contains(&group.len()) && !group.starts_with('0'),
             _ => group.len() == 3,
         };
-        has_length && group.bytes().all(|byte| byte.is_ascii_digit())
+        has_valid_length && group.bytes().all(|byte| byte.is_ascii_digit())
     });
+
     if is_grouped {
         text.replace(separator, "").into()
     } else {
@@ -44,11 +46,11 @@ pub fn id(text: &str) -> Option<u64> {
 /// The ID that somebody meant if they typed a short decimal number, which [`id`] has read as
 /// hexadecimal.
 #[must_use]
-pub fn id_if_decimal(read: u64) -> Option<u64> {
-    format!("{read:x}")
+pub fn id_if_decimal(parsed_as_hex: u64) -> Option<u64> {
+    format!("{parsed_as_hex:x}")
         .parse()
         .ok()
-        .filter(|meant| *meant != read)
+        .filter(|decimal| *decimal != parsed_as_hex)
 }
 
 #[cfg(test)]
@@ -67,6 +69,7 @@ mod tests {
         ] {
             assert_eq!(ungrouped(text), "1433000");
         }
+
         for text in [
             "1,43",
             "1,4330",
@@ -84,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_is_hexadecimal_if_it_can_be() {
+    fn id_is_parsed_as_hexadecimal_before_decimal() {
         for (text, expected) in [
             ("8e9e05c52164694d", Some(0x8e9e_05c5_2164_694d)),
             (" 0X8E9E05C52164694D\r", Some(0x8e9e_05c5_2164_694d)),
@@ -99,6 +102,7 @@ mod tests {
         ] {
             assert_eq!(id(text), expected, "{text}");
         }
+
         assert_eq!(
             [0x1234, 0x12a4, 7].map(id_if_decimal),
             [Some(1234), None, None]

@@ -17,17 +17,17 @@ use tokio::sync::watch;
 /// Like `println!`, but ignores errors.
 #[macro_export]
 macro_rules! outln {
-    ($($words:tt)*) => {
-        drop(::std::io::Write::write_fmt(&mut ::std::io::stdout(), format_args!("{}\n", format_args!($($words)*))))
+    ($($args:tt)*) => {
+        drop(::std::io::Write::write_fmt(&mut ::std::io::stdout(), format_args!("{}\n", format_args!($($args)*))))
     };
 }
 
 /// Like `eprintln!`, but ignores errors.
 #[macro_export]
 macro_rules! errln {
-    ($($words:tt)*) => {
+    ($($args:tt)*) => {
         // There is nowhere else to report the error.
-        drop(::std::io::Write::write_fmt(&mut ::std::io::stderr(), format_args!("{}\n", format_args!($($words)*))))
+        drop(::std::io::Write::write_fmt(&mut ::std::io::stderr(), format_args!("{}\n", format_args!($($args)*))))
     };
 }
 
@@ -50,37 +50,36 @@ pub fn print(text: impl AsRef<[u8]>) -> io::Result<()> {
 /// Whether standard output is a pipe or a terminal whose reader is gone. This is known without
 /// writing to it.
 pub fn is_closed() -> bool {
-    has_no_reader(Some(&Timespec::default())).unwrap_or(false)
+    poll_stdout_closed(Some(&Timespec::default())).unwrap_or(false)
 }
 
 /// Completes once the reader of standard output is gone.
 pub async fn closed() {
-    static READERS: LazyLock<watch::Receiver<()>> = LazyLock::new(|| {
-        let (left, readers) = watch::channel(());
+    static READER_GONE: LazyLock<watch::Receiver<()>> = LazyLock::new(|| {
+        let (sender, receiver) = watch::channel(());
         // This needs a thread: tokio can only wait for a non-blocking file, and making standard
         // output non-blocking would also affect other processes that write to it.
         thread::spawn(move || {
             loop {
-                match has_no_reader(None) {
+                match poll_stdout_closed(None) {
                     Err(Errno::INTR) => {}
                     Ok(true) => break,
                     // A closed reader cannot be detected, so `closed` never completes.
-                    Ok(false) | Err(_) => return mem::forget(left),
+                    Ok(false) | Err(_) => return mem::forget(sender),
                 }
             }
         });
-        readers
+        receiver
     });
+
     // The channel is closed once the reader is gone.
-    while READERS.clone().changed().await.is_ok() {}
+    while READER_GONE.clone().changed().await.is_ok() {}
 }
 
 /// Waits until standard output has no reader, or for the timeout.
-fn has_no_reader(timeout: Option<&Timespec>) -> Result<bool, Errno> {
+fn poll_stdout_closed(timeout: Option<&Timespec>) -> Result<bool, Errno> {
     let stdout = io::stdout();
-    let mut watched = [PollFd::new(&stdout, PollFlags::empty())];
-    poll(&mut watched, timeout)?;
-    Ok(watched[0]
-        .revents()
-        .intersects(PollFlags::ERR | PollFlags::HUP))
+    let mut fds = [PollFd::new(&stdout, PollFlags::empty())];
+    poll(&mut fds, timeout)?;
+    Ok(fds[0].revents().intersects(PollFlags::ERR | PollFlags::HUP))
 }

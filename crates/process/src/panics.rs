@@ -14,7 +14,7 @@ const EXIT_CODE: i32 = 101;
 /// A thread of sled that moves records within their file. No other thread waits for it. If it
 /// panics because of damaged data, the damage is found again when the store is opened or the record
 /// is read, where panics are contained.
-const SLEDS_CLEANER: &str = "log flusher";
+const SLED_FLUSHER_THREAD: &str = "log flusher";
 
 tokio::task_local! {
     static IS_CONTAINED: bool;
@@ -22,12 +22,12 @@ tokio::task_local! {
 
 /// Makes every panic that is not contained end this process.
 pub fn end_the_process() {
-    let report = panic::take_hook();
+    let previous_hook = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
-        report(panic);
-        if !is_contained() && thread::current().name() != Some(SLEDS_CLEANER) {
-            let what = panic.to_string().replace('\n', " ");
-            tracing::error!("exiting because this process {what}");
+        previous_hook(panic);
+        if !is_contained() && thread::current().name() != Some(SLED_FLUSHER_THREAD) {
+            let description = panic.to_string().replace('\n', " ");
+            tracing::error!("exiting because this process {description}");
             process::exit(EXIT_CODE);
         }
     }));

@@ -33,7 +33,7 @@ pub struct Plain<T>(pub T);
 
 impl<T: Display> Display for Plain<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(Escaping(f), "{}", self.0)
+        write!(EscapingWriter(f), "{}", self.0)
     }
 }
 
@@ -43,18 +43,18 @@ pub fn plain(value: impl Display) -> String {
     Plain(value).to_string()
 }
 
-struct Escaping<'a>(&'a mut dyn Write);
+struct EscapingWriter<'a>(&'a mut dyn Write);
 
-impl Write for Escaping<'_> {
+impl Write for EscapingWriter<'_> {
     fn write_str(&mut self, mut text: &str) -> fmt::Result {
-        while let Some((at, c)) = text.char_indices().find(|(_, c)| is_control(*c)) {
-            self.0.write_str(&text[..at])?;
+        while let Some((offset, c)) = text.char_indices().find(|(_, c)| is_control(*c)) {
+            self.0.write_str(&text[..offset])?;
             match c {
                 '\n' | '\r' | '\t' => write!(self.0, "{}", c.escape_default()),
                 ..='\x7f' => write!(self.0, "\\x{:02x}", u32::from(c)),
                 _ => write!(self.0, "\\u{:04x}", u32::from(c)),
             }?;
-            text = &text[at + c.len_utf8()..];
+            text = &text[offset + c.len_utf8()..];
         }
         self.0.write_str(text)
     }
@@ -142,14 +142,14 @@ mod tests {
     }
 
     #[test]
-    fn controls_are_written_out_once() {
-        let once = plain("a\x1b[2J\r\n\tb\0\x7f\u{9b}\u{202e}\u{2066}\u{2028}é");
-        assert_eq!(once, r"a\x1b[2J\r\n\tb\x00\x7f\u009b\u202e\u2066\u2028é");
-        assert_eq!(plain(&once), once);
+    fn control_characters_are_escaped_idempotently() {
+        let escaped = plain("a\x1b[2J\r\n\tb\0\x7f\u{9b}\u{202e}\u{2066}\u{2028}é");
+        assert_eq!(escaped, r"a\x1b[2J\r\n\tb\x00\x7f\u009b\u202e\u2066\u2028é");
+        assert_eq!(plain(&escaped), escaped);
     }
 
     #[test]
-    fn json_keeps_its_value() {
+    fn json_escaping_preserves_the_value() {
         assert_eq!(
             json("{\n\"a\":\"é\\n\x7f\u{9b}\u{202e}\"}\n"),
             "{\n\"a\":\"é\\n\\u007f\\u009b\\u202e\"}\n"
@@ -157,20 +157,22 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_one_line_of_the_log() {
+    fn log_event_with_control_characters_stays_on_one_line() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let log = tracing_subscriber::fmt()
+        let subscriber = tracing_subscriber::fmt()
             .fmt_fields(LogFields)
             .with_writer(Arc::new(file.reopen().unwrap()))
             .with_ansi(false)
             .with_target(false)
             .without_time()
             .finish();
+
         let name = "a\x1b\n\u{202e}";
-        tracing::subscriber::with_default(log, || {
+        tracing::subscriber::with_default(subscriber, || {
             let _span = tracing::error_span!("member", %name).entered();
             tracing::error!(shown = %name, quoted = "b c", count = 2, "{name} left");
         });
+
         assert_eq!(
             fs::read_to_string(file.path()).unwrap().trim_end(),
             r#"ERROR member{name=a\x1b\n\u202e}: a\x1b\n\u202e left shown=a\x1b\n\u202e quoted="b c" count=2"#

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 
 /// The ports are below the range that the kernel uses for outgoing connections, so that a restarted
 /// server finds its port free.
-const FIRST: u16 = 15_000;
-const COUNT: u16 = 15_000;
+const FIRST_PORT: u16 = 15_000;
+const PORT_COUNT: u16 = 15_000;
 
 /// Reserves consecutive TCP ports on the loopback interface, and returns the first one.
 ///
@@ -28,28 +28,30 @@ pub fn reserve(count: u16) -> io::Result<u16> {
     // conflict.
     static RESERVED: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
     let mut reserved = RESERVED.lock();
+
     // Concurrent processes start their search at different ports, so they rarely conflict.
-    let start = std::process::id().wrapping_mul(97) % u32::from(COUNT);
-    for offset in (start..u32::from(COUNT)).chain(0..start) {
-        let first = FIRST + offset as u16;
-        if first + count > FIRST + COUNT {
+    let start = std::process::id().wrapping_mul(97) % u32::from(PORT_COUNT);
+    for offset in (start..u32::from(PORT_COUNT)).chain(0..start) {
+        let first = FIRST_PORT + offset as u16;
+        if first + count > FIRST_PORT + PORT_COUNT {
             continue;
         }
         if let Ok(markers) = (first..first + count)
-            .map(reserve_one)
+            .map(reserve_port)
             .collect::<io::Result<Vec<_>>>()
         {
             reserved.extend(markers);
             return Ok(first);
         }
     }
+
     Err(io::Error::other(format!(
-        "no {count} consecutive free ports between {FIRST} and {}",
-        FIRST + COUNT
+        "no {count} consecutive free ports between {FIRST_PORT} and {}",
+        FIRST_PORT + PORT_COUNT
     )))
 }
 
-fn reserve_one(port: u16) -> io::Result<UdpSocket> {
+fn reserve_port(port: u16) -> io::Result<UdpSocket> {
     let marker = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))?;
     TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
     Ok(marker)
@@ -60,11 +62,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reserved_ports_are_free_and_given_out_once() {
-        let one = reserve(3).unwrap();
-        let other = reserve(3).unwrap();
-        assert!(one.abs_diff(other) >= 3, "{one} and {other}");
-        for port in one..one + 3 {
+    fn reserved_ports_are_free_and_do_not_overlap() {
+        let first = reserve(3).unwrap();
+        let second = reserve(3).unwrap();
+
+        assert!(first.abs_diff(second) >= 3, "{first} and {second}");
+        for port in first..first + 3 {
             TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
         }
     }

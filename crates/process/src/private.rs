@@ -19,17 +19,17 @@ use rustix::{
 };
 
 /// The permission bits of all users but the owner.
-const OTHERS: u32 = 0o077;
+const NON_OWNER_BITS: u32 = 0o077;
 
 /// The umask with which this process was started.
-static UMASK: OnceLock<Mode> = OnceLock::new();
+static INITIAL_UMASK: OnceLock<Mode> = OnceLock::new();
 
 /// Makes all files and directories that this process creates from now on accessible only to its
 /// user.
 pub fn keep_all() {
-    let before = umask(Mode::RWXG | Mode::RWXO);
+    let previous = umask(Mode::RWXG | Mode::RWXO);
     // The first call counts: later ones would find our own.
-    let _ = UMASK.set(before);
+    let _ = INITIAL_UMASK.set(previous);
 }
 
 /// Gives other users the access to a new file that they would have without [`keep_all`].
@@ -37,7 +37,7 @@ pub fn keep_all() {
 /// # Errors
 /// If the file system returns an error.
 pub fn share(path: &Path) -> io::Result<()> {
-    match UMASK.get() {
+    match INITIAL_UMASK.get() {
         Some(umask) => {
             let mode = (Mode::RWXU | Mode::RWXG | Mode::RWXO) - *umask;
             ignore_refusal(chmod(path, mode).map_err(Into::into))
@@ -57,22 +57,23 @@ pub fn create(path: &Path) -> io::Result<File> {
         .truncate(true)
         .mode(0o600)
         .open(path)?;
+
     // Opening an existing file does not change its mode.
     match file.set_permissions(Permissions::from_mode(0o600)) {
         // Either the mount has fixed modes, or the file belongs to another user. A new file is as
         // private as the mount allows.
-        Err(error) if is_refused(&error) => {
+        Err(error) if is_metadata_change_denied(&error) => {
             drop(file);
             fs::remove_file(path)?;
             create_new(path)
         }
-        changed => changed.map(|()| file),
+        result => result.map(|()| file),
     }
 }
 
 /// Whether a file system has refused to change a file's mode or times. Mounts with a fixed owner,
 /// such as SMB shares, always do.
-fn is_refused(error: &io::Error) -> bool {
+fn is_metadata_change_denied(error: &io::Error) -> bool {
     let kinds = [io::ErrorKind::PermissionDenied, io::ErrorKind::Unsupported];
     // On macOS, `ENOTSUP` is not the same number as `EOPNOTSUPP`, which is what `Unsupported`
     // stands for.
@@ -85,10 +86,10 @@ fn is_refused(error: &io::Error) -> bool {
 /// # Errors
 /// All other errors.
 #[doc(hidden)]
-pub fn ignore_refusal(changed: io::Result<()>) -> io::Result<()> {
-    match changed {
-        Err(error) if is_refused(&error) => Ok(()),
-        changed => changed,
+pub fn ignore_refusal(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if is_metadata_change_denied(&error) => Ok(()),
+        result => result,
     }
 }
 
@@ -96,7 +97,7 @@ pub fn ignore_refusal(changed: io::Result<()>) -> io::Result<()> {
 #[doc(hidden)]
 pub fn is_exposed(file: &File) -> bool {
     file.metadata()
-        .is_ok_and(|metadata| metadata.mode() & OTHERS != 0)
+        .is_ok_and(|metadata| metadata.mode() & NON_OWNER_BITS != 0)
 }
 
 /// Creates a file that only this user can access. Fails if there is one already, or a link.
@@ -118,11 +119,12 @@ pub fn create_new(path: &Path) -> io::Result<File> {
 /// # Errors
 /// If the file system returns an error.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let mut file = create(&new)?;
+    let temp_path = path.with_extension("new");
+    let mut file = create(&temp_path)?;
     file.write_all(content)?;
     file.sync_all()?;
-    fs::rename(&new, path)?;
+
+    fs::rename(&temp_path, path)?;
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
     File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
 }
@@ -135,51 +137,55 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Removes other users' access to the entries of a directory whose names are `is_own`, with
+/// Removes other users' access to the entries of a directory whose names pass `is_selected`, with
 /// everything in them. Does the same for the directory itself, unless it contains other entries or
 /// belongs to another user: `--data-dir /tmp` must not lock everyone out of /tmp. Returns whether
 /// other users had access to anything.
 ///
 /// # Errors
 /// If the file system returns an error.
-pub fn shut(dir: &Path, is_own: impl Fn(&str) -> bool) -> io::Result<bool> {
+pub fn shut(dir: &Path, is_selected: impl Fn(&str) -> bool) -> io::Result<bool> {
     let mode = fs::metadata(dir)?.permissions().mode();
-    if mode & OTHERS == 0 {
+    if mode & NON_OWNER_BITS == 0 {
         return Ok(false);
     }
-    let mut was_open = false;
-    let mut is_ours = true;
+
+    let mut was_exposed = false;
+    let mut is_dedicated_dir = true;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        if entry.file_name().to_str().is_some_and(&is_own) {
-            was_open |= shut_all(&entry.path())?;
+        if entry.file_name().to_str().is_some_and(&is_selected) {
+            was_exposed |= make_private_recursive(&entry.path())?;
         } else {
-            is_ours = false;
+            is_dedicated_dir = false;
         }
     }
-    if !is_ours {
-        return Ok(was_open);
+
+    if !is_dedicated_dir {
+        return Ok(was_exposed);
     }
-    match fs::set_permissions(dir, Permissions::from_mode(mode & !OTHERS)) {
+
+    match fs::set_permissions(dir, Permissions::from_mode(mode & !NON_OWNER_BITS)) {
         // The top directory of a volume often belongs to root. Its contents are private now.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(was_open),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(was_exposed),
         result => result.map(|()| true),
     }
 }
 
 /// Removes other users' access to a file, or to a directory with everything in it. Returns whether
 /// they had access.
-fn shut_all(path: &Path) -> io::Result<bool> {
+fn make_private_recursive(path: &Path) -> io::Result<bool> {
     let metadata = fs::symlink_metadata(path)?;
     let mode = metadata.permissions().mode();
     // The target of a symbolic link may belong to something else.
-    if metadata.is_symlink() || mode & OTHERS == 0 {
+    if metadata.is_symlink() || mode & NON_OWNER_BITS == 0 {
         return Ok(false);
     }
-    fs::set_permissions(path, Permissions::from_mode(mode & !OTHERS))?;
+
+    fs::set_permissions(path, Permissions::from_mode(mode & !NON_OWNER_BITS))?;
     if metadata.is_dir() {
         for entry in fs::read_dir(path)? {
-            shut_all(&entry?.path())?;
+            make_private_recursive(&entry?.path())?;
         }
     }
     Ok(true)
@@ -194,40 +200,47 @@ pub fn hand_over(dir: &Path) -> io::Result<()> {
     hand_over_entries(dir, |_| true)
 }
 
-/// Like [`hand_over`], only for the entries whose names are `is_own`, with everything in them.
+/// Like [`hand_over`], only for the entries whose names pass `is_selected`, with everything in
+/// them.
 ///
 /// # Errors
 /// If the file system returns an error.
 #[doc(hidden)]
-pub fn hand_over_entries(dir: &Path, is_own: fn(&str) -> bool) -> io::Result<()> {
+pub fn hand_over_entries(dir: &Path, is_selected: fn(&str) -> bool) -> io::Result<()> {
     if !geteuid().is_root() {
         return Ok(());
     }
+
     let dir = File::open(dir)?;
-    match dir.metadata()? {
-        owner if owner.uid() == 0 => Ok(()),
-        owner => give(
-            dir.as_fd(),
-            Uid::from_raw(owner.uid()),
-            Gid::from_raw(owner.gid()),
-            is_own,
-        ),
+    let metadata = dir.metadata()?;
+    if metadata.uid() == 0 {
+        return Ok(());
     }
+
+    let owner = Uid::from_raw(metadata.uid());
+    let group = Gid::from_raw(metadata.gid());
+    chown_recursive(dir.as_fd(), owner, group, is_selected)
 }
 
 /// The owner can change the directory at the same time. So names are looked up in open directories
 /// and links are not followed: otherwise, the owner could get any file of the machine.
-fn give(dir: BorrowedFd<'_>, owner: Uid, group: Gid, is_own: fn(&str) -> bool) -> io::Result<()> {
+fn chown_recursive(
+    dir: BorrowedFd<'_>,
+    owner: Uid,
+    group: Gid,
+    is_selected: fn(&str) -> bool,
+) -> io::Result<()> {
     for entry in Dir::read_from(dir)? {
         let entry = entry?;
         let name = entry.file_name();
-        if name == c"." || name == c".." || !is_own(&name.to_string_lossy()) {
+        if name == c"." || name == c".." || !is_selected(&name.to_string_lossy()) {
             continue;
         }
-        let found = statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
-        let is_dir = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
+
+        let stat = statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        let is_dir = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
         // A file with another name may belong to something else.
-        if found.st_uid == 0 && (is_dir || found.st_nlink == 1) {
+        if stat.st_uid == 0 && (is_dir || stat.st_nlink == 1) {
             chownat(
                 dir,
                 name,
@@ -236,9 +249,10 @@ fn give(dir: BorrowedFd<'_>, owner: Uid, group: Gid, is_own: fn(&str) -> bool) -
                 AtFlags::SYMLINK_NOFOLLOW,
             )?;
         }
+
         if is_dir {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            give(
+            chown_recursive(
                 openat(dir, name, flags, Mode::empty())?.as_fd(),
                 owner,
                 group,
@@ -259,7 +273,7 @@ mod tests {
         fs::metadata(path).unwrap().permissions().mode() & 0o777
     }
 
-    fn open_directory(dir: &Path) {
+    fn create_world_readable_tree(dir: &Path) {
         fs::create_dir_all(dir.join("wal")).unwrap();
         fs::write(dir.join("wal/1"), "").unwrap();
         for (path, mode) in [("", 0o755), ("wal", 0o755), ("wal/1", 0o644)] {
@@ -270,7 +284,8 @@ mod tests {
     #[test]
     fn a_directory_becomes_private_with_everything_in_it() {
         let dir = tempfile::tempdir().unwrap();
-        open_directory(dir.path());
+        create_world_readable_tree(dir.path());
+
         assert!(shut(dir.path(), |name| name == "wal").unwrap());
         let modes = ["", "wal", "wal/1"].map(|path| mode(&dir.path().join(path)));
         assert_eq!(modes, [0o700, 0o700, 0o600]);
@@ -281,19 +296,20 @@ mod tests {
     }
 
     #[test]
-    fn a_shared_directory_stays_accessible_but_not_our_entries() {
+    fn shared_directory_keeps_its_mode_while_selected_entries_become_private() {
         let dir = tempfile::tempdir().unwrap();
-        open_directory(dir.path());
-        let letter = dir.path().join("letter");
-        fs::write(&letter, "").unwrap();
-        fs::set_permissions(&letter, Permissions::from_mode(0o644)).unwrap();
+        create_world_readable_tree(dir.path());
+        let unrelated_file = dir.path().join("letter");
+        fs::write(&unrelated_file, "").unwrap();
+        fs::set_permissions(&unrelated_file, Permissions::from_mode(0o644)).unwrap();
+
         assert!(shut(dir.path(), |name| name == "wal").unwrap());
         let modes = ["", "letter", "wal"].map(|path| mode(&dir.path().join(path)));
         assert_eq!(modes, [0o755, 0o644, 0o700]);
     }
 
     #[test]
-    fn what_root_creates_is_given_to_the_owner_of_the_directory() {
+    fn root_owned_files_are_chowned_to_the_directory_owner() {
         let need = quorate_needs::Need {
             what: "root",
             cure: "run as root",
@@ -301,16 +317,19 @@ mod tests {
         if !need.is_met(geteuid().is_root()) {
             return;
         }
+
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("store")).unwrap();
         fs::write(dir.path().join("store/new"), "").unwrap();
-        let elsewhere = tempfile::tempdir().unwrap();
-        let secret = elsewhere.path().join("secret");
+        let outside_dir = tempfile::tempdir().unwrap();
+        let secret = outside_dir.path().join("secret");
         fs::write(&secret, "").unwrap();
+
         // What its owner could do to get files of others.
         fs::hard_link(&secret, dir.path().join("file")).unwrap();
-        symlink(elsewhere.path(), dir.path().join("folder")).unwrap();
+        symlink(outside_dir.path(), dir.path().join("folder")).unwrap();
         lchown(dir.path(), Some(7), Some(8)).unwrap();
+
         hand_over(dir.path()).unwrap();
         assert_eq!(fs::metadata(&secret).unwrap().uid(), 0);
         for path in ["store", "store/new"] {
@@ -325,6 +344,7 @@ mod tests {
         let file = dir.path().join("backup");
         fs::write(&file, "old").unwrap();
         fs::set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
+
         create(&file).unwrap();
         assert_eq!((mode(&file), fs::read(&file).unwrap()), (0o600, vec![]));
     }

@@ -12,14 +12,15 @@ use crate::plain::is_control;
 #[must_use]
 pub fn word(text: impl AsRef<OsStr>) -> String {
     let bytes = text.as_ref().as_bytes();
-    let is_bare = |byte: &u8| byte.is_ascii_alphanumeric() || b"_@%+=:,./-".contains(byte);
+    let is_shell_safe = bytes
+        .iter()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"_@%+=:,./-".contains(byte));
+
     match std::str::from_utf8(bytes) {
         // zsh expands a word that begins with `=`.
-        Ok(text) if bytes.iter().all(is_bare) && !text.is_empty() && !text.starts_with('=') => {
-            text.to_owned()
-        }
+        Ok(text) if is_shell_safe && !text.is_empty() && !text.starts_with('=') => text.to_owned(),
         Ok(text) if !text.contains(is_hidden) => format!("'{}'", text.replace('\'', r"'\''")),
-        _ => printed(bytes),
+        _ => quote_with_printf(bytes),
     }
 }
 
@@ -30,29 +31,34 @@ pub fn is_hidden(c: char) -> bool {
 }
 
 /// A word that `printf` produces, because dash does not know `$'…'`.
-fn printed(bytes: &[u8]) -> String {
+fn quote_with_printf(bytes: &[u8]) -> String {
     // The shell drops newlines at the end of a command's output.
-    let newlines = bytes
+    let trailing_newlines = bytes
         .iter()
         .rev()
         .take_while(|byte| **byte == b'\n')
         .count();
-    let octal =
+
+    let escape_octal =
         |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("\\{byte:03o}")).collect() };
     let mut format = String::new();
-    for chunk in bytes[..bytes.len() - newlines].utf8_chunks() {
+    for chunk in bytes[..bytes.len() - trailing_newlines].utf8_chunks() {
         for c in chunk.valid().chars() {
             if is_hidden(c) || r#"'"\%!"#.contains(c) || (c == '-' && format.is_empty()) {
-                format += &octal(c.to_string().as_bytes());
+                format += &escape_octal(c.to_string().as_bytes());
             } else {
                 format.push(c)
             }
         }
-        format += &octal(chunk.invalid());
+        format += &escape_octal(chunk.invalid());
     }
-    match newlines {
+
+    match trailing_newlines {
         0 => format!("\"$(printf '{format}')\""),
-        _ => format!("\"$(printf '{format}')\"'{}'", "\n".repeat(newlines)),
+        _ => format!(
+            "\"$(printf '{format}')\"'{}'",
+            "\n".repeat(trailing_newlines)
+        ),
     }
 }
 
@@ -65,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_as_simple_as_possible() {
+    fn word_uses_the_simplest_quoting() {
         assert_eq!(word("/var/lib/n1"), "/var/lib/n1");
         assert_eq!(word("Zoë's $HOME"), r"'Zoë'\''s $HOME'");
         assert_eq!(
@@ -74,7 +80,7 @@ mod tests {
         );
     }
 
-    fn piece() -> impl Strategy<Value = Vec<u8>> {
+    fn arb_fragment() -> impl Strategy<Value = Vec<u8>> {
         let text = "[ -~]|[-'\"\\\\%\n$`!~=]|[é名\u{a0}\u{202e}]".prop_map(String::into_bytes);
         prop_oneof![4 => text, 1 => (1..=255u8).prop_map(|byte| vec![byte])]
     }
@@ -83,11 +89,12 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 16, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn a_shell_reads_the_same_bytes(texts in prop::collection::vec(prop::collection::vec(piece(), 0..6), 1..40)) {
+        fn quoted_words_round_trip_through_a_shell(texts in prop::collection::vec(prop::collection::vec(arb_fragment(), 0..6), 1..40)) {
             let texts: Vec<Vec<u8>> = texts.iter().map(|pieces| pieces.concat()).collect();
             let words: Vec<String> = texts.iter().map(|text| word(OsStr::from_bytes(text))).collect();
             let script = format!("printf '%s\\0' {}", words.join(" "));
             prop_assert!(!script.contains(|c| is_control(c) && c != '\n'));
+
             let expected: Vec<u8> = texts.iter().flat_map(|text| text.iter().copied().chain([0])).collect();
             for shell in ["sh", "bash"] {
                 let output = Command::new(shell).args(["-c", &script]).output().unwrap();

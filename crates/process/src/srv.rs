@@ -18,8 +18,8 @@ use tokio::{
 };
 
 /// The system's settings for DNS.
-const SETTINGS: &str = "/etc/resolv.conf";
-const PORT: u16 = 53;
+const RESOLV_CONF_PATH: &str = "/etc/resolv.conf";
+const DNS_PORT: u16 = 53;
 /// How long a server may take to respond, as in the resolver of the C library.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a response over UDP that is not truncated.
@@ -31,15 +31,15 @@ const DATAGRAM_BYTES: usize = 512;
 /// # Errors
 /// When no server responds.
 pub async fn urls(service: &str, domain: &str, suffix: &str) -> Result<Vec<String>> {
-    let settings = tokio::fs::read_to_string(SETTINGS)
+    let resolv_conf = tokio::fs::read_to_string(RESOLV_CONF_PATH)
         .await
         .unwrap_or_default();
-    listed(&servers(&settings), service, domain, suffix).await
+    lookup_urls(&parse_name_servers(&resolv_conf), service, domain, suffix).await
 }
 
 /// The servers in the system's settings; this machine if there are none.
-fn servers(settings: &str) -> Vec<SocketAddr> {
-    let addresses = settings.lines().filter_map(|line| {
+fn parse_name_servers(resolv_conf: &str) -> Vec<SocketAddr> {
+    let addresses = resolv_conf.lines().filter_map(|line| {
         line.trim()
             .strip_prefix("nameserver")?
             .trim()
@@ -47,15 +47,16 @@ fn servers(settings: &str) -> Vec<SocketAddr> {
             .ok()
     });
     let mut servers: Vec<_> = addresses
-        .map(|address| SocketAddr::new(address, PORT))
+        .map(|address| SocketAddr::new(address, DNS_PORT))
         .collect();
+
     if servers.is_empty() {
-        servers.push(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), PORT));
+        servers.push(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), DNS_PORT));
     }
     servers
 }
 
-async fn listed(
+async fn lookup_urls(
     servers: &[SocketAddr],
     service: &str,
     domain: &str,
@@ -65,50 +66,55 @@ async fn listed(
         "" => String::new(),
         suffix => format!("-{suffix}"),
     };
+
     let mut urls = Vec::new();
-    let mut failure = None;
-    for (scheme, tls) in [("https", "-ssl"), ("http", "")] {
+    let mut last_error = None;
+    for (scheme, tls_suffix) in [("https", "-ssl"), ("http", "")] {
         let name = format!(
-            "_{service}{tls}{suffix}._tcp.{}",
+            "_{service}{tls_suffix}{suffix}._tcp.{}",
             domain.trim_end_matches('.')
         );
-        match ask_any(servers, &name).await {
+        match query_servers(servers, &name).await {
             Ok(targets) => urls.extend(
                 targets
                     .into_iter()
                     .map(|target| format!("{scheme}://{target}")),
             ),
-            Err(error) => failure = Some(error),
+            Err(error) => last_error = Some(error),
         }
     }
+
     // Some servers refuse names that they do not know, and one of the two usually does not exist.
-    if let Some(error) = failure.filter(|_| urls.is_empty()) {
+    if let Some(error) = last_error
+        && urls.is_empty()
+    {
         return Err(error);
     }
+
     urls.sort();
     urls.dedup();
     Ok(urls)
 }
 
 /// Looks up the hosts and ports for a name, trying each server in turn until one responds.
-async fn ask_any(servers: &[SocketAddr], name: &str) -> Result<Vec<String>> {
-    let mut failure = None;
+async fn query_servers(servers: &[SocketAddr], name: &str) -> Result<Vec<String>> {
+    let mut last_error = None;
     for server in servers {
-        let answer = timeout(QUERY_TIMEOUT, ask(*server, name)).await;
-        match answer.unwrap_or_else(|_| Err(Error::new(ErrorKind::TimedOut, "no response"))) {
+        let result = timeout(QUERY_TIMEOUT, query_server(*server, name)).await;
+        match result.unwrap_or_else(|_| Err(Error::new(ErrorKind::TimedOut, "no response"))) {
             Ok(targets) => return Ok(targets),
             Err(error) => {
-                failure = Some(Error::new(
+                last_error = Some(Error::new(
                     error.kind(),
                     format!("DNS server {server}: {error}"),
                 ))
             }
         }
     }
-    Err(failure.unwrap_or_else(|| Error::other("there is no DNS server")))
+    Err(last_error.unwrap_or_else(|| Error::other("there is no DNS server")))
 }
 
-async fn ask(server: SocketAddr, name: &str) -> Result<Vec<String>> {
+async fn query_server(server: SocketAddr, name: &str) -> Result<Vec<String>> {
     let mut query = Packet::new_query(rand::random());
     query.set_flags(PacketFlag::RECURSION_DESIRED);
     let name = Name::new(name).map_err(Error::other)?;
@@ -119,23 +125,24 @@ async fn ask(server: SocketAddr, name: &str) -> Result<Vec<String>> {
         .push(Question::new(name, kind, class, false));
     let bytes = query.build_bytes_vec().map_err(Error::other)?;
 
-    let response = over_udp(server, &bytes).await?;
+    let response = exchange_udp(server, &bytes).await?;
     let packet = Packet::parse(&response).map_err(Error::other)?;
     if !packet.has_flags(PacketFlag::TRUNCATION) {
-        return targets(&packet);
+        return srv_targets(&packet);
     }
-    let response = over_tcp(server, &bytes).await?;
-    targets(&Packet::parse(&response).map_err(Error::other)?)
+    let response = exchange_tcp(server, &bytes).await?;
+    srv_targets(&Packet::parse(&response).map_err(Error::other)?)
 }
 
-async fn over_udp(server: SocketAddr, query: &[u8]) -> Result<Vec<u8>> {
-    let any: IpAddr = match server {
+async fn exchange_udp(server: SocketAddr, query: &[u8]) -> Result<Vec<u8>> {
+    let unspecified_ip: IpAddr = match server {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let socket = UdpSocket::bind((any, 0)).await?;
+    let socket = UdpSocket::bind((unspecified_ip, 0)).await?;
     socket.connect(server).await?;
     socket.send(query).await?;
+
     let mut response = vec![0; DATAGRAM_BYTES];
     loop {
         let length = socket.recv(&mut response).await?;
@@ -148,29 +155,32 @@ async fn over_udp(server: SocketAddr, query: &[u8]) -> Result<Vec<u8>> {
 }
 
 /// Each message is preceded by its length.
-async fn over_tcp(server: SocketAddr, query: &[u8]) -> Result<Vec<u8>> {
+async fn exchange_tcp(server: SocketAddr, query: &[u8]) -> Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
     let length = u16::try_from(query.len()).map_err(Error::other)?;
     stream
         .write_all(&[&length.to_be_bytes(), query].concat())
         .await?;
+
     let mut response = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut response).await?;
     Ok(response)
 }
 
-fn targets(response: &Packet<'_>) -> Result<Vec<String>> {
+/// The `host:port` of each SRV record in a response.
+fn srv_targets(response: &Packet<'_>) -> Result<Vec<String>> {
     match response.rcode() {
         RCODE::NoError | RCODE::NameError => {}
         code => return Err(Error::other(format!("{code:?}"))),
     }
+
     let targets = response
         .answers
         .iter()
         .filter_map(|record| match &record.rdata {
             // The target "." says that the domain has no such service.
-            RData::SRV(place) if !place.target.get_labels().is_empty() => {
-                Some(format!("{}:{}", place.target, place.port))
+            RData::SRV(srv) if !srv.target.get_labels().is_empty() => {
+                Some(format!("{}:{}", srv.target, srv.port))
             }
             _ => None,
         });
@@ -185,23 +195,24 @@ mod tests {
     use super::*;
 
     /// The response of a server that lists two members without TLS.
-    fn respond(query: &[u8], is_truncated: bool) -> Vec<u8> {
+    fn build_response(query: &[u8], is_truncated: bool) -> Vec<u8> {
         let query = Packet::parse(query).unwrap();
         let mut response = Packet::new_reply(query.id());
         let name = query.questions[0].qname.to_string();
         response.questions = query.questions;
+
         match name.as_str() {
             _ if is_truncated => response.set_flags(PacketFlag::TRUNCATION),
             "_etcd-server._tcp.example.com" => {
                 for target in ["b.example.com", "a.example.com"] {
-                    let place = SRV {
+                    let srv = SRV {
                         priority: 0,
                         weight: 0,
                         port: 2380,
                         target: Name::new_unchecked(target),
                     };
                     let name = Name::new_unchecked("_etcd-server._tcp.example.com");
-                    let record = ResourceRecord::new(name, CLASS::IN, 60, RData::SRV(place));
+                    let record = ResourceRecord::new(name, CLASS::IN, 60, RData::SRV(srv));
                     response.answers.push(record);
                 }
             }
@@ -213,7 +224,7 @@ mod tests {
 
     /// Binds one port for both protocols. The kernel chooses a port that is free for TCP, but it
     /// may be in use for UDP.
-    async fn bind_both() -> (TcpListener, UdpSocket) {
+    async fn bind_tcp_and_udp() -> (TcpListener, UdpSocket) {
         loop {
             let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
             match UdpSocket::bind(tcp.local_addr().unwrap()).await {
@@ -224,9 +235,10 @@ mod tests {
     }
 
     /// Responds over UDP and TCP on the same port.
-    async fn server(truncates: bool) -> SocketAddr {
-        let (tcp, udp) = bind_both().await;
+    async fn start_dns_server(truncate_udp: bool) -> SocketAddr {
+        let (tcp, udp) = bind_tcp_and_udp().await;
         let address = tcp.local_addr().unwrap();
+
         tokio::spawn(async move {
             let mut query = [0; DATAGRAM_BYTES];
             loop {
@@ -235,16 +247,17 @@ mod tests {
                 udp.send_to(&[!query[0], query[1], 0, 0], client)
                     .await
                     .unwrap();
-                let response = respond(&query[..length], truncates);
+                let response = build_response(&query[..length], truncate_udp);
                 udp.send_to(&response, client).await.unwrap();
             }
         });
+
         tokio::spawn(async move {
             loop {
                 let (mut client, _) = tcp.accept().await.unwrap();
                 let mut query = vec![0; client.read_u16().await.unwrap().into()];
                 client.read_exact(&mut query).await.unwrap();
-                let response = respond(&query, false);
+                let response = build_response(&query, false);
                 client.write_u16(response.len() as u16).await.unwrap();
                 client.write_all(&response).await.unwrap();
             }
@@ -255,53 +268,56 @@ mod tests {
     #[tokio::test]
     async fn members_are_found_by_their_records() {
         let members = ["http://a.example.com:2380", "http://b.example.com:2380"];
-        for truncates in [false, true] {
-            let server = server(truncates).await;
+        for truncate_udp in [false, true] {
+            let server = start_dns_server(truncate_udp).await;
             assert_eq!(
-                listed(&[server], "etcd-server", "example.com.", "")
+                lookup_urls(&[server], "etcd-server", "example.com.", "")
                     .await
                     .unwrap(),
                 members
             );
-            let refused = listed(&[server], "etcd-server", "example.com", "other")
+
+            let error = lookup_urls(&[server], "etcd-server", "example.com", "other")
                 .await
                 .unwrap_err();
-            assert!(refused.to_string().ends_with("Refused"), "{refused}");
+            assert!(error.to_string().ends_with("Refused"), "{error}");
         }
     }
 
     #[tokio::test]
-    async fn the_next_server_is_asked_if_one_does_not_respond() {
+    async fn lookup_falls_back_to_the_next_server() {
         // A socket that is connected to another one refuses all other datagrams.
-        let refusing = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let nobody = refusing.local_addr().unwrap();
-        refusing.connect(nobody).await.unwrap();
-        let servers = [nobody, server(false).await];
+        let refusing_socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let dead_server = refusing_socket.local_addr().unwrap();
+        refusing_socket.connect(dead_server).await.unwrap();
+        let servers = [dead_server, start_dns_server(false).await];
+
         assert_eq!(
-            listed(&servers, "etcd-server", "example.com", "")
+            lookup_urls(&servers, "etcd-server", "example.com", "")
                 .await
                 .unwrap()
                 .len(),
             2
         );
-        let error = listed(&[nobody], "etcd-server", "example.com", "")
+
+        let error = lookup_urls(&[dead_server], "etcd-server", "example.com", "")
             .await
             .unwrap_err()
             .to_string();
         assert!(
-            error.starts_with(&format!("DNS server {nobody}: ")),
+            error.starts_with(&format!("DNS server {dead_server}: ")),
             "{error}"
         );
     }
 
     #[test]
-    fn servers_come_from_the_settings() {
-        let settings =
+    fn name_servers_are_read_from_resolv_conf() {
+        let resolv_conf =
             "# local\nsearch example.com\nnameserver 10.0.0.1\nnameserver  ::1\noptions rotate\n";
         assert_eq!(
-            servers(settings),
+            parse_name_servers(resolv_conf),
             ["10.0.0.1:53".parse().unwrap(), "[::1]:53".parse().unwrap()]
         );
-        assert_eq!(servers(""), ["127.0.0.1:53".parse().unwrap()]);
+        assert_eq!(parse_name_servers(""), ["127.0.0.1:53".parse().unwrap()]);
     }
 }

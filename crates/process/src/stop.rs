@@ -30,19 +30,24 @@ pub fn asked() -> io::Result<impl Future<Output = ()> + Send + 'static> {
 /// The timer uses its own thread, because all threads of the runtime may be blocked.
 #[derive(Debug)]
 pub struct Deadline {
-    _dropped: mpsc::Sender<()>,
+    _cancel_on_drop: mpsc::Sender<()>,
 }
 
 impl Deadline {
     /// Starts the deadline.
-    pub fn new(within: Duration) -> Deadline {
-        let (dropped, wait) = mpsc::channel::<()>();
+    pub fn new(timeout: Duration) -> Deadline {
+        let (sender, receiver) = mpsc::channel::<()>();
         thread::spawn(move || {
-            if wait.recv_timeout(within) == Err(RecvTimeoutError::Timeout) {
-                tracing::error!("did not stop within {} s: exiting anyway", within.as_secs());
+            if receiver.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
+                tracing::error!(
+                    "did not stop within {} s: exiting anyway",
+                    timeout.as_secs()
+                );
                 process::exit(1);
             }
         });
-        Deadline { _dropped: dropped }
+        Deadline {
+            _cancel_on_drop: sender,
+        }
     }
 }

@@ -9,11 +9,11 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::{errln, settings};
 
-const VARIABLE: &str = "TOKIO_WORKER_THREADS";
+const THREADS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
 /// A larger number is a mistake, and could exhaust the threads or the memory of the machine.
 const THREADS_MAX: usize = 1024;
 /// How much of an invalid value a message repeats.
-const SHOWN_CHARACTERS: usize = 40;
+const QUOTED_CHARS_MAX: usize = 40;
 
 /// A value of `TOKIO_WORKER_THREADS` that cannot be used.
 #[derive(Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl fmt::Display for InvalidThreads {
         let value = &self.value;
         write!(
             f,
-            "{VARIABLE} must be a whole number from 1 to {THREADS_MAX}, but is {value:?}"
+            "{THREADS_VARIABLE} must be a whole number from 1 to {THREADS_MAX}, but is {value:?}"
         )
     }
 }
@@ -47,19 +47,20 @@ impl std::error::Error for InvalidThreads {}
 /// # Errors
 /// If the value is not a number in the accepted range.
 pub fn configured_threads() -> Result<Option<usize>, InvalidThreads> {
-    parse(&env::var_os(VARIABLE).unwrap_or_default())
+    parse(&env::var_os(THREADS_VARIABLE).unwrap_or_default())
 }
 
-fn parse(written: &OsStr) -> Result<Option<usize>, InvalidThreads> {
-    let written = written.to_string_lossy();
-    let value = settings::clean(&written);
+fn parse(raw: &OsStr) -> Result<Option<usize>, InvalidThreads> {
+    let raw = raw.to_string_lossy();
+    let value = settings::clean(&raw);
     if value.is_empty() {
         return Ok(None);
     }
+
     match settings::integer(value).and_then(|number| usize::try_from(number).ok()) {
         Some(threads @ 1..=THREADS_MAX) => Ok(Some(threads)),
         number => Err(InvalidThreads {
-            value: value.chars().take(SHOWN_CHARACTERS).collect(),
+            value: value.chars().take(QUOTED_CHARS_MAX).collect(),
             is_too_large: number > Some(THREADS_MAX),
         }),
     }
@@ -76,6 +77,7 @@ pub fn runtime(worker_threads: Option<usize>) -> io::Result<Runtime> {
     if threads == 0 {
         return Builder::new_current_thread().enable_all().build();
     }
+
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(threads).enable_all().build()
 }
@@ -85,11 +87,11 @@ fn default_threads() -> io::Result<usize> {
     match configured_threads() {
         Ok(threads) => Ok(threads.unwrap_or(cores)),
         // Releases up to 0.1.3 accept any positive number, so a large one must not prevent a start.
-        Err(invalid) if invalid.is_too_large => {
-            errln!("warning: {}", invalid.warning());
+        Err(error) if error.is_too_large => {
+            errln!("warning: {}", error.warning());
             Ok(cores)
         }
-        Err(invalid) => Err(io::Error::new(io::ErrorKind::InvalidInput, invalid)),
+        Err(error) => Err(io::Error::new(io::ErrorKind::InvalidInput, error)),
     }
 }
 
@@ -100,8 +102,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_read_as_env_files_deliver_it() {
-        for (written, threads) in [
+    fn parse_ignores_surrounding_spaces_and_quotes() {
+        for (raw, threads) in [
             ("1", Some(1)),
             ("1024", Some(1024)),
             ("+4", Some(4)),
@@ -111,24 +113,25 @@ mod tests {
             (" \r", None),
             ("''", None),
         ] {
-            assert_eq!(parse(written.as_ref()), Ok(threads), "{written:?}");
+            assert_eq!(parse(raw.as_ref()), Ok(threads), "{raw:?}");
         }
     }
 
     #[test]
     fn an_invalid_value_is_reported_with_the_variable_and_the_range() {
         let long = "9".repeat(10_000);
-        for written in ["0", "-1", "four", "2.5", "4 4", "1025", long.as_str()] {
-            let invalid = parse(written.as_ref()).unwrap_err();
-            assert_eq!(invalid.is_too_large, written == "1025", "{written}");
-            let shown = &written[..written.len().min(SHOWN_CHARACTERS)];
+        for raw in ["0", "-1", "four", "2.5", "4 4", "1025", long.as_str()] {
+            let error = parse(raw.as_ref()).unwrap_err();
+            assert_eq!(error.is_too_large, raw == "1025", "{raw}");
+            let quoted = &raw[..raw.len().min(QUOTED_CHARS_MAX)];
             assert_eq!(
-                invalid.to_string(),
+                error.to_string(),
                 format!(
-                    "TOKIO_WORKER_THREADS must be a whole number from 1 to 1024, but is \"{shown}\""
+                    "TOKIO_WORKER_THREADS must be a whole number from 1 to 1024, but is \"{quoted}\""
                 )
             );
         }
+
         assert!(parse(OsStr::from_bytes(b"4\xff")).is_err());
     }
 }

@@ -1,8 +1,8 @@
 //! Parses and formats points in time.
 
-mod forms;
-mod pasted;
+mod freeform;
 mod shift;
+mod syntax;
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ impl When {
 
     /// [`When::parse`] or [`When::parse_local`], with the reason why a text is refused.
     #[doc(hidden)]
-    pub fn read(text: &str, is_local: bool) -> Result<When, String> {
+    pub fn read(text: &str, use_local_zone: bool) -> Result<When, String> {
         let text = kv_input::clean(text);
         // A time this far in the future can only be milliseconds that were given as seconds.
         if let Some(when) =
@@ -48,12 +48,12 @@ impl When {
         }
 
         let now = Timestamp::now();
-        let when = match is_local.then(local_zone).transpose() {
-            Ok(zone) => pasted::read(text, now, zone.as_ref()),
-            Err(unreadable) if pasted::needs_local_zone(text, now) => Err(unreadable),
-            Err(_) => pasted::read(text, now, None),
+        let when = match use_local_zone.then(local_zone).transpose() {
+            Ok(zone) => freeform::parse(text, now, zone.as_ref()),
+            Err(zone_error) if freeform::needs_local_zone(text, now) => Err(zone_error),
+            Err(_) => freeform::parse(text, now, None),
         };
-        when.map_err(|why| why.to_string())
+        when.map_err(|error| error.to_string())
     }
 
     /// The forms that need neither a clock nor a zone.
@@ -61,21 +61,20 @@ impl When {
         if let Ok(revision) = numbers::ungrouped(text).parse::<i64>() {
             return (revision >= 0).then_some(When::Revision(revision));
         }
+
         if let Some(seconds) = text.strip_prefix('@') {
             let (whole, fraction) = seconds.split_once('.').unwrap_or((seconds, "0"));
             // A nanosecond more, because the fraction may have been rounded down.
-            let ms = duration::parse(&format!("0.{fraction}s"))? + Duration::from_nanos(1);
-            return Some(When::At(
-                whole
-                    .parse::<u64>()
-                    .ok()?
-                    .checked_mul(1000)?
-                    .checked_add(ms.subsec_millis().into())?,
-            ));
+            let fraction = duration::parse(&format!("0.{fraction}s"))? + Duration::from_nanos(1);
+            let whole_ms = whole.parse::<u64>().ok()?.checked_mul(1000)?;
+            let unix_ms = whole_ms.checked_add(fraction.subsec_millis().into())?;
+            return Some(When::At(unix_ms));
         }
-        ago(text)
-            .map(When::Ago)
-            .or_else(|| at(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis()))
+
+        if let Some(duration) = parse_ago(text) {
+            return Some(When::Ago(duration));
+        }
+        from_unix_ms(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis())
     }
 
     /// Like [`When::parse`], and also reads times without an offset, such as `2026-03-01 14:30`, in
@@ -101,14 +100,14 @@ impl When {
 /// number alone is no error.
 #[doc(hidden)]
 pub fn mistaken_for_revision(revision: i64) -> Option<String> {
-    const SECONDS: std::ops::Range<i64> = 1_577_836_800..4_102_444_800;
-    let seconds = match (
-        SECONDS.contains(&revision),
-        SECONDS.contains(&(revision / 1000)),
-    ) {
-        (true, _) => revision.to_string(),
-        (_, true) => format!("{}.{:03}", revision / 1000, revision % 1000),
-        _ => return None,
+    const PLAUSIBLE_UNIX_SECONDS: std::ops::Range<i64> = 1_577_836_800..4_102_444_800;
+
+    let seconds = if PLAUSIBLE_UNIX_SECONDS.contains(&revision) {
+        revision.to_string()
+    } else if PLAUSIBLE_UNIX_SECONDS.contains(&(revision / 1000)) {
+        format!("{}.{:03}", revision / 1000, revision % 1000)
+    } else {
+        return None;
     };
     Some(format!(
         "the store has not reached revision {revision}; if that is a time since 1970, write @{seconds}"
@@ -116,26 +115,26 @@ pub fn mistaken_for_revision(revision: i64) -> Option<String> {
 }
 
 /// The zone of this machine. Without any setting, as in many containers, that is UTC.
-fn local_zone() -> Result<TimeZone, pasted::Refusal> {
+fn local_zone() -> Result<TimeZone, freeform::ParseTimeError> {
     match (TimeZone::try_system(), std::env::var_os("TZ")) {
         (Ok(zone), _) => Ok(zone),
         (Err(_), None) => Ok(TimeZone::UTC),
-        (Err(_), Some(value)) => Err(pasted::Refusal::UnreadableTz(
+        (Err(_), Some(value)) => Err(freeform::ParseTimeError::UnreadableTz(
             value.to_string_lossy().into_owned(),
         )),
     }
 }
 
-fn at(unix_ms: i64) -> Option<When> {
+fn from_unix_ms(unix_ms: i64) -> Option<When> {
     u64::try_from(unix_ms).ok().map(When::At)
 }
 
-fn ago(text: &str) -> Option<Duration> {
+fn parse_ago(text: &str) -> Option<Duration> {
     let text = text.strip_suffix("ago").unwrap_or(text).replace(' ', "");
     duration::with_days(text.strip_prefix('-').unwrap_or(&text))
 }
 
-fn date_time(unix_ms: u64) -> DateTime<chrono::Utc> {
+fn to_date_time(unix_ms: u64) -> DateTime<chrono::Utc> {
     let time = i64::try_from(unix_ms)
         .ok()
         .and_then(DateTime::from_timestamp_millis);
@@ -144,12 +143,12 @@ fn date_time(unix_ms: u64) -> DateTime<chrono::Utc> {
 
 /// A time in RFC 3339, in UTC.
 pub fn utc(unix_ms: u64) -> String {
-    date_time(unix_ms).to_rfc3339_opts(SecondsFormat::Millis, true)
+    to_date_time(unix_ms).to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
 /// A time in RFC 3339, in the zone of this machine.
 pub fn local(unix_ms: u64) -> String {
-    let local = date_time(unix_ms).with_timezone(&Local);
+    let local = to_date_time(unix_ms).with_timezone(&Local);
     local.to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
@@ -160,22 +159,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_forms_that_people_type() {
-        let minutes = |n: u64| When::Ago(Duration::from_secs(n * 60));
+    fn parse_accepts_revisions_durations_and_timestamps() {
+        let minutes_ago = |n: u64| When::Ago(Duration::from_secs(n * 60));
         let time = When::At(1_772_375_400_500);
         for (text, expected) in [
             ("1,433", When::Revision(1433)),
             ("0", When::Revision(0)),
-            ("10m", minutes(10)),
-            (" 1h 30m ago", minutes(90)),
-            ("-10m", minutes(10)),
-            ("1.5d1m", minutes(2161)),
+            ("10m", minutes_ago(10)),
+            (" 1h 30m ago", minutes_ago(90)),
+            ("-10m", minutes_ago(10)),
+            ("1.5d1m", minutes_ago(2161)),
             ("2026-03-01T14:30:00.5Z", time),
             ("2026-03-01 15:30:00.500+01:00", time),
             ("@1772375400.5", time),
         ] {
             assert_eq!(When::parse(text), Some(expected), "{text}");
         }
+
         for text in [
             "",
             "-1",
@@ -191,6 +191,7 @@ mod tests {
         ] {
             assert_eq!(When::parse(text), None, "{text}");
         }
+
         let midnight = When::parse_local("2026-03-01")
             .and_then(|when| when.unix_ms(0))
             .unwrap();
@@ -203,7 +204,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_printed_time_can_be_typed(unix_ms in 0..1_u64 << 43) {
+        fn formatted_time_round_trips(unix_ms in 0..1_u64 << 43) {
             let seconds = format!("@{}.{:03}", unix_ms / 1000, unix_ms % 1000);
             for text in [utc(unix_ms), local(unix_ms), seconds] {
                 prop_assert_eq!(When::parse(&text), Some(When::At(unix_ms)), "{}", text);
@@ -211,7 +212,7 @@ mod tests {
         }
 
         #[test]
-        fn nothing_panics(text in "[-@0-9.:dhmsTZ ]{0,30}") {
+        fn parse_local_never_panics(text in "[-@0-9.:dhmsTZ ]{0,30}") {
             let _ = When::parse_local(&text);
         }
     }

@@ -34,30 +34,30 @@ mod tests {
     use super::*;
 
     #[derive(Debug)]
-    struct Failure(&'static str, Option<Box<Failure>>);
+    struct ChainedError(&'static str, Option<Box<ChainedError>>);
 
-    impl std::fmt::Display for Failure {
+    impl std::fmt::Display for ChainedError {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             f.write_str(self.0)
         }
     }
 
-    impl Error for Failure {
+    impl Error for ChainedError {
         fn source(&self) -> Option<&(dyn Error + 'static)> {
             Some(self.1.as_deref()?)
         }
     }
 
     #[test]
-    fn each_cause_is_named_once() {
-        let system = Failure("no such file", None);
-        let file = Failure("a.pem: no such file", Some(system.into()));
-        let flag = Failure("--cert-file", Some(file.into()));
+    fn with_causes_omits_causes_that_are_already_quoted() {
+        let system = ChainedError("no such file", None);
+        let file = ChainedError("a.pem: no such file", Some(system.into()));
+        let flag = ChainedError("--cert-file", Some(file.into()));
         assert_eq!(with_causes(&flag), "--cert-file: a.pem: no such file");
     }
 
     #[test]
-    fn counts_and_lists() {
+    fn count_pluralizes_and_list_joins_with_and() {
         assert_eq!(
             [0, 1, 2].map(|n| count(n, "key")),
             ["0 keys", "1 key", "2 keys"]

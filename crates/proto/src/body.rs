@@ -15,25 +15,26 @@ use tonic::{Status, body::Body};
 /// request with an empty frame, usually in a separate packet. This would be a third packet for
 /// every call, and would wake the server once more before it can begin.
 pub fn ends_with_its_last_frame(body: Body) -> Body {
-    Body::new(Ahead {
+    Body::new(ReadAheadBody {
         body,
-        next: None,
+        next_frame: None,
         has_ended: false,
     })
 }
 
 /// Reads one frame ahead.
-struct Ahead {
+struct ReadAheadBody {
     body: Body,
-    next: Option<Result<Frame<Bytes>, Status>>,
+    next_frame: Option<Result<Frame<Bytes>, Status>>,
     has_ended: bool,
 }
 
-impl Ahead {
-    fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+impl ReadAheadBody {
+    fn poll_inner(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if self.has_ended {
             return Poll::Ready(None);
         }
+
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         // A body that has failed is not polled again.
         self.has_ended = !matches!(frame, Some(Ok(_)));
@@ -41,7 +42,7 @@ impl Ahead {
     }
 }
 
-impl http_body::Body for Ahead {
+impl http_body::Body for ReadAheadBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -49,18 +50,19 @@ impl http_body::Body for Ahead {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = match self.next.take() {
+        let frame = match self.next_frame.take() {
             Some(frame) => Some(frame),
-            None => ready!(self.poll_body(cx)),
+            None => ready!(self.poll_inner(cx)),
         };
-        if let Poll::Ready(next) = self.poll_body(cx) {
-            self.next = next;
+
+        if let Poll::Ready(next) = self.poll_inner(cx) {
+            self.next_frame = next;
         }
         Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.next.is_none() && (self.has_ended || self.body.is_end_stream())
+        self.next_frame.is_none() && (self.has_ended || self.body.is_end_stream())
     }
 }
 
@@ -69,9 +71,9 @@ mod tests {
     use super::*;
 
     /// Frames that come one at a time; `None` is a pause.
-    struct Slow(Vec<Option<Result<&'static str, Status>>>);
+    struct ScriptedBody(Vec<Option<Result<&'static str, Status>>>);
 
-    impl http_body::Body for Slow {
+    impl http_body::Body for ScriptedBody {
         type Data = Bytes;
         type Error = Status;
 
@@ -91,14 +93,15 @@ mod tests {
 
     /// The frames that are read from a body. A dot follows a frame if the body then reports its
     /// end.
-    fn read(frames: Vec<Option<Result<&'static str, Status>>>) -> Vec<String> {
-        let mut body = ends_with_its_last_frame(Body::new(Slow(frames)));
+    fn read_frames(frames: Vec<Option<Result<&'static str, Status>>>) -> Vec<String> {
+        let mut body = ends_with_its_last_frame(Body::new(ScriptedBody(frames)));
         let mut cx = Context::from_waker(std::task::Waker::noop());
-        let mut read = Vec::new();
+
+        let mut output = Vec::new();
         loop {
             let text = match Pin::new(&mut body).poll_frame(&mut cx) {
                 Poll::Pending => "…".to_owned(),
-                Poll::Ready(None) => return read,
+                Poll::Ready(None) => return output,
                 Poll::Ready(Some(Err(status))) => status.message().to_owned(),
                 Poll::Ready(Some(Ok(frame))) => {
                     let data = frame.into_data().unwrap_or_default();
@@ -106,32 +109,32 @@ mod tests {
                 }
             };
             let end = if body.is_end_stream() { "." } else { "" };
-            read.push(format!("{text}{end}"));
+            output.push(format!("{text}{end}"));
         }
     }
 
     #[test]
-    fn the_last_frame_is_known_to_be_the_last_if_nothing_is_waited_for() {
-        assert_eq!(read(vec![]), Vec::<String>::new());
-        assert_eq!(read(vec![Some(Ok("one"))]), ["one."]);
+    fn end_is_reported_with_the_last_frame_unless_the_body_is_pending() {
+        assert_eq!(read_frames(vec![]), Vec::<String>::new());
+        assert_eq!(read_frames(vec![Some(Ok("one"))]), ["one."]);
         assert_eq!(
-            read(vec![Some(Ok("one")), Some(Ok("two"))]),
+            read_frames(vec![Some(Ok("one")), Some(Ok("two"))]),
             ["one", "two."]
         );
-        assert_eq!(read(vec![None, Some(Ok("one"))]), ["…", "one."]);
+        assert_eq!(read_frames(vec![None, Some(Ok("one"))]), ["…", "one."]);
         assert_eq!(
-            read(vec![Some(Ok("one")), None, Some(Ok("two"))]),
+            read_frames(vec![Some(Ok("one")), None, Some(Ok("two"))]),
             ["one", "two."]
         );
-        assert_eq!(read(vec![Some(Ok("one")), None]), ["one"]);
+        assert_eq!(read_frames(vec![Some(Ok("one")), None]), ["one"]);
     }
 
     #[test]
-    fn a_failure_comes_behind_what_came_before_it_and_ends_the_body() {
-        let failed = || Some(Err(Status::aborted("broken")));
-        assert_eq!(read(vec![failed()]), ["broken."]);
+    fn error_follows_earlier_frames_and_ends_the_body() {
+        let error_frame = || Some(Err(Status::aborted("broken")));
+        assert_eq!(read_frames(vec![error_frame()]), ["broken."]);
         assert_eq!(
-            read(vec![Some(Ok("one")), failed(), Some(Ok("two"))]),
+            read_frames(vec![Some(Ok("one")), error_frame(), Some(Ok("two"))]),
             ["one", "broken."]
         );
     }

@@ -226,12 +226,13 @@ impl Next {
             _ => "stays a member",
         }
         .to_owned();
+
         if let Some(id) = &self.by {
             text += &format!(" by {}", name.unwrap_or(id));
         }
         match (self.in_ms, &self.why) {
             (Some(0), _) => text += " now",
-            (Some(wait), _) => text += &format!(" in {}", duration(wait)),
+            (Some(wait_ms), _) => text += &format!(" in {}", duration(wait_ms)),
             (None, Some(why)) if self.action == "keep" => text += &format!(": {why}"),
             (None, Some(why)) => text += &format!(" {why}"),
             (None, None) => {}

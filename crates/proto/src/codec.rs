@@ -27,7 +27,7 @@ use crate::Method;
 
 /// The initial buffer size of a message, and the number of bytes of a stream that are collected
 /// before they are sent. The latter is tonic's default.
-fn buffers() -> BufferSettings {
+fn small_buffer_settings() -> BufferSettings {
     BufferSettings::new(1 << 10, 32 << 10)
 }
 
@@ -52,11 +52,11 @@ where
     type Decoder = ProstDecoder<In>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstEncoder::new(buffers())
+        ProstEncoder::new(small_buffer_settings())
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ProstDecoder::new(buffers())
+        ProstDecoder::new(small_buffer_settings())
     }
 }
 
@@ -114,7 +114,7 @@ impl Encoder for Erased {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        buffers()
+        small_buffer_settings()
     }
 }
 
@@ -127,7 +127,7 @@ impl Decoder for Erased {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        buffers()
+        small_buffer_settings()
     }
 }
 
@@ -156,15 +156,16 @@ where
 {
     let ready = client.ready().await;
     ready.map_err(|error| Status::unknown(format!("Service was not ready: {}", error.into())))?;
-    let request = request.map(|message| Outgoing(Box::new(Encoded(message))));
+
+    let request = request.map(|message| Outgoing(Box::new(EncodedMessage(message))));
     let path = PathAndQuery::from_static(method.path());
     Ok(client.unary(request, path, Erased).await?.into_inner())
 }
 
 /// A message that is already encoded.
-struct Encoded(Bytes);
+struct EncodedMessage(Bytes);
 
-impl Encode for Encoded {
+impl Encode for EncodedMessage {
     fn encode(&self, buffer: &mut EncodeBuf<'_>) {
         buffer.put_slice(&self.0);
     }
@@ -184,27 +185,30 @@ pub(crate) fn decoded<M: Message + Default>(
 #[doc(hidden)]
 pub struct LaterFields(pub(crate) &'static [u8]);
 
-struct Extended(Outgoing, LaterFields);
+/// A message followed by additional encoded fields.
+struct ExtendedMessage(Outgoing, LaterFields);
 
-impl Encode for Extended {
+impl Encode for ExtendedMessage {
     fn encode(&self, buffer: &mut EncodeBuf<'_>) {
-        let Extended(Outgoing(message), LaterFields(fields)) = self;
+        let ExtendedMessage(Outgoing(message), LaterFields(fields)) = self;
         message.encode(buffer);
         buffer.put_slice(fields);
     }
 }
 
-fn with_later_fields(response: Response<Outgoing>) -> Response<Outgoing> {
+fn append_later_fields(response: Response<Outgoing>) -> Response<Outgoing> {
     match response.extensions().get::<LaterFields>().copied() {
-        Some(fields) => response.map(|message| Outgoing(Box::new(Extended(message, fields)))),
+        Some(fields) => {
+            response.map(|message| Outgoing(Box::new(ExtendedMessage(message, fields))))
+        }
         None => response,
     }
 }
 
-type Answer = Pin<Box<dyn Future<Output = Result<Response<Outgoing>, Status>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Outgoing>, Status>> + Send>>;
 
 /// A unary method of a service.
-pub(crate) struct Unary(Box<dyn FnMut(Request<Bytes>) -> Answer + Send>);
+pub(crate) struct Unary(Box<dyn FnMut(Request<Bytes>) -> ResponseFuture + Send>);
 
 impl Unary {
     pub(crate) fn new<S, In>(mut service: S) -> Unary
@@ -216,8 +220,8 @@ impl Unary {
             let (metadata, extensions, message) = request.into_parts();
             match decode(message) {
                 Ok(message) => {
-                    let answer = service.call(Request::from_parts(metadata, extensions, message));
-                    Box::pin(async { Ok(with_later_fields(answer.await?.map(Outgoing::new))) })
+                    let response = service.call(Request::from_parts(metadata, extensions, message));
+                    Box::pin(async { Ok(append_later_fields(response.await?.map(Outgoing::new))) })
                 }
                 Err(status) => Box::pin(ready(Err(status))),
             }
@@ -227,9 +231,9 @@ impl Unary {
 
 impl UnaryService<Bytes> for Unary {
     type Response = Outgoing;
-    type Future = Answer;
+    type Future = ResponseFuture;
 
-    fn call(&mut self, request: Request<Bytes>) -> Answer {
+    fn call(&mut self, request: Request<Bytes>) -> ResponseFuture {
         (self.0)(request)
     }
 }

@@ -8,7 +8,7 @@ use crate::cluster::duration;
 #[doc(hidden)]
 pub const HISTORY_HEADER: &str = "quorate-history";
 
-/// What the leader says about copying the cluster, and about being a copy.
+/// The archive and standby status of a cluster, as reported by its leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -151,7 +151,7 @@ pub struct Standby {
     /// `seeding` until it has copied a full backup, `following`, `promoting`, `fenced` if it has
     /// handed over and does not follow yet, `diverged` if it was replaced by force, or `primary`.
     pub state: String,
-    /// `--standby-of`.
+    /// The source that this standby follows: the value of `--standby-of`.
     pub of: Option<String>,
     /// The standby's revision.
     pub revision: i64,
@@ -194,18 +194,19 @@ impl Standby {
 
     /// A human-readable description of the standby's state.
     pub fn in_words(&self) -> String {
-        let of = self.of.as_deref().unwrap_or("another cluster");
+        let source = self.of.as_deref().unwrap_or("another cluster");
         let revision = self.revision;
+
         match self.state() {
             Some(StandbyState::Primary) if self.of.is_none() => {
                 "was promoted by force, and accepts writes".to_owned()
             }
             Some(StandbyState::Primary) => {
-                format!("accepts writes, and follows {of} once that takes over")
+                format!("accepts writes, and follows {source} once that takes over")
             }
             Some(StandbyState::Fenced) if self.of.is_some() => {
                 format!(
-                    "has handed over at revision {revision}, and waits for the new primary at {of}"
+                    "has handed over at revision {revision}, and waits for the new primary at {source}"
                 )
             }
             Some(StandbyState::Fenced) => {
@@ -214,30 +215,36 @@ impl Standby {
             Some(StandbyState::Diverged) => {
                 format!("was replaced by force, and has stopped at revision {revision}")
             }
-            state => {
-                // The source's last known revision is stale while the standby cannot follow.
-                let known = self
-                    .source_revision
-                    .filter(|source| self.error.is_none() || *source > revision);
-                let behind = known.map_or(String::new(), |source| {
-                    format!(" {} behind,", (source - revision).max(0))
-                });
-                let from = if state == Some(StandbyState::Following) {
-                    ""
-                } else {
-                    " from"
-                };
-                // A leader that has never caught up measures only the time since its election.
-                let lag = if self.error.is_some() && self.complete_unix_ms.is_none() {
-                    "unknown".to_owned()
-                } else {
-                    duration(self.lag_ms)
-                };
-                format!(
-                    "{}{from} {of}: at revision {revision},{behind} lag {lag}",
-                    self.state
-                )
-            }
+            _ => self.describe_progress(source),
         }
+    }
+
+    /// Describes how far this standby has copied `source`.
+    fn describe_progress(&self, source: &str) -> String {
+        let revision = self.revision;
+        let behind = match self.source_revision {
+            // The source's last known revision is stale while the standby cannot follow.
+            Some(source_revision) if self.error.is_none() || source_revision > revision => {
+                format!(" {} behind,", (source_revision - revision).max(0))
+            }
+            _ => String::new(),
+        };
+
+        // A leader that has never caught up measures only the time since its election.
+        let lag = if self.error.is_some() && self.complete_unix_ms.is_none() {
+            "unknown".to_owned()
+        } else {
+            duration(self.lag_ms)
+        };
+
+        let preposition = if self.state() == Some(StandbyState::Following) {
+            ""
+        } else {
+            " from"
+        };
+        format!(
+            "{}{preposition} {source}: at revision {revision},{behind} lag {lag}",
+            self.state
+        )
     }
 }

@@ -70,10 +70,13 @@ impl fmt::Display for Mark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.action)?;
         if let Some(revision) = self.revision {
-            let word = if self.action == "undo" { "of" } else { "to" };
-            write!(f, " {word} {revision}")?;
+            let preposition = if self.action == "undo" { "of" } else { "to" };
+            write!(f, " {preposition} {revision}")?;
         }
-        self.part_of.map_or(Ok(()), |_| f.write_str(", in parts"))
+        if self.part_of.is_some() {
+            f.write_str(", in parts")?;
+        }
+        Ok(())
     }
 }
 
@@ -108,9 +111,10 @@ impl fmt::Display for Author {
             ("node", _) => f.write_str("the cluster")?,
             (kind, _) => f.write_str(kind)?,
         }
-        for (word, address) in [("from", &self.address), ("through", &self.through)] {
+
+        for (preposition, address) in [("from", &self.address), ("through", &self.through)] {
             if let Some(address) = address {
-                write!(f, " {word} {address}")?;
+                write!(f, " {preposition} {address}")?;
             }
         }
         Ok(())

@@ -11,5 +11,6 @@ pub use error_metadata::{ERROR_HEADER, NOT_EXECUTED, OUTCOME_HEADER, UNKNOWN_OUT
 
 use crate::codec::LaterFields;
 
-/// An empty `downgradeInfo`, field 13 of `StatusResponse`.
+/// An empty `downgradeInfo`, field 13 of `StatusResponse`: its tag with the length-delimited wire
+/// type (2), and a length of 0.
 pub const NO_DOWNGRADE: LaterFields = LaterFields(&[13 << 3 | 2, 0]);

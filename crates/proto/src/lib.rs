@@ -10,16 +10,16 @@ pub mod codec;
 pub mod copies;
 pub mod diagnosis;
 pub mod history;
+mod http2_errors;
 #[doc(hidden)]
 pub mod internals;
 mod methods;
 pub mod origin;
-mod refused;
 pub mod rewrite;
 pub mod usage;
 
+pub use http2_errors::{was_cut_off, was_no_grpc, was_refused};
 pub use methods::{Call, Kind, Method, Service};
-pub use refused::{was_cut_off, was_no_grpc, was_refused};
 
 /// All services and messages as an encoded `FileDescriptorSet`, for handling messages by name.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/descriptors.bin");

@@ -20,18 +20,24 @@ pub fn is_another(uri: &Uri, headers: &HeaderMap) -> bool {
     let Some(origin) = headers.get(header::ORIGIN) else {
         return false;
     };
-    let asked = match uri.authority() {
+
+    let request_authority = match uri.authority() {
         Some(authority) => Some(authority.as_str().as_bytes()),
         None => headers.get(header::HOST).map(|host| host.as_bytes()),
     };
     // The origin is `null` if the page has none.
-    let authority = origin
+    let origin_parts = origin
         .to_str()
         .ok()
         .and_then(|origin| origin.split_once("://"));
-    !authority
-        .zip(asked)
-        .is_some_and(|((_, authority), asked)| authority.as_bytes().eq_ignore_ascii_case(asked))
+    let (Some((_, origin_authority)), Some(request_authority)) = (origin_parts, request_authority)
+    else {
+        return true;
+    };
+
+    !origin_authority
+        .as_bytes()
+        .eq_ignore_ascii_case(request_authority)
 }
 
 /// The host name with which a browser reached the server, without the port. For links to other
@@ -41,11 +47,12 @@ pub fn host<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> &'a str {
         .host()
         .or_else(|| headers.get(header::HOST)?.to_str().ok());
     let host = host.unwrap_or("localhost");
+
     // An IPv6 address contains colons, too, but in brackets.
-    let port = host
+    let port_start = host
         .rfind(':')
-        .filter(|at| *at > host.rfind(']').unwrap_or(0));
-    &host[..port.unwrap_or(host.len())]
+        .filter(|colon| *colon > host.rfind(']').unwrap_or(0));
+    &host[..port_start.unwrap_or(host.len())]
 }
 
 #[cfg(test)]
@@ -53,8 +60,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_host_without_the_port() {
-        for (uri, sent, expected) in [
+    fn host_omits_the_port() {
+        for (uri, host_header, expected) in [
             ("/", Some("names.example:8080"), "names.example"),
             ("/", Some("[::1]:8080"), "[::1]"),
             ("/", Some("[::1]"), "[::1]"),
@@ -62,19 +69,20 @@ mod tests {
             ("/", None, "localhost"),
         ] {
             let mut headers = HeaderMap::new();
-            if let Some(sent) = sent {
-                headers.insert(header::HOST, sent.parse().unwrap());
+            if let Some(host_header) = host_header {
+                headers.insert(header::HOST, host_header.parse().unwrap());
             }
+
             assert_eq!(
                 host(&uri.parse().unwrap(), &headers),
                 expected,
-                "{uri} {sent:?}"
+                "{uri} {host_header:?}"
             );
         }
     }
 
     #[test]
-    fn only_a_browser_with_a_page_from_elsewhere() {
+    fn only_cross_origin_browser_requests_are_detected() {
         for (uri, headers, expected) in [
             ("/", &[("host", "a:1")][..], false),
             ("/", &[("host", "a:1"), ("origin", "http://A:1")], false),
@@ -109,6 +117,7 @@ mod tests {
                 .iter()
                 .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
             let map: HeaderMap = map.collect();
+
             assert_eq!(
                 is_another(&uri.parse().unwrap(), &map),
                 expected,

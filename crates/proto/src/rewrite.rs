@@ -22,18 +22,22 @@ pub const OPERATION_BYTES: usize = 24;
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Data(pub Bytes);
 
+/// Whether a character is a control character that does not occur in text.
+fn is_binary(c: char) -> bool {
+    c.is_control() && !matches!(c, '\n' | '\r' | '\t')
+}
+
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Encoded {
+struct Base64Data {
     base64: String,
 }
 
 impl Serialize for Data {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let is_binary = |c: char| c.is_control() && !matches!(c, '\n' | '\r' | '\t');
         match str::from_utf8(&self.0) {
             Ok(text) if !text.contains(is_binary) => serializer.serialize_str(text),
-            _ => Encoded {
+            _ => Base64Data {
                 base64: STANDARD.encode(&self.0),
             }
             .serialize(serializer),
@@ -61,7 +65,7 @@ impl<'de> Visitor<'de> for DataVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Data, A::Error> {
-        let Encoded { base64 } = Encoded::deserialize(MapAccessDeserializer::new(map))?;
+        let Base64Data { base64 } = Base64Data::deserialize(MapAccessDeserializer::new(map))?;
         let bytes = STANDARD
             .decode(base64)
             .map_err(|_| de::Error::custom("invalid base64"))?;
@@ -112,8 +116,11 @@ impl Dump {
     /// Whether one import can create all its keys, see [`REWRITE_BYTES_MAX`]. Each is compared and
     /// written.
     pub fn fits_one_revision(&self) -> bool {
-        let bytes = |entry: &Entry| 2 * (entry.key.0.len() + OPERATION_BYTES) + entry.value.0.len();
-        self.keys.iter().map(bytes).sum::<usize>() <= REWRITE_BYTES_MAX
+        let entry_sizes = self
+            .keys
+            .iter()
+            .map(|entry| 2 * (entry.key.0.len() + OPERATION_BYTES) + entry.value.0.len());
+        entry_sizes.sum::<usize>() <= REWRITE_BYTES_MAX
     }
 }
 

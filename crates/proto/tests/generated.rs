@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, ffi::OsString, fs, io, path::Path};
 
 use prost::Message;
 
-const FILES: [&str; 6] = [
+const PROTO_FILES: [&str; 6] = [
     "proto/etcd/auth.proto",
     "proto/etcd/election.proto",
     "proto/etcd/kv.proto",
@@ -19,7 +19,7 @@ const FILES: [&str; 6] = [
     "proto/quorate/peer.proto",
 ];
 
-fn contents(dir: &Path) -> io::Result<BTreeMap<OsString, Vec<u8>>> {
+fn read_files(dir: &Path) -> io::Result<BTreeMap<OsString, Vec<u8>>> {
     let files = fs::read_dir(dir)?;
     files
         .map(|file| file.and_then(|file| Ok((file.file_name(), fs::read(file.path())?))))
@@ -27,12 +27,13 @@ fn contents(dir: &Path) -> io::Result<BTreeMap<OsString, Vec<u8>>> {
 }
 
 /// Lets unary calls use one codec for all messages, see `src/codec.rs`.
-fn with_erased_messages(code: &str) -> String {
+fn insert_erased_codec(code: &str) -> String {
     const CODEC: &str = "crate::codec::Codec::default()";
     let mut methods = code.split(CODEC);
-    let mut erased = methods.next().unwrap_or_default().to_owned();
+    let mut output = methods.next().unwrap_or_default().to_owned();
+
     for method in methods {
-        let unary = method
+        let rewritten = method
             .replacen(
                 "grpc.unary(method, req)",
                 "grpc.unary(crate::codec::Unary::new(method), req)",
@@ -43,25 +44,26 @@ fn with_erased_messages(code: &str) -> String {
                 "crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)",
                 1,
             );
-        erased += if unary == method {
+        output += if rewritten == method {
             CODEC
         } else {
             "crate::codec::Erased"
         };
-        erased += &unary;
+        output += &rewritten;
     }
-    erased
+    output
 }
 
 #[test]
 fn generated_code_is_up_to_date() {
     let dir = tempfile::tempdir().unwrap();
-    let mut descriptors = protox::compile(FILES, ["proto"]).unwrap();
+    let mut descriptors = protox::compile(PROTO_FILES, ["proto"]).unwrap();
     fs::write(
         dir.path().join("descriptors.bin"),
         descriptors.encode_to_vec(),
     )
     .unwrap();
+
     // The released struct cannot grow, so nodes append this field to it: see `LaterFields` in
     // `src/codec.rs`.
     for file in &mut descriptors.file {
@@ -73,30 +75,38 @@ fn generated_code_is_up_to_date() {
                 .retain(|field| field.name() != "downgradeInfo");
         }
     }
+
     tonic_prost_build::configure()
         .bytes(".")
         .codec_path("crate::codec::Codec")
         .out_dir(dir.path())
         .compile_fds(descriptors)
         .unwrap();
-    let kept = Path::new("src/generated");
-    let mut generated = contents(dir.path()).unwrap();
+
+    let checked_in_dir = Path::new("src/generated");
+    let mut generated = read_files(dir.path()).unwrap();
     for (_, code) in generated
         .iter_mut()
         .filter(|(name, _)| *name != "descriptors.bin")
     {
-        *code = with_erased_messages(std::str::from_utf8(code).unwrap()).into_bytes();
+        *code = insert_erased_codec(std::str::from_utf8(code).unwrap()).into_bytes();
     }
+
     if std::env::var_os("UPDATE_GENERATED").is_some() {
         for (name, bytes) in &generated {
-            fs::write(kept.join(name), bytes).unwrap();
+            fs::write(checked_in_dir.join(name), bytes).unwrap();
         }
     }
-    let kept = contents(kept).unwrap();
-    assert!(kept.keys().eq(generated.keys()), "{:?}", kept.keys());
+
+    let checked_in = read_files(checked_in_dir).unwrap();
+    assert!(
+        checked_in.keys().eq(generated.keys()),
+        "{:?}",
+        checked_in.keys()
+    );
     for (name, bytes) in generated {
         assert!(
-            kept[&name] == bytes,
+            checked_in[&name] == bytes,
             "{name:?} is out of date: see the top of this file"
         );
     }

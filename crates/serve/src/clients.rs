@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The bits of an IPv6 address that identify a client, which can choose the other bits freely.
-const IPV6_CLIENT: Ipv6Addr = Ipv6Addr::new(0xffff, 0xffff, 0xffff, 0xffff, 0, 0, 0, 0);
+const IPV6_CLIENT_MASK: Ipv6Addr = Ipv6Addr::new(0xffff, 0xffff, 0xffff, 0xffff, 0, 0, 0, 0);
 
 /// Maximum number of concurrent requests on an HTTP/2 connection. A client that reaches it delays
 /// further requests without seeing an error. To prevent that, the server already rejects requests
@@ -46,7 +46,7 @@ struct ClientsInner {
     connections: Room,
     connections_max: usize,
     /// Permits for connections above the limit.
-    overflow: Arc<Semaphore>,
+    overflow_permits: Arc<Semaphore>,
     requests_max: AtomicUsize,
     requests: AtomicUsize,
     by_address: Mutex<HashMap<IpAddr, Weak<Client>>>,
@@ -60,28 +60,29 @@ struct ClientsInner {
 struct Client {
     address: IpAddr,
     requests: AtomicUsize,
-    all: Clients,
+    clients: Clients,
 }
 
 /// One connection of a client.
 #[derive(Debug)]
 pub(crate) struct Connection {
     client: Arc<Client>,
-    place: Place,
-    has_spoken: AtomicBool,
+    reservation: Place,
+    /// Whether the client has sent the preface of HTTP/2 or a request.
+    is_established: AtomicBool,
     requests: AtomicUsize,
 }
 
 /// A request in progress. It is dropped together with the response.
 #[derive(Debug)]
-pub(crate) struct Underway(Arc<Connection>);
+pub(crate) struct RequestGuard(Arc<Connection>);
 
 /// The client to which an address belongs. All addresses of an IPv6 /64 network belong to the same
 /// client.
 #[must_use]
 pub fn client_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
-        IpAddr::V6(address) => IpAddr::V6(address & IPV6_CLIENT),
+        IpAddr::V6(address) => IpAddr::V6(address & IPV6_CLIENT_MASK),
         address => address,
     }
 }
@@ -101,7 +102,7 @@ impl Clients {
         Clients(Arc::new(ClientsInner {
             connections: Room::new(connections_max, Duration::ZERO),
             connections_max,
-            overflow: Arc::new(Semaphore::new(overflow_limit(connections_max))),
+            overflow_permits: Arc::new(Semaphore::new(overflow_limit(connections_max))),
             requests_max: AtomicUsize::new(requests_max),
             requests: AtomicUsize::new(0),
             by_address: Mutex::default(),
@@ -141,6 +142,7 @@ impl Clients {
         self.0.requests_refused.load(Relaxed)
     }
 
+    /// The startup gate, if there is one and it has not opened yet.
     pub(crate) fn closed_gate(&self) -> Option<&StartupGate> {
         self.0.gate.get().filter(|gate| !gate.is_open())
     }
@@ -148,16 +150,18 @@ impl Clients {
     /// Adds a connection. `None` if the limit is reached and all others have requests in progress.
     pub(crate) fn connect(&self, address: IpAddr) -> Option<Arc<Connection>> {
         let address = client_of(address);
-        let Some(place) = self.0.connections.place(address, 1) else {
+        let Some(reservation) = self.0.connections.place(address, 1) else {
             self.0.connections_refused.fetch_add(1, Relaxed);
             return None;
         };
-        place.never_moved();
+
+        // Until its first request, the connection is the first of its client to be evicted.
+        reservation.never_moved();
         self.0.accepted.fetch_add(1, Relaxed);
         Some(Arc::new(Connection {
-            client: self.client(address),
-            place,
-            has_spoken: AtomicBool::new(false),
+            client: self.get_or_insert_client(address),
+            reservation,
+            is_established: AtomicBool::new(false),
             requests: AtomicUsize::new(0),
         }))
     }
@@ -173,19 +177,20 @@ impl Clients {
 
     /// Waits until another connection may be open above the limit.
     pub(crate) async fn overflow_permit(&self) -> OwnedSemaphorePermit {
-        let permit = self.0.overflow.clone().acquire_owned().await;
+        let permit = self.0.overflow_permits.clone().acquire_owned().await;
         permit.expect("the semaphore is never closed")
     }
 
-    fn client(&self, address: IpAddr) -> Arc<Client> {
+    fn get_or_insert_client(&self, address: IpAddr) -> Arc<Client> {
         let mut by_address = self.0.by_address.lock();
         if let Some(client) = by_address.get(&address).and_then(Weak::upgrade) {
             return client;
         }
+
         let client = Arc::new(Client {
             address,
             requests: AtomicUsize::new(0),
-            all: self.clone(),
+            clients: self.clone(),
         });
         by_address.insert(address, Arc::downgrade(&client));
         client
@@ -194,7 +199,7 @@ impl Clients {
 
 impl Drop for Client {
     fn drop(&mut self) {
-        let mut by_address = self.all.0.by_address.lock();
+        let mut by_address = self.clients.0.by_address.lock();
         // A new client may have connected from this address in the meantime.
         if by_address
             .get(&self.address)
@@ -208,61 +213,71 @@ impl Drop for Client {
 impl Connection {
     /// Starts a request; `None` if its client already has as many in progress as are left free. So
     /// a client gets at most half of what was free, and some always remain.
-    pub(crate) fn begin(self: &Arc<Self>) -> Option<Underway> {
+    pub(crate) fn begin_request(self: &Arc<Self>) -> Option<RequestGuard> {
         let client = &self.client;
-        let all = &self.client.all.0;
-        let before = self.requests.fetch_add(1, SeqCst);
-        let own = client.requests.fetch_add(1, Relaxed);
-        let total = all.requests.fetch_add(1, Relaxed);
-        if before == 0 {
-            self.place.moves();
-            self.spoke();
+        let shared = &self.client.clients.0;
+        let connection_requests = self.requests.fetch_add(1, SeqCst);
+        let client_requests = client.requests.fetch_add(1, Relaxed);
+        let total_requests = shared.requests.fetch_add(1, Relaxed);
+        if connection_requests == 0 {
+            // A connection with requests in progress is never evicted.
+            self.reservation.moves();
+            self.mark_established();
         }
+
         // Dropping the guard of a rejected request reverts the counts.
-        let underway = Underway(self.clone());
-        let has_room = own + total < all.requests_max.load(Relaxed) && before < REQUESTS_MAX;
-        if !has_room {
-            all.requests_refused.fetch_add(1, Relaxed);
+        let guard = RequestGuard(self.clone());
+        let is_within_limits = client_requests + total_requests < shared.requests_max.load(Relaxed)
+            && connection_requests < REQUESTS_MAX;
+        if !is_within_limits {
+            shared.requests_refused.fetch_add(1, Relaxed);
+            return None;
         }
-        has_room.then_some(underway)
+        Some(guard)
     }
 
     /// Whether several requests are in progress, whose responses may be ready soon.
-    pub(crate) fn has_more_requests(&self) -> bool {
+    pub(crate) fn has_concurrent_requests(&self) -> bool {
         self.requests.load(Relaxed) > 1
     }
 
     /// Records that the client has sent the preface of HTTP/2 or a request.
-    pub(crate) fn spoke(&self) {
-        self.has_spoken.store(true, Relaxed);
+    pub(crate) fn mark_established(&self) {
+        self.is_established.store(true, Relaxed);
     }
 
     /// Waits until the server has to close the connection, and returns the reason.
-    pub(crate) async fn given_up(&self, first_timeout: Duration) -> &'static str {
-        let silence = async {
-            tokio::time::sleep(first_timeout).await;
-            if self.has_spoken.load(Relaxed) {
+    pub(crate) async fn wait_for_close_reason(
+        &self,
+        first_request_timeout: Duration,
+    ) -> &'static str {
+        let timed_out = async {
+            tokio::time::sleep(first_request_timeout).await;
+            if self.is_established.load(Relaxed) {
                 std::future::pending().await
             }
         };
+
         tokio::select! {
             biased;
-            () = silence => "the client sent no request",
-            () = poll_fn(|context| self.place.poll_lost(context)) => "closed while idle to make room",
+            () = timed_out => "the client sent no request",
+            () = poll_fn(|context| self.reservation.poll_lost(context)) => "closed while idle to make room",
         }
     }
 }
 
-impl Drop for Underway {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         let connection = &self.0;
-        connection.client.all.0.requests.fetch_sub(1, Relaxed);
+        connection.client.clients.0.requests.fetch_sub(1, Relaxed);
         connection.client.requests.fetch_sub(1, Relaxed);
+
         if connection.requests.fetch_sub(1, SeqCst) == 1 {
-            connection.place.moved();
+            // The connection is idle from now on, so it can be evicted.
+            connection.reservation.moved();
             // Another request may have begun between the two calls.
             if connection.requests.load(SeqCst) > 0 {
-                connection.place.moves();
+                connection.reservation.moves();
             }
         }
     }
@@ -274,7 +289,7 @@ mod tests {
 
     use super::*;
 
-    const MAX: usize = 64;
+    const REQUEST_LIMIT: usize = 64;
 
     fn address(client: u8) -> IpAddr {
         IpAddr::from([10, 0, 0, client])
@@ -284,28 +299,30 @@ mod tests {
         /// However many requests four clients make, a fifth client gets half of the free ones, and
         /// there are always some.
         #[test]
-        fn greed_leaves_something_for_others(wishes in prop::collection::vec(0..4_u8, 0..400)) {
-            let clients = Clients::new(100, MAX);
+        fn new_client_gets_half_of_the_free_request_slots(request_clients in prop::collection::vec(0..4_u8, 0..400)) {
+            let clients = Clients::new(100, REQUEST_LIMIT);
             let connections: Vec<_> = (0..4).map(|client| clients.connect(address(client)).unwrap()).collect();
-            let underway: Vec<_> =
-                wishes.iter().filter_map(|client| connections[usize::from(*client)].begin()).collect();
-            let free = MAX - underway.len();
-            prop_assert!(free >= MAX >> 4, "{free}");
-            let newcomer = clients.connect(address(9)).unwrap();
-            let got: Vec<_> = (0..MAX).map_while(|_| newcomer.begin()).collect();
-            prop_assert_eq!(got.len(), free.div_ceil(2));
+            let guards: Vec<_> =
+                request_clients.iter().filter_map(|client| connections[usize::from(*client)].begin_request()).collect();
+            let free = REQUEST_LIMIT - guards.len();
+            prop_assert!(free >= REQUEST_LIMIT >> 4, "{free}");
+
+            let new_client = clients.connect(address(9)).unwrap();
+            let admitted: Vec<_> = (0..REQUEST_LIMIT).map_while(|_| new_client.begin_request()).collect();
+            prop_assert_eq!(admitted.len(), free.div_ceil(2));
         }
     }
 
     #[test]
-    fn what_is_refused_or_done_counts_no_more() {
+    fn rejected_and_finished_requests_are_not_counted() {
         let clients = Clients::new(100, 4);
         let connection = clients.connect(address(1)).unwrap();
-        let underway: Vec<_> = std::iter::from_fn(|| connection.begin())
+        let guards: Vec<_> = std::iter::from_fn(|| connection.begin_request())
             .take(100)
             .collect();
-        assert_eq!(underway.len(), 2);
-        drop(underway);
+        assert_eq!(guards.len(), 2);
+
+        drop(guards);
         assert_eq!(
             (
                 connection.requests.load(Relaxed),
@@ -313,6 +330,7 @@ mod tests {
             ),
             (0, 0)
         );
+
         drop(connection);
         assert_eq!(
             (clients.connections(), clients.0.by_address.lock().len()),
@@ -321,38 +339,47 @@ mod tests {
     }
 
     #[test]
-    fn the_silent_make_room_first_and_the_busy_never() {
+    fn unused_connections_are_evicted_first_and_busy_ones_never() {
         let clients = Clients::new(3, 100);
-        let [busy, idle, silent] =
+        let [busy, idle, unused] =
             [1, 2, 3].map(|client| clients.connect(address(client)).unwrap());
-        let _request = busy.begin().unwrap();
-        drop(idle.begin().unwrap());
-        let is_lost = |connection: &Connection| {
+        let _request = busy.begin_request().unwrap();
+        drop(idle.begin_request().unwrap());
+        let is_evicted = |connection: &Connection| {
             let waker = futures::task::noop_waker();
             let mut context = std::task::Context::from_waker(&waker);
-            connection.place.poll_lost(&mut context).is_ready()
+            connection.reservation.poll_lost(&mut context).is_ready()
         };
+
         let fourth = clients.connect(address(4)).unwrap();
         assert_eq!(
-            [&busy, &idle, &silent].map(|c| is_lost(c)),
+            [&busy, &idle, &unused].map(|c| is_evicted(c)),
             [false, false, true]
         );
-        let _request = fourth.begin().unwrap();
+
+        let _request = fourth.begin_request().unwrap();
         let fifth = clients.connect(address(5)).unwrap();
         assert_eq!(
-            [&busy, &idle, &fourth].map(|c| is_lost(c)),
+            [&busy, &idle, &fourth].map(|c| is_evicted(c)),
             [false, true, false]
         );
-        let _request = fifth.begin().unwrap();
+
+        let _request = fifth.begin_request().unwrap();
         assert!(clients.connect(address(6)).is_none());
         assert_eq!((clients.accepted(), clients.connections_refused()), (5, 1));
     }
 
     #[test]
-    fn an_address_is_a_client() {
-        let same =
+    fn client_is_an_ipv4_address_or_an_ipv6_network() {
+        let is_same_client =
             |a: &str, b: &str| client_of(a.parse().unwrap()) == client_of(b.parse().unwrap());
-        assert!(same("::ffff:10.0.0.1", "10.0.0.1") && same("2001:db8::1", "2001:db8::ff:2"));
-        assert!(!same("10.0.0.1", "10.0.0.2") && !same("2001:db8::1", "2001:db8:0:1::1"));
+        assert!(
+            is_same_client("::ffff:10.0.0.1", "10.0.0.1")
+                && is_same_client("2001:db8::1", "2001:db8::ff:2")
+        );
+        assert!(
+            !is_same_client("10.0.0.1", "10.0.0.2")
+                && !is_same_client("2001:db8::1", "2001:db8:0:1::1")
+        );
     }
 }

@@ -6,7 +6,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// which would leave its default of 256.
 const APPLE_OPEN_MAX: u64 = 10_240;
 /// Ordinary use can exhaust a connection limit below this one.
-const FEW_CONNECTIONS: usize = 512;
+const CONNECTIONS_WARNING_THRESHOLD: usize = 512;
 /// Bounds for the connections that are open above the limit, to wait or to be refused.
 const OVERFLOW_MIN: usize = 4;
 const OVERFLOW_MAX: usize = 32;
@@ -18,21 +18,25 @@ pub(crate) fn overflow_limit(connections_max: usize) -> usize {
 
 /// Raises this process's limit on open files to the maximum that the system allows, and returns it.
 pub fn raise_open_files() -> usize {
-    let allowed = getrlimit(Resource::Nofile);
-    let current = match allowed.maximum {
-        None if cfg!(target_vendor = "apple") => allowed.current.map(|now| now.max(APPLE_OPEN_MAX)),
+    let limit = getrlimit(Resource::Nofile);
+    let current = match limit.maximum {
+        None if cfg!(target_vendor = "apple") => limit
+            .current
+            .map(|soft_limit| soft_limit.max(APPLE_OPEN_MAX)),
         maximum => maximum,
     };
-    let wanted = Rlimit {
+
+    let raised = Rlimit {
         current,
-        maximum: allowed.maximum,
+        maximum: limit.maximum,
     };
-    if let Err(error) = setrlimit(Resource::Nofile, wanted) {
+    if let Err(error) = setrlimit(Resource::Nofile, raised) {
         tracing::warn!(%error, "cannot raise the limit on open files");
     }
-    let allowed = getrlimit(Resource::Nofile).current;
-    allowed.map_or(usize::MAX, |allowed| {
-        usize::try_from(allowed).unwrap_or(usize::MAX)
+
+    let limit = getrlimit(Resource::Nofile).current;
+    limit.map_or(usize::MAX, |limit| {
+        usize::try_from(limit).unwrap_or(usize::MAX)
     })
 }
 
@@ -56,7 +60,7 @@ impl FileBudget {
         let possible = possible.saturating_sub(overflow_limit(possible));
         let connections = possible.min(self.connections_max).max(1);
 
-        if connections < self.connections_max.min(FEW_CONNECTIONS) {
+        if connections < self.connections_max.min(CONNECTIONS_WARNING_THRESHOLD) {
             tracing::warn!(
                 files_max,
                 connections,

@@ -26,13 +26,13 @@ use parking_lot::Mutex;
 
 /// When the pool is full, 1/N of it is freed at once, so that not every new reservation has to
 /// search for stalled ones.
-const CLEARED_PART: usize = 16;
+const EVICTION_DIVISOR: usize = 16;
 
-/// `still_since` of a reservation without any progress yet. It is evicted before its client's
+/// `last_progress_ms` of a reservation without any progress yet. It is evicted before its client's
 /// others.
-const NEVER: u64 = 0;
-/// `still_since` of a reservation that is in constant use, and is never evicted.
-const MOVING: u64 = u64::MAX;
+const NO_PROGRESS: u64 = 0;
+/// `last_progress_ms` of a reservation that is in constant use, and is never evicted.
+const ALWAYS_ACTIVE: u64 = u64::MAX;
 
 /// A fair pool of connections or bytes, with a fixed capacity. Clones share the pool.
 #[derive(Clone, Debug)]
@@ -40,47 +40,48 @@ pub struct Room(Arc<FairPoolInner>);
 
 #[derive(Debug)]
 struct FairPoolInner {
-    size: usize,
+    capacity: usize,
     stall_timeout: Duration,
-    opened: Instant,
-    taken: Mutex<Taken>,
+    created_at: Instant,
+    reservations: Mutex<ReservationTable>,
 }
 
 #[derive(Debug, Default)]
-struct Taken {
-    total: usize,
-    seats: HashMap<u64, (usize, Arc<Seat>)>,
-    next_number: u64,
+struct ReservationTable {
+    total_size: usize,
+    /// The size and the state of each reservation, by its ID.
+    entries: HashMap<u64, (usize, Arc<ReservationState>)>,
+    next_id: u64,
 }
 
 /// The part of a reservation that is shared with its pool.
 #[derive(Debug)]
-pub(crate) struct Seat {
+pub(crate) struct ReservationState {
     client: IpAddr,
     /// Time of the last progress, by the clock of the pool.
-    still_since: AtomicU64,
-    is_lost: AtomicBool,
-    loser: AtomicWaker,
+    last_progress_ms: AtomicU64,
+    is_evicted: AtomicBool,
+    eviction_waker: AtomicWaker,
 }
 
 /// A client's reservation in a [`Room`]. Dropping it frees the space.
 #[derive(Debug)]
 pub struct Place {
-    room: Room,
-    number: u64,
-    pub(crate) seat: Arc<Seat>,
+    pool: Room,
+    id: u64,
+    pub(crate) state: Arc<ReservationState>,
 }
 
 impl Room {
     /// Creates an empty pool of this size. Reservations without progress for `stall_timeout` can be
     /// evicted.
     #[must_use]
-    pub fn new(size: usize, stall_timeout: Duration) -> Room {
+    pub fn new(capacity: usize, stall_timeout: Duration) -> Room {
         Room(Arc::new(FairPoolInner {
-            size,
+            capacity,
             stall_timeout,
-            opened: Instant::now(),
-            taken: Mutex::default(),
+            created_at: Instant::now(),
+            reservations: Mutex::default(),
         }))
     }
 
@@ -88,65 +89,76 @@ impl Room {
     /// evicted.
     #[must_use]
     pub fn place(&self, client: IpAddr, size: usize) -> Option<Place> {
-        let mut taken = self.0.taken.lock();
-        let number = taken.next_number;
-        taken.next_number += 1;
-        let seat = Arc::new(Seat {
+        let mut reservations = self.0.reservations.lock();
+        let id = reservations.next_id;
+        reservations.next_id += 1;
+        let state = Arc::new(ReservationState {
             client,
-            still_since: AtomicU64::new(self.now()),
-            is_lost: AtomicBool::new(false),
-            loser: AtomicWaker::new(),
+            last_progress_ms: AtomicU64::new(self.now_ms()),
+            is_evicted: AtomicBool::new(false),
+            eviction_waker: AtomicWaker::new(),
         });
-        taken.seats.insert(number, (0, seat.clone()));
-        drop(taken);
-        let place = Place {
-            room: self.clone(),
-            number,
-            seat,
+        reservations.entries.insert(id, (0, state.clone()));
+        drop(reservations);
+
+        let reservation = Place {
+            pool: self.clone(),
+            id,
+            state,
         };
-        place.grow(size).then_some(place)
+        reservation.grow(size).then_some(reservation)
     }
 
     /// How much space is taken.
     #[must_use]
     pub fn taken(&self) -> usize {
-        self.0.taken.lock().total
+        self.0.reservations.lock().total_size
     }
 
     /// Milliseconds since the pool was created, counted from 1.
-    fn now(&self) -> u64 {
-        u64::try_from(self.0.opened.elapsed().as_millis()).map_or(MOVING - 1, |ms| ms + 1)
+    fn now_ms(&self) -> u64 {
+        u64::try_from(self.0.created_at.elapsed().as_millis())
+            .map_or(ALWAYS_ACTIVE - 1, |ms| ms + 1)
     }
 }
 
 impl Place {
     /// Enlarges the reservation. False if there is not enough space, or if it has been evicted.
     #[must_use]
-    pub fn grow(&self, more: usize) -> bool {
+    pub fn grow(&self, additional: usize) -> bool {
         self.moved();
         let FairPoolInner {
-            size,
+            capacity,
             stall_timeout,
             ..
-        } = *self.room.0;
-        let mut taken = self.room.0.taken.lock();
-        let Some((own, _)) = taken.seats.get(&self.number) else {
+        } = *self.pool.0;
+        let mut reservations = self.pool.0.reservations.lock();
+        let Some((reserved, _)) = reservations.entries.get(&self.id) else {
             return false;
         };
+
         // A reservation larger than half of the pool counts as half. So it is accepted, and leaves
         // space for others.
-        let more = (own + more).min(size.div_ceil(2)).saturating_sub(*own);
-        if taken.total + more > size {
-            let timeout_ms = u64::try_from(stall_timeout.as_millis()).unwrap_or(MOVING);
-            let before = self.room.now().checked_sub(timeout_ms);
-            taken.clear(size - size / CLEARED_PART, more, self.number, before);
+        let additional = (reserved + additional)
+            .min(capacity.div_ceil(2))
+            .saturating_sub(*reserved);
+        if reservations.total_size + additional > capacity {
+            let timeout_ms = u64::try_from(stall_timeout.as_millis()).unwrap_or(ALWAYS_ACTIVE);
+            let stall_cutoff_ms = self.pool.now_ms().checked_sub(timeout_ms);
+            reservations.evict_stalled(
+                capacity - capacity / EVICTION_DIVISOR,
+                additional,
+                self.id,
+                stall_cutoff_ms,
+            );
         }
-        if taken.total + more > size {
+        if reservations.total_size + additional > capacity {
             return false;
         }
-        taken.total += more;
-        if let Some((own, _)) = taken.seats.get_mut(&self.number) {
-            *own += more;
+
+        reservations.total_size += additional;
+        if let Some((reserved, _)) = reservations.entries.get_mut(&self.id) {
+            *reserved += additional;
         }
         true
     }
@@ -154,41 +166,43 @@ impl Place {
     /// Corrects an estimated reservation. Space that is already in use cannot be refused, so the
     /// pool can exceed its capacity afterwards.
     pub fn resize(&self, size: usize) {
-        let size = size.min(self.room.0.size.div_ceil(2));
-        let mut taken = self.room.0.taken.lock();
-        if let Some((own, _)) = taken.seats.get_mut(&self.number) {
-            let before = std::mem::replace(own, size);
-            taken.total = taken.total - before + size;
+        let size = size.min(self.pool.0.capacity.div_ceil(2));
+        let mut reservations = self.pool.0.reservations.lock();
+        if let Some((reserved, _)) = reservations.entries.get_mut(&self.id) {
+            let previous_size = std::mem::replace(reserved, size);
+            reservations.total_size = reservations.total_size - previous_size + size;
         }
     }
 
     /// Records progress.
     pub fn moved(&self) {
-        self.seat.still_since.store(self.room.now(), SeqCst);
+        self.state
+            .last_progress_ms
+            .store(self.pool.now_ms(), SeqCst);
     }
 
     /// Marks the reservation as in constant use until [`Place::moved`] is called.
     pub fn moves(&self) {
-        self.seat.still_since.store(MOVING, SeqCst);
+        self.state.last_progress_ms.store(ALWAYS_ACTIVE, SeqCst);
     }
 
     /// Marks the reservation as having made no progress yet, so that it is evicted before its
     /// client's others.
     pub fn never_moved(&self) {
-        self.seat.still_since.store(NEVER, Relaxed);
+        self.state.last_progress_ms.store(NO_PROGRESS, Relaxed);
     }
 
     /// Ready once the reservation is evicted. If several tasks poll, only the last one is woken.
     pub fn poll_lost(&self, context: &mut Context<'_>) -> Poll<()> {
-        self.seat.poll_lost(context)
+        self.state.poll_evicted(context)
     }
 }
 
-impl Seat {
-    pub(crate) fn poll_lost(&self, context: &mut Context<'_>) -> Poll<()> {
+impl ReservationState {
+    pub(crate) fn poll_evicted(&self, context: &mut Context<'_>) -> Poll<()> {
         // Register first, so that an eviction after the check wakes the task.
-        self.loser.register(context.waker());
-        if self.is_lost.load(Relaxed) {
+        self.eviction_waker.register(context.waker());
+        if self.is_evicted.load(Relaxed) {
             Poll::Ready(())
         } else {
             Poll::Pending
@@ -198,39 +212,54 @@ impl Seat {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut taken = self.room.0.taken.lock();
-        taken.remove(self.number);
+        let mut reservations = self.pool.0.reservations.lock();
+        reservations.remove(self.id);
     }
 }
 
-impl Taken {
-    fn remove(&mut self, number: u64) -> Option<Arc<Seat>> {
-        let (size, seat) = self.seats.remove(&number)?;
-        self.total -= size;
-        Some(seat)
+impl ReservationTable {
+    fn remove(&mut self, id: u64) -> Option<Arc<ReservationState>> {
+        let (size, state) = self.entries.remove(&id)?;
+        self.total_size -= size;
+        Some(state)
     }
 
-    /// Evicts reservations without progress since `before`, until `more` fits below `goal`.
-    fn clear(&mut self, goal: usize, more: usize, newcomer: u64, before: Option<u64>) {
-        let mut of_client: HashMap<IpAddr, usize> = HashMap::new();
-        for (size, seat) in self.seats.values() {
-            *of_client.entry(seat.client).or_default() += size;
+    /// Evicts reservations without progress since `stall_cutoff_ms`, until `additional` fits below
+    /// `target_size`.
+    fn evict_stalled(
+        &mut self,
+        target_size: usize,
+        additional: usize,
+        exempt_id: u64,
+        stall_cutoff_ms: Option<u64>,
+    ) {
+        let mut size_by_client: HashMap<IpAddr, usize> = HashMap::new();
+        for (size, state) in self.entries.values() {
+            *size_by_client.entry(state.client).or_default() += size;
         }
-        let mut still: Vec<_> = self
-            .seats
+
+        // Order by the client's total size, largest first, and then by the time of the last
+        // progress.
+        let mut stalled: Vec<_> = self
+            .entries
             .iter()
-            .map(|(number, (_, seat))| (seat, seat.still_since.load(Relaxed), *number))
-            .filter(|(_, since, number)| Some(*since) <= before && *number != newcomer)
-            .map(|(seat, since, number)| (Reverse(of_client[&seat.client]), since, number))
+            .map(|(id, (_, state))| (state, state.last_progress_ms.load(Relaxed), *id))
+            .filter(|(_, progress_ms, id)| {
+                stall_cutoff_ms.is_some_and(|cutoff| *progress_ms <= cutoff) && *id != exempt_id
+            })
+            .map(|(state, progress_ms, id)| {
+                (Reverse(size_by_client[&state.client]), progress_ms, id)
+            })
             .collect();
-        still.sort_unstable();
-        for (_, _, number) in still {
-            if self.total + more <= goal {
+        stalled.sort_unstable();
+
+        for (_, _, id) in stalled {
+            if self.total_size + additional <= target_size {
                 return;
             }
-            if let Some(seat) = self.remove(number) {
-                seat.is_lost.store(true, Relaxed);
-                seat.loser.wake();
+            if let Some(state) = self.remove(id) {
+                state.is_evicted.store(true, Relaxed);
+                state.eviction_waker.wake();
             }
         }
     }
@@ -241,18 +270,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_corrected_place_frees_space_or_overfills_the_room() {
-        let room = Room::new(100, Duration::from_secs(3600));
-        let place = |size| room.place(IpAddr::from([127, 0, 0, 1]), size);
-        let first = place(50).unwrap();
-        let second = place(50).unwrap();
+    fn resize_frees_space_or_exceeds_the_capacity() {
+        let pool = Room::new(100, Duration::from_secs(3600));
+        let reserve = |size| pool.place(IpAddr::from([127, 0, 0, 1]), size);
+        let first = reserve(50).unwrap();
+        let second = reserve(50).unwrap();
+
         first.resize(10);
-        let third = place(40).unwrap();
+        let third = reserve(40).unwrap();
         first.resize(1000);
-        assert_eq!(room.taken(), 140, "no place counts as more than half");
+        assert_eq!(pool.taken(), 140, "no place counts as more than half");
+
         drop(third);
-        assert!(place(1).is_none());
+        assert!(reserve(1).is_none());
         drop((first, second));
-        assert_eq!(room.taken(), 0);
+        assert_eq!(pool.taken(), 0);
     }
 }

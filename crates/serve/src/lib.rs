@@ -14,7 +14,6 @@
 //! large as HTTP/2 allows, so only the windows of requests matter. A client is identified by its
 //! address ([`client_of`]).
 
-mod answer;
 mod authority;
 mod bind;
 mod clients;
@@ -23,13 +22,14 @@ mod fair_pool;
 mod frames;
 mod linger;
 mod listener;
-mod outbox;
 mod overflow;
-mod sending;
+mod response;
+mod response_abort;
 mod shutdown;
 mod sniff;
 mod startup_gate;
 mod upgrade;
+mod write_batching;
 
 use std::{
     convert::Infallible,
@@ -59,23 +59,23 @@ use kv_tls::{AnyStream, PeerCertificate, ServerTls, begins_tls};
 use tokio::{net::TcpStream, sync::OwnedSemaphorePermit, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use answer::{Answer, AnyBody, BoxError, too_many_requests};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use authority::fuzz;
-use authority::{AnyAuthority, PAYLOAD_BYTES_MAX};
+use authority::{AuthorityRewriter, PAYLOAD_BYTES_MAX};
 pub use clients::{Clients, client_of};
-use clients::{Connection, STREAMS_MAX, Underway};
+use clients::{Connection, RequestGuard, STREAMS_MAX};
 pub use descriptors::raise_open_files;
 pub use fair_pool::{Place, Room};
-use linger::{Lent, discard, lend, linger};
+use linger::{LentStream, discard_input, lend, linger};
 pub use listener::{Listener, LocalListener, notice_disappearance};
-use outbox::Outbox;
-use sending::Streams;
-pub use sending::ends_with;
-use sniff::{Sniffed, sniff};
+use response::{BoxBody, BoxError, ResponseBody, too_many_requests};
+use response_abort::StreamExecutor;
+pub use response_abort::ends_with;
+use sniff::{SniffedStream, sniff};
 use startup_gate::StartupGate;
-use upgrade::Pending;
+use upgrade::PendingUpgrade;
 pub use upgrade::Upgrade;
+use write_batching::BatchingStream;
 
 /// For the other crates of Quorate. It changes without notice.
 #[doc(hidden)]
@@ -112,7 +112,7 @@ const FRAME_BYTES_MAX: u32 = 256 << 10;
 /// memory.
 const RESETS_MAX: usize = 1 << 16;
 /// Pause after a failed accept, for example without free file descriptors, to avoid a busy loop.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The protocol of a port.
 #[derive(Clone, Debug)]
@@ -176,10 +176,10 @@ pub struct Sender {
 
 // hyper is generic over the service and the connection. With a single type for each, and boxed
 // futures, it is compiled once here and not again for every server of the workspace.
-type Connect = Arc<dyn Fn(Sender) -> Service + Send + Sync>;
-type Service = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<AnyBody>> + Send>;
+type ServiceFactory = Arc<dyn Fn(Sender) -> BoxService + Send + Sync>;
+type BoxService = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<BoxBody>> + Send>;
 
-fn with_any_body<B>(response: Response<B>) -> Response<AnyBody>
+fn box_response_body<B>(response: Response<B>) -> Response<BoxBody>
 where
     B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
@@ -188,23 +188,28 @@ where
 
 impl Port {
     /// Serves connections until the port is stopped, and returns when the last one has ended: true
-    /// if none had to be cut off. `connect` creates the service of each connection.
-    pub async fn serve<C, S, F, B>(self, listener: impl Into<Listener>, connect: C) -> bool
+    /// if none had to be cut off. `make_service` creates the service of each connection.
+    pub async fn serve<C, S, F, B>(self, listener: impl Into<Listener>, make_service: C) -> bool
     where
         C: Fn(Sender) -> S + Send + Sync + 'static,
         S: Fn(Request<Incoming>) -> F + Send + 'static,
         F: Future<Output = Response<B>> + Send + 'static,
         B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
-        let connect = move |sender| -> Service {
-            let service = connect(sender);
+        let make_service = move |sender| -> BoxService {
+            let service = make_service(sender);
             // An async block would contain the future twice (rust-lang/rust#62958).
-            Box::new(move |request| Box::pin(service(request).map(with_any_body)))
+            Box::new(move |request| Box::pin(service(request).map(box_response_body)))
         };
-        self.serve_any(listener.into(), Arc::new(connect)).await
+        self.serve_boxed(listener.into(), Arc::new(make_service))
+            .await
     }
 
-    fn serve_any(self, listener: Listener, connect: Connect) -> BoxFuture<'static, bool> {
+    fn serve_boxed(
+        self,
+        listener: Listener,
+        make_service: ServiceFactory,
+    ) -> BoxFuture<'static, bool> {
         Box::pin(async move {
             let mut connections = JoinSet::new();
             loop {
@@ -217,7 +222,7 @@ impl Port {
                         Ok(accepted) => accepted,
                         Err(error) => {
                             tracing::warn!(%error, "cannot accept a connection");
-                            tokio::time::sleep(ACCEPT_PAUSE).await;
+                            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                             continue;
                         }
                     },
@@ -225,48 +230,56 @@ impl Port {
 
                 let port = self.clone();
                 if let Some(connection) = self.clients.connect(address.ip()) {
-                    connections.spawn(contained(port.connection(
+                    connections.spawn(contained(port.serve_connection(
                         stream,
                         address,
                         connection,
-                        connect.clone(),
+                        make_service.clone(),
                     )));
-                } else if let Some(permit) = self.enter_overflow(address).await {
-                    connections.spawn(contained(port.overflow(
+                } else if let Some(permit) = self.acquire_overflow_permit(address).await {
+                    connections.spawn(contained(port.serve_overflow(
                         stream,
                         address,
                         permit,
-                        connect.clone(),
+                        make_service.clone(),
                     )));
                 }
             }
+
             drop(listener);
-            let ending = async { while connections.join_next().await.is_some() {} };
-            let has_finished = tokio::time::timeout(self.drain_timeout, ending)
-                .await
-                .is_ok();
-            if !has_finished && !self.drain_timeout.is_zero() {
-                tracing::warn!(
-                    open = connections.len(),
-                    "some requests did not finish in time; closing their connections"
-                );
-            }
-            connections.shutdown().await;
-            has_finished
+            self.drain(connections).await
         })
     }
 
-    async fn connection(
+    /// Waits up to the drain timeout for the connections to end, and aborts the rest. Returns
+    /// whether all of them ended in time.
+    async fn drain(&self, mut connections: JoinSet<()>) -> bool {
+        let all_ended = async { while connections.join_next().await.is_some() {} };
+        let has_finished = tokio::time::timeout(self.drain_timeout, all_ended)
+            .await
+            .is_ok();
+        if !has_finished && !self.drain_timeout.is_zero() {
+            tracing::warn!(
+                open = connections.len(),
+                "some requests did not finish in time; closing their connections"
+            );
+        }
+
+        connections.shutdown().await;
+        has_finished
+    }
+
+    async fn serve_connection(
         self,
         stream: TcpStream,
         address: SocketAddr,
         connection: Arc<Connection>,
-        connect: Connect,
+        make_service: ServiceFactory,
     ) {
         let serve = async {
             match self.handshake(stream, address).await? {
                 Some((stream, sender)) => {
-                    self.speak_http(stream, connection.clone(), connect(sender))
+                    self.serve_http(stream, connection.clone(), make_service(sender))
                         .await
                 }
                 None => Ok(()),
@@ -277,7 +290,7 @@ impl Port {
 
     /// Waits until a connection above the limit can be handled; `None` if the port stops. Later
     /// connections stay in the kernel's queue meanwhile.
-    async fn enter_overflow(&self, address: SocketAddr) -> Option<OwnedSemaphorePermit> {
+    async fn acquire_overflow_permit(&self, address: SocketAddr) -> Option<OwnedSemaphorePermit> {
         // Only some rejections are logged, because clients retry quickly.
         let rejected = self.clients.connections_refused();
         if rejected == 1 || rejected.is_multiple_of(1000) {
@@ -290,18 +303,19 @@ impl Port {
     }
 
     /// Refuses a connection above the limit, or serves it once another one has ended.
-    async fn overflow(
+    async fn serve_overflow(
         self,
         stream: TcpStream,
         address: SocketAddr,
         permit: OwnedSemaphorePermit,
-        connect: Connect,
+        make_service: ServiceFactory,
     ) {
         let handshake =
             tokio::time::timeout(overflow::STEP_TIMEOUT, self.handshake(stream, address));
         let Ok(Ok(Some((stream, sender)))) = handshake.await else {
             return;
         };
+
         let admission = overflow::admit_or_refuse(stream, &self.clients, address.ip());
         let Some(Ok(Some((stream, connection)))) = self.stop.run_until_cancelled(admission).await
         else {
@@ -310,15 +324,16 @@ impl Port {
 
         // The connection counts as busy at first. Otherwise the next one in the kernel's queue
         // would evict it before its first request.
-        let busy = connection.begin();
+        let busy_guard = connection.begin_request();
         drop(permit);
-        let serve = self.speak_http(stream, connection.clone(), connect(sender));
+
+        let serve = self.serve_http(stream, connection.clone(), make_service(sender));
         let mut serve = pin!(self.supervise(address, &connection, Box::pin(serve)));
         if tokio::time::timeout(overflow::STEP_TIMEOUT, &mut serve)
             .await
             .is_err()
         {
-            drop(busy);
+            drop(busy_guard);
             serve.await;
         }
     }
@@ -332,8 +347,8 @@ impl Port {
     ) {
         let result = tokio::select! {
             biased;
-            result = sending::send(serve) => result.unwrap_or(Ok(())),
-            why = connection.given_up(self.timing.first) => Err(why.into()),
+            result = response_abort::run_until_evicted(serve) => result.unwrap_or(Ok(())),
+            reason = connection.wait_for_close_reason(self.timing.first) => Err(reason.into()),
         };
         if let Err(error) = result {
             tracing::debug!(%address, %error, "connection ended");
@@ -350,10 +365,14 @@ impl Port {
             Security::Plain => None,
             Security::Tls(tls) => Some(tls),
             Security::Either(tls) => {
-                let begins = self.stop.run_until_cancelled(begins_tls(&stream)).await;
-                begins.transpose()?.unwrap_or_default().then_some(tls)
+                let is_tls = self.stop.run_until_cancelled(begins_tls(&stream)).await;
+                match is_tls.transpose()? {
+                    Some(true) => Some(tls),
+                    Some(false) | None => None,
+                }
             }
         };
+
         let mut sender = Sender {
             address,
             is_secure: tls.is_some(),
@@ -362,6 +381,7 @@ impl Port {
         let Some(tls) = tls else {
             return Ok(Some((Box::new(stream), sender)));
         };
+
         match self.stop.run_until_cancelled(tls.accept(stream)).await {
             None => Ok(None),
             Some(Ok((stream, certificate))) => {
@@ -377,11 +397,11 @@ impl Port {
         }
     }
 
-    async fn speak_http(
+    async fn serve_http(
         &self,
         stream: AnyStream,
         connection: Arc<Connection>,
-        service: Service,
+        service: BoxService,
     ) -> Result<(), BoxError> {
         let Some(stream) = self
             .stop
@@ -391,46 +411,51 @@ impl Port {
         else {
             return Ok(());
         };
+
         if stream.is_http2 {
-            self.speak_http2(stream, connection, service).await
+            self.serve_http2(stream, connection, service).await
         } else {
-            self.speak_http1(stream, connection, service).await
+            self.serve_http1(stream, connection, service).await
         }
     }
 
-    async fn speak_http1(
+    async fn serve_http1(
         &self,
-        stream: Sniffed<AnyStream>,
+        stream: SniffedStream<AnyStream>,
         connection: Arc<Connection>,
-        service: Service,
+        service: BoxService,
     ) -> Result<(), BoxError> {
-        let upgrade = Pending::default();
+        let upgrade = PendingUpgrade::default();
         let pending = upgrade.clone();
         let service = service_fn(move |request| {
             let pending = pending.clone();
-            respond(&connection, &service, request, move |response, underway| {
-                pending.answer(response, underway)
+            handle_request(&connection, &service, request, move |response, guard| {
+                pending.intercept_response(response, guard)
             })
         });
-        let mut http = self.http1().serve_connection(TokioIo::new(stream), service);
-        until_stopped(Pin::new(&mut http), &self.stop).await?;
+
+        let mut http = self
+            .http1_builder()
+            .serve_connection(TokioIo::new(stream), service);
+        serve_until_stopped(Pin::new(&mut http), &self.stop).await?;
+
         let http1::Parts { io, read_buf, .. } = http.into_parts();
-        let (stream, returned) = lend(io.into_inner().unread(read_buf));
+        let (stream, stream_receiver) = lend(io.into_inner().put_back(read_buf));
         // A client may still be sending a request that has been rejected. Idle clients must not
         // delay a port that stops.
-        if upgrade.speak(Box::new(stream)).await || !self.stop.is_cancelled() {
-            linger(returned).await;
+        if upgrade.run_handler(Box::new(stream)).await || !self.stop.is_cancelled() {
+            linger(stream_receiver).await;
         }
         Ok(())
     }
 
-    async fn speak_http2(
+    async fn serve_http2(
         &self,
-        stream: Sniffed<AnyStream>,
+        stream: SniffedStream<AnyStream>,
         connection: Arc<Connection>,
-        service: Service,
+        service: BoxService,
     ) -> Result<(), BoxError> {
-        connection.spoke();
+        connection.mark_established();
         match self.clients.closed_gate() {
             // Boxed, because few connections need it.
             Some(gate) => Box::pin(self.serve_gated(gate, stream, connection, service)).await,
@@ -440,45 +465,48 @@ impl Port {
 
     async fn serve_ungated(
         &self,
-        stream: Sniffed<AnyStream>,
+        stream: SniffedStream<AnyStream>,
         connection: Arc<Connection>,
-        service: Service,
+        service: BoxService,
     ) -> Result<(), BoxError> {
-        let (stream, returned) = lend(stream);
-        let ended = self
+        let (stream, stream_receiver) = lend(stream);
+        let result = self
             .run_http2(stream, connection, service, &self.stop)
             .await;
+
         if self.stop.is_cancelled() {
-            linger(returned).await;
+            linger(stream_receiver).await;
         }
-        ended
+        result
     }
 
+    /// Serves an HTTP/2 connection that arrived while the server is still starting.
     async fn serve_gated(
         &self,
         gate: &StartupGate,
-        stream: Sniffed<AnyStream>,
+        stream: SniffedStream<AnyStream>,
         connection: Arc<Connection>,
-        service: Service,
+        service: BoxService,
     ) -> Result<(), BoxError> {
         let held = self.stop.run_until_cancelled(gate.hold(stream)).await;
-        let (stream, visit) = match held.transpose()? {
+        let (stream, window) = match held.transpose()? {
             None => return Ok(()),
             Some((stream, None)) => return self.serve_ungated(stream, connection, service).await,
-            Some((stream, Some(visit))) => (stream, visit),
+            Some((stream, Some(window))) => (stream, window),
         };
-        let (stream, returned) = lend(stream);
-        let over = self.stop.child_token();
+
+        let (stream, stream_receiver) = lend(stream);
+        let window_closed = self.stop.child_token();
         tokio::select! {
             biased;
-            ended = self.run_http2(stream, connection, visit.guard(service), &over) => {
-                linger(returned).await;
-                ended
+            result = self.run_http2(stream, connection, window.wrap_service(service), &window_closed) => {
+                linger(stream_receiver).await;
+                result
             }
-            () = visit.sends_away(&over) => {
-                let mut stream = returned.await?;
-                startup_gate::send_away(&mut stream).await?;
-                discard(stream).await;
+            () = window.wait_for_rejection(&window_closed) => {
+                let mut stream = stream_receiver.await?;
+                startup_gate::send_goaway(&mut stream).await?;
+                discard_input(stream).await;
                 Ok(())
             }
         }
@@ -486,22 +514,27 @@ impl Port {
 
     async fn run_http2(
         &self,
-        stream: Lent<Sniffed<AnyStream>>,
+        stream: LentStream<SniffedStream<AnyStream>>,
         connection: Arc<Connection>,
-        service: Service,
+        service: BoxService,
         stop: &CancellationToken,
     ) -> Result<(), BoxError> {
-        let outbox = Outbox::new(AnyAuthority::new(stream), connection.clone());
-        let turn = outbox.turn();
-        let service =
-            service_fn(move |request| respond(&connection, &service, request, Answer::given));
-        let http = pin!(self.http2().serve_connection(TokioIo::new(outbox), service));
-        let mut http = pin!(until_stopped(http, stop));
-        std::future::poll_fn(|context| turn.poll_between(http.as_mut(), context)).await
+        let stream = BatchingStream::new(AuthorityRewriter::new(stream), connection.clone());
+        let yield_state = stream.yield_state();
+        let service = service_fn(move |request| {
+            handle_request(&connection, &service, request, ResponseBody::wrap_response)
+        });
+
+        let http = pin!(
+            self.http2_builder()
+                .serve_connection(TokioIo::new(stream), service)
+        );
+        let mut http = pin!(serve_until_stopped(http, stop));
+        std::future::poll_fn(|context| yield_state.poll_connection(http.as_mut(), context)).await
     }
 
-    fn http2(&self) -> http2::Builder<Streams> {
-        let mut builder = http2::Builder::new(Streams);
+    fn http2_builder(&self) -> http2::Builder<StreamExecutor> {
+        let mut builder = http2::Builder::new(StreamExecutor);
         builder
             .timer(TokioTimer::new())
             // A client that pauses, like curl in front of a full pipe, does not answer pings. One
@@ -520,7 +553,7 @@ impl Port {
         builder
     }
 
-    fn http1(&self) -> http1::Builder {
+    fn http1_builder(&self) -> http1::Builder {
         let mut builder = http1::Builder::new();
         builder
             .timer(TokioTimer::new())
@@ -531,7 +564,7 @@ impl Port {
     }
 }
 
-async fn until_stopped(
+async fn serve_until_stopped(
     mut connection: Pin<&mut impl GracefulConnection<Error = hyper::Error>>,
     stop: &CancellationToken,
 ) -> Result<(), BoxError> {
@@ -545,20 +578,21 @@ async fn until_stopped(
 
 /// Calls the service, unless the client has too many requests in progress. `finish` prepares the
 /// response for hyper.
-fn respond<F: FnOnce(Response<AnyBody>, Underway) -> Response<Answer>>(
+fn handle_request<F: FnOnce(Response<BoxBody>, RequestGuard) -> Response<ResponseBody>>(
     connection: &Arc<Connection>,
-    service: &Service,
+    service: &BoxService,
     request: Request<Incoming>,
     finish: F,
-) -> impl Future<Output = Result<Response<Answer>, Infallible>> + use<F> {
-    let answer = match connection.begin() {
-        Some(underway) => Ok((service(request), underway)),
+) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + use<F> {
+    let admission = match connection.begin_request() {
+        Some(guard) => Ok((service(request), guard)),
         None => Err(too_many_requests(request.headers())),
     };
+
     async move {
-        Ok(match answer {
-            Ok((answer, underway)) => finish(answer.await, underway),
-            Err(refusal) => refusal,
+        Ok(match admission {
+            Ok((response, guard)) => finish(response.await, guard),
+            Err(rejection) => rejection,
         })
     }
 }

@@ -22,31 +22,31 @@ use tokio::{
 const LINGER_MAX: Duration = Duration::from_secs(1);
 
 /// A stream that is returned to its owner when this value is dropped.
-pub(crate) struct Lent<T> {
+pub(crate) struct LentStream<T> {
     stream: Option<T>,
-    back: Option<oneshot::Sender<T>>,
+    return_sender: Option<oneshot::Sender<T>>,
 }
 
 /// Lends a stream. The receiver gets it back once the first value is dropped.
-pub(crate) fn lend<T>(stream: T) -> (Lent<T>, oneshot::Receiver<T>) {
-    let (back, returned) = oneshot::channel();
-    let lent = Lent {
+pub(crate) fn lend<T>(stream: T) -> (LentStream<T>, oneshot::Receiver<T>) {
+    let (return_sender, stream_receiver) = oneshot::channel();
+    let lent = LentStream {
         stream: Some(stream),
-        back: Some(back),
+        return_sender: Some(return_sender),
     };
-    (lent, returned)
+    (lent, stream_receiver)
 }
 
 /// Reads and discards what a client still sends, until it closes the connection or [`LINGER_MAX`]
 /// has passed.
-pub(crate) async fn linger<T: AsyncRead + Unpin>(returned: oneshot::Receiver<T>) {
-    if let Ok(Ok(stream)) = tokio::time::timeout(LINGER_MAX, returned).await {
-        discard(stream).await;
+pub(crate) async fn linger<T: AsyncRead + Unpin>(stream_receiver: oneshot::Receiver<T>) {
+    if let Ok(Ok(stream)) = tokio::time::timeout(LINGER_MAX, stream_receiver).await {
+        discard_input(stream).await;
     }
 }
 
 /// Reads and discards input until the client closes the connection, or [`LINGER_MAX`] has passed.
-pub(crate) async fn discard(mut stream: impl AsyncRead + Unpin) {
+pub(crate) async fn discard_input(mut stream: impl AsyncRead + Unpin) {
     // The result does not matter: nothing more can be done for the client.
     let _ = tokio::time::timeout(
         LINGER_MAX,
@@ -55,16 +55,17 @@ pub(crate) async fn discard(mut stream: impl AsyncRead + Unpin) {
     .await;
 }
 
-impl<T> Drop for Lent<T> {
+impl<T> Drop for LentStream<T> {
     fn drop(&mut self) {
-        if let (Some(stream), Some(back)) = (self.stream.take(), self.back.take()) {
+        if let (Some(stream), Some(return_sender)) = (self.stream.take(), self.return_sender.take())
+        {
             // Without a receiver, the stream is closed here.
-            let _ = back.send(stream);
+            let _ = return_sender.send(stream);
         }
     }
 }
 
-impl<T: Unpin> Lent<T> {
+impl<T: Unpin> LentStream<T> {
     fn stream(self: Pin<&mut Self>) -> Pin<&mut T> {
         Pin::new(
             self.get_mut()
@@ -75,7 +76,7 @@ impl<T: Unpin> Lent<T> {
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Lent<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for LentStream<T> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -85,7 +86,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Lent<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Lent<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for LentStream<T> {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -125,26 +126,27 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_client_can_send_until_it_closes_the_connection() {
-        let (near, mut client) = duplex(4);
-        let (mut lent, returned) = lend(near);
+        let (server, mut client) = duplex(4);
+        let (mut lent, stream_receiver) = lend(server);
         lent.write_all(b"bye").await.unwrap();
         lent.shutdown().await.unwrap();
         drop(lent);
+
         let client = async move {
             // More than the connection can buffer, before the client reads the last data.
             client.write_all(b"one more request").await.unwrap();
-            let mut goodbye = String::new();
-            client.read_to_string(&mut goodbye).await.unwrap();
-            goodbye
+            let mut received = String::new();
+            client.read_to_string(&mut received).await.unwrap();
+            received
         };
-        assert_eq!(tokio::join!(linger(returned), client).1, "bye");
+        assert_eq!(tokio::join!(linger(stream_receiver), client).1, "bye");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_stays_is_not_waited_for_without_end() {
-        let (near, _client) = duplex(4);
-        let (lent, returned) = lend(near);
+    async fn linger_times_out_if_the_client_never_closes() {
+        let (server, _client) = duplex(4);
+        let (lent, stream_receiver) = lend(server);
         drop(lent);
-        linger(returned).await;
+        linger(stream_receiver).await;
     }
 }

@@ -16,13 +16,14 @@ use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 /// The address of all clients of a Unix socket: they are on this machine.
-const LOCAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+const UNIX_CLIENT_ADDRESS: SocketAddr =
+    SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// How long a connection can be silent before the system probes whether the other end still exists.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 /// After how many unanswered probes the connection ends, and the time between two probes.
-const PROBES: u32 = 3;
-const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+const KEEPALIVE_PROBES: u32 = 3;
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Accepts connections.
 #[derive(Debug)]
@@ -46,9 +47,10 @@ impl LocalListener {
     /// # Errors
     /// Those of the operating system, such as `AddrInUse` if the file exists.
     pub async fn bind(path: &Path) -> io::Result<LocalListener> {
-        if is_abandoned(path).await {
+        if is_stale_socket(path).await {
             fs::remove_file(path)?;
         }
+
         let listener = UnixListener::bind(path)?;
         let listener = LocalListener {
             listener,
@@ -60,11 +62,13 @@ impl LocalListener {
 }
 
 /// Whether a process that was killed has left its socket behind.
-async fn is_abandoned(path: &Path) -> bool {
+async fn is_stale_socket(path: &Path) -> bool {
     // Connecting to any other file is refused as well.
     let is_socket = fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
-    let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
-    is_socket && UnixStream::connect(path).await.is_err_and(is_refused)
+    is_socket
+        && UnixStream::connect(path)
+            .await
+            .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
 }
 
 impl Drop for LocalListener {
@@ -74,16 +78,16 @@ impl Drop for LocalListener {
     }
 }
 
-/// Lets the system end a connection whose other end has disappeared without closing it, for example
-/// because of a power failure. HTTP/1.1 has no pings, so a watch without events would last for
-/// ever. Accepted connections inherit this from their listener.
+/// Enables TCP keepalive, which ends a connection whose other end has disappeared without closing
+/// it, for example because of a power failure. HTTP/1.1 has no pings, so a watch without events
+/// would last for ever. Accepted connections inherit this from their listener.
 pub fn notice_disappearance(socket: impl AsFd) {
     let socket = socket.as_fd();
-    let set = sockopt::set_tcp_keepidle(socket, SILENCE_MAX)
-        .and_then(|()| sockopt::set_tcp_keepintvl(socket, PROBE_INTERVAL))
-        .and_then(|()| sockopt::set_tcp_keepcnt(socket, PROBES))
+    let result = sockopt::set_tcp_keepidle(socket, KEEPALIVE_IDLE)
+        .and_then(|()| sockopt::set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL))
+        .and_then(|()| sockopt::set_tcp_keepcnt(socket, KEEPALIVE_PROBES))
         .and_then(|()| sockopt::set_socket_keepalive(socket, true));
-    if let Err(error) = set {
+    if let Err(error) = result {
         tracing::debug!(%error, "cannot enable keepalives");
     }
 }
@@ -110,7 +114,7 @@ impl Listener {
                 // The operating system has the same operations for both. So TLS and HTTP need to
                 // know only one type.
                 let stream = StdTcpStream::from(OwnedFd::from(stream.into_std()?));
-                Ok((TcpStream::from_std(stream)?, LOCAL))
+                Ok((TcpStream::from_std(stream)?, UNIX_CLIENT_ADDRESS))
             }
         }
     }
@@ -123,7 +127,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_socket_replaces_only_an_abandoned_one() {
+    async fn bind_replaces_only_a_stale_socket() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("socket");
         // Dropped without removing the file, as by a process that is killed.
@@ -140,11 +144,13 @@ mod tests {
         listener.accept().await.expect("accepted");
         let (mut stream, address) = listener.accept().await.expect("accepted");
         assert!(address.ip().is_loopback());
+
         client.write_all(b"hello").await.expect("sent");
         client.shutdown().await.expect("ended");
         let mut text = String::new();
         stream.read_to_string(&mut text).await.expect("read");
         assert_eq!(text, "hello");
+
         drop(listener);
         assert!(!path.exists());
 

@@ -23,11 +23,11 @@ use tokio::{
 };
 
 use crate::{
-    answer::TOO_MANY_CONNECTIONS,
     clients::{Clients, Connection},
     frames,
-    linger::discard,
-    sniff::{PREFACE, Sniffed, sniff},
+    linger::discard_input,
+    response::TOO_MANY_CONNECTIONS,
+    sniff::{PREFACE, SniffedStream, sniff},
 };
 
 /// How long a client above the limit may take for each step, such as the TLS handshake.
@@ -55,7 +55,7 @@ pub(crate) async fn admit_or_refuse(
         .ok()
         .transpose()?;
     if !sniffed.is_some_and(|sniffed| sniffed.is_http2) {
-        close_with(stream, TOO_MANY_CONNECTIONS).await?;
+        respond_and_close(stream, TOO_MANY_CONNECTIONS).await?;
         return Ok(None);
     }
 
@@ -66,19 +66,19 @@ pub(crate) async fn admit_or_refuse(
             result?;
             refuse_first_request(stream, received).await?;
         }
-        connection = free_connection(clients, address) => {
-            return Ok(Some((Box::new(Sniffed::http2(received.into(), stream)), connection)));
+        connection = wait_for_free_connection(clients, address) => {
+            return Ok(Some((Box::new(SniffedStream::new_http2(received.into(), stream)), connection)));
         }
         () = sleep(CONNECTION_WAIT_MAX) => {
             // One write, so that the library does not consider the connection ready in between.
-            let go_away = frames::go_away(messages::TOO_MANY_CONNECTIONS);
-            close_with(stream, &[&frames::DEFAULT_SETTINGS[..], &go_away].concat()).await?;
+            let go_away = frames::encode_goaway(messages::TOO_MANY_CONNECTIONS);
+            respond_and_close(stream, &[&frames::DEFAULT_SETTINGS[..], &go_away].concat()).await?;
         }
     }
     Ok(None)
 }
 
-async fn free_connection(clients: &Clients, address: IpAddr) -> Arc<Connection> {
+async fn wait_for_free_connection(clients: &Clients, address: IpAddr) -> Arc<Connection> {
     loop {
         if let Some(connection) = clients.connect_if_free(address) {
             return connection;
@@ -97,7 +97,11 @@ async fn refuse_first_request(mut stream: AnyStream, mut received: Vec<u8>) -> i
     };
     timeout(STEP_TIMEOUT, request).await.unwrap_or(Ok(()))?;
 
-    close_with(stream, &frames::go_away(messages::TOO_MANY_CONNECTIONS)).await
+    respond_and_close(
+        stream,
+        &frames::encode_goaway(messages::TOO_MANY_CONNECTIONS),
+    )
+    .await
 }
 
 /// Reads until `received` satisfies the condition. Never returns if it grows too large first.
@@ -117,14 +121,14 @@ async fn read_until(
     Ok(())
 }
 
-async fn close_with(mut stream: AnyStream, response: &[u8]) -> io::Result<()> {
+async fn respond_and_close(mut stream: AnyStream, response: &[u8]) -> io::Result<()> {
     let send = async {
         stream.write_all(response).await?;
         stream.shutdown().await
     };
     timeout(STEP_TIMEOUT, send).await??;
 
-    discard(stream).await;
+    discard_input(stream).await;
     Ok(())
 }
 
@@ -137,18 +141,18 @@ mod tests {
     use tokio::{io::duplex, time::Instant};
 
     use super::*;
-    use crate::clients::Underway;
+    use crate::clients::RequestGuard;
 
     const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-    fn full_server() -> (Clients, Underway) {
+    fn full_server() -> (Clients, RequestGuard) {
         let clients = Clients::new(1, 100);
-        let request = clients.connect(ADDRESS).unwrap().begin().unwrap();
+        let request = clients.connect(ADDRESS).unwrap().begin_request().unwrap();
         (clients, request)
     }
 
     /// Starts a request. Returns the server's end of the connection, and the response.
-    async fn call(window_bytes: u32) -> (AnyStream, h2::client::ResponseFuture) {
+    async fn start_request(window_bytes: u32) -> (AnyStream, h2::client::ResponseFuture) {
         let (client, server) = duplex(1 << 16);
         let mut builder = h2::client::Builder::new();
         builder.initial_connection_window_size(window_bytes);
@@ -163,14 +167,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_refusal_names_the_cause_and_only_other_libraries_wait_for_it() {
+    async fn goaway_names_the_cause_and_is_delayed_only_for_third_party_clients() {
         let (clients, _request) = full_server();
         for (window_bytes, wait) in [
             ((1 << 31) - 1, Duration::ZERO),
             (1 << 20, CONNECTION_WAIT_MAX),
         ] {
             let started = Instant::now();
-            let (stream, response) = call(window_bytes).await;
+            let (stream, response) = start_request(window_bytes).await;
             assert!(
                 admit_or_refuse(stream, &clients, ADDRESS)
                     .await
@@ -195,7 +199,7 @@ mod tests {
             sleep(CONNECTION_WAIT_MAX / 2).await;
             drop(request);
         });
-        let (stream, response) = call(1 << 20).await;
+        let (stream, response) = start_request(1 << 20).await;
         let (stream, _connection) = admit_or_refuse(stream, &clients, ADDRESS)
             .await
             .unwrap()

@@ -14,7 +14,7 @@ pub(crate) const PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// A stream whose first bytes have already been read.
 #[derive(Debug)]
-pub(crate) struct Sniffed<T> {
+pub(crate) struct SniffedStream<T> {
     /// Whether it begins with the preface of HTTP/2.
     pub(crate) is_http2: bool,
     unread: Bytes,
@@ -25,7 +25,7 @@ pub(crate) struct Sniffed<T> {
 ///
 /// # Errors
 /// Those of the stream, or `UnexpectedEof` if it ends before any data arrives.
-pub(crate) async fn sniff<T: AsyncRead + Unpin>(mut stream: T) -> io::Result<Sniffed<T>> {
+pub(crate) async fn sniff<T: AsyncRead + Unpin>(mut stream: T) -> io::Result<SniffedStream<T>> {
     let mut head = [0; PREFACE.len()];
     let mut len = 0;
     while len < head.len() && head[..len] == PREFACE[..len] {
@@ -35,17 +35,18 @@ pub(crate) async fn sniff<T: AsyncRead + Unpin>(mut stream: T) -> io::Result<Sni
             n => len += n,
         }
     }
-    Ok(Sniffed {
+
+    Ok(SniffedStream {
         is_http2: head == PREFACE,
         unread: Bytes::copy_from_slice(&head[..len]),
         stream,
     })
 }
 
-impl<T> Sniffed<T> {
+impl<T> SniffedStream<T> {
     /// An HTTP/2 stream from which these first bytes have been read.
-    pub(crate) fn http2(unread: Bytes, stream: T) -> Sniffed<T> {
-        Sniffed {
+    pub(crate) fn new_http2(unread: Bytes, stream: T) -> SniffedStream<T> {
+        SniffedStream {
             is_http2: true,
             unread,
             stream,
@@ -53,13 +54,13 @@ impl<T> Sniffed<T> {
     }
 
     /// Puts back bytes that have been read.
-    pub(crate) fn unread(mut self, bytes: Bytes) -> Sniffed<T> {
+    pub(crate) fn put_back(mut self, bytes: Bytes) -> SniffedStream<T> {
         self.unread = [bytes, self.unread].concat().into();
         self
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Sniffed<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for SniffedStream<T> {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -75,7 +76,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Sniffed<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Sniffed<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for SniffedStream<T> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -112,19 +113,20 @@ mod tests {
 
     /// Sends `bytes` one at a time. Returns whether HTTP/2 was detected, and everything that can be
     /// read afterwards.
-    async fn sniffed(bytes: &[u8]) -> io::Result<(bool, Vec<u8>)> {
+    async fn sniff_bytewise(bytes: &[u8]) -> io::Result<(bool, Vec<u8>)> {
         let (mut client, server) = tokio::io::duplex(1);
         let bytes = bytes.to_vec();
         let writer = tokio::spawn(async move { client.write_all(&bytes).await });
+
         let mut stream = sniff(server).await?;
-        let mut all = Vec::new();
-        stream.read_to_end(&mut all).await?;
+        let mut received = Vec::new();
+        stream.read_to_end(&mut received).await?;
         writer.await.expect("no panic")?;
-        Ok((stream.is_http2, all))
+        Ok((stream.is_http2, received))
     }
 
     #[tokio::test]
-    async fn versions_are_told_apart_and_no_byte_is_lost() {
+    async fn sniff_detects_the_version_and_preserves_all_bytes() {
         for (bytes, is_http2) in [
             (&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\nrest"[..], true),
             (b"GET / HTTP/1.1\r\n\r\n", false),
@@ -132,11 +134,12 @@ mod tests {
             (b"P", false),
             (b"PUT /v1/kv/a HTTP/1.1\r\n", false),
         ] {
-            let (found, all) = sniffed(bytes).await.expect("no error");
-            assert_eq!((found, &all[..]), (is_http2, bytes));
+            let (detected_http2, received) = sniff_bytewise(bytes).await.expect("no error");
+            assert_eq!((detected_http2, &received[..]), (is_http2, bytes));
         }
+
         assert_eq!(
-            sniffed(b"").await.unwrap_err().kind(),
+            sniff_bytewise(b"").await.unwrap_err().kind(),
             io::ErrorKind::UnexpectedEof
         );
     }

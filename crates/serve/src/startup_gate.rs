@@ -3,14 +3,14 @@
 //!
 //! gRPC libraries use a connection once the server has sent its SETTINGS frame. Withholding that
 //! frame would keep them away, but would also block the calls that only this server can answer. So
-//! about twice a second, a client gets a *visit*: a short window for calls, which ends with GOAWAY.
-//! If the server cannot answer one of those calls yet, and another replica can, a second GOAWAY
-//! reports that none was processed, and the library transparently retries them on another
-//! connection. If no replica can, the service gets the calls and holds them.
+//! about twice a second, a client gets a short *call window*, which ends with GOAWAY. If the server
+//! cannot answer one of those calls yet, and another replica can, a second GOAWAY reports that none
+//! was processed, and the library transparently retries them on another connection. If no replica
+//! can, the service gets the calls and holds them.
 //!
-//! Libraries retry transparently only once. Visits are therefore aligned to the wall clock: when
-//! one server rejects a client, its visits to the others have ended too. With a clock skew above
-//! 100 ms, the retry can reach another server that is starting.
+//! Libraries retry transparently only once. Call windows are therefore aligned to the wall clock:
+//! when one server rejects a client, its windows at the others have ended too. With a clock skew
+//! above 100 ms, the retry can reach another server that is starting.
 //!
 //! Clients that send a request without waiting for SETTINGS, such as browsers and probes, are
 //! served at once.
@@ -34,27 +34,27 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::{frames, sniff::Sniffed};
+use crate::{frames, sniff::SniffedStream};
 
-/// Visits begin at multiples of this period. Together with `WAIT_MIN` and `GRACE`, it must stay
-/// below Kubernetes' probe timeout of 1 s.
-const PERIOD: Duration = Duration::from_millis(300);
-/// Minimum delay before a visit. Libraries that race addresses try the next one after 250 ms (RFC
-/// 8305), which must connect first.
-const WAIT_MIN: Duration = Duration::from_millis(350);
+/// Call windows begin at multiples of this period. Together with `WINDOW_DELAY_MIN` and
+/// `GRACE_PERIOD`, it must stay below Kubernetes' probe timeout of 1 s.
+const WINDOW_PERIOD: Duration = Duration::from_millis(300);
+/// Minimum delay before a call window. Libraries that race addresses try the next one after 250 ms
+/// (RFC 8305), which must connect first.
+const WINDOW_DELAY_MIN: Duration = Duration::from_millis(350);
 /// How long a client may begin calls.
-const VISIT: Duration = Duration::from_millis(50);
-/// How long the server waits for calls in transit after a visit.
-const GRACE: Duration = Duration::from_millis(100);
+const WINDOW_DURATION: Duration = Duration::from_millis(50);
+/// How long the server waits for calls in transit after a call window.
+const GRACE_PERIOD: Duration = Duration::from_millis(100);
 
 /// A client that sends more than this before its first request is not held back.
 const HELD_BYTES_MAX: usize = 4 << 10;
 /// The debug data of GOAWAY. Libraries show it in their error if the retry fails too.
-const REASON: &str = "quorate: this node is starting, see /readyz";
+const GOAWAY_REASON: &str = "quorate: this node is starting, see /readyz";
 
 type Service<R> = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, R> + Send>;
 
-/// What the gate does with a call that arrives during a visit.
+/// What the gate does with a call that arrives during a call window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GateAction {
     /// The service can answer it already, and gets it unless its client is sent away.
@@ -99,40 +99,44 @@ impl StartupGate {
         self.opened.is_cancelled()
     }
 
-    /// Waits until the server may send its settings. Returns the visit, unless the client can stay.
+    /// Waits until the server may send its settings. Returns the call window, unless the client can
+    /// stay.
     pub(crate) async fn hold<T: AsyncRead + Unpin>(
         &self,
-        mut stream: Sniffed<T>,
-    ) -> io::Result<(Sniffed<T>, Option<Visit>)> {
+        mut stream: SniffedStream<T>,
+    ) -> io::Result<(SniffedStream<T>, Option<CallWindow>)> {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let mut held = Vec::new();
-        let listen = async {
-            while held.len() <= HELD_BYTES_MAX && !is_exempt(&held) {
-                if stream.read_buf(&mut held).await? == 0 {
+        let mut received = Vec::new();
+        let read_until_exempt = async {
+            while received.len() <= HELD_BYTES_MAX && !is_exempt(&received) {
+                if stream.read_buf(&mut received).await? == 0 {
                     return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
                 }
             }
             Ok(())
         };
-        let is_visit = tokio::select! {
+
+        let needs_window = tokio::select! {
             biased;
             () = self.opened.cancelled() => false,
-            heard = listen => heard.map(|()| false)?,
-            () = sleep(until_next_visit(now)) => true,
+            result = read_until_exempt => result.map(|()| false)?,
+            () = sleep(time_until_next_window(now)) => true,
         };
-        let visit = is_visit.then(|| Visit {
+
+        let window = needs_window.then(|| CallWindow {
             gate: self.clone(),
             calls: Arc::default(),
             admitted: CancellationToken::new(),
         });
-        Ok((stream.unread(held.into()), visit))
+        Ok((stream.put_back(received.into()), window))
     }
 }
 
-fn until_next_visit(now: Duration) -> Duration {
-    let period_ms = PERIOD.as_millis();
-    let earliest_ms = (now + WAIT_MIN).as_millis();
-    WAIT_MIN + Duration::from_millis((earliest_ms.next_multiple_of(period_ms) - earliest_ms) as u64)
+fn time_until_next_window(now: Duration) -> Duration {
+    let period_ms = WINDOW_PERIOD.as_millis();
+    let earliest_ms = (now + WINDOW_DELAY_MIN).as_millis();
+    WINDOW_DELAY_MIN
+        + Duration::from_millis((earliest_ms.next_multiple_of(period_ms) - earliest_ms) as u64)
 }
 
 /// Whether the first bytes of a connection show that its client needs no holding back: it has sent
@@ -143,28 +147,29 @@ fn is_exempt(bytes: &[u8]) -> bool {
 }
 
 /// A connection whose waiting calls are either all admitted, or all repeated elsewhere.
-pub(crate) struct Visit {
+pub(crate) struct CallWindow {
     gate: StartupGate,
-    calls: Arc<Calls>,
+    calls: Arc<PendingCalls>,
     admitted: CancellationToken,
 }
 
 #[derive(Default)]
-struct Calls {
+struct PendingCalls {
     arrived: Notify,
     /// The shortest hold timeout of the calls that the server cannot answer yet.
     hold_timeout: Mutex<Option<Duration>>,
     /// The calls that the service has got at once, and has not answered yet.
-    passed: TaskTracker,
+    passed_through: TaskTracker,
 }
 
-impl Visit {
+impl CallWindow {
     /// Keeps calls from `service` until they are admitted.
-    pub(crate) fn guard<R: 'static>(&self, service: Service<R>) -> Service<R> {
+    pub(crate) fn wrap_service<R: 'static>(&self, service: Service<R>) -> Service<R> {
         let gate = self.gate.clone();
         let calls = self.calls.clone();
         let admitted = self.admitted.clone();
         let service = Arc::new(Mutex::new(service));
+
         Box::new(move |request| {
             if admitted.is_cancelled() {
                 return service.lock()(request);
@@ -173,11 +178,11 @@ impl Visit {
             match gate.policy.action(request.uri(), request.headers()) {
                 GateAction::Answer => {}
                 GateAction::Pass => {
-                    return Box::pin(calls.passed.track_future(service.lock()(request)));
+                    return Box::pin(calls.passed_through.track_future(service.lock()(request)));
                 }
                 GateAction::SendAwayAfter(timeout) => {
-                    let mut least = calls.hold_timeout.lock();
-                    *least = Some(least.map_or(timeout, |least| least.min(timeout)));
+                    let mut shortest = calls.hold_timeout.lock();
+                    *shortest = Some(shortest.map_or(timeout, |shortest| shortest.min(timeout)));
                 }
             }
 
@@ -192,13 +197,13 @@ impl Visit {
         })
     }
 
-    /// Cancels `over` when the client may begin no more calls. Returns only if it has to be sent
-    /// away: then none of its calls has been executed, or ever will be.
-    pub(crate) async fn sends_away(&self, over: &CancellationToken) {
+    /// Cancels `window_closed` when the client may begin no more calls. Returns only if it has to
+    /// be sent away: then none of its calls has been executed, or ever will be.
+    pub(crate) async fn wait_for_rejection(&self, window_closed: &CancellationToken) {
         let decision = self
             .gate
             .opened
-            .run_until_cancelled(self.should_send_away(over))
+            .run_until_cancelled(self.should_reject(window_closed))
             .await;
 
         // Checked last, because a call that was passed can be executed as soon as the gate opens.
@@ -208,15 +213,15 @@ impl Visit {
         }
     }
 
-    async fn should_send_away(&self, over: &CancellationToken) -> bool {
-        sleep(VISIT).await;
-        over.cancel();
-        sleep(GRACE).await;
+    async fn should_reject(&self, window_closed: &CancellationToken) -> bool {
+        sleep(WINDOW_DURATION).await;
+        window_closed.cancel();
+        sleep(GRACE_PERIOD).await;
 
-        // Whole periods from now, so that the wait does not end during a visit.
-        let mut periods = interval(PERIOD);
+        // Whole periods from now, so that the wait does not end during a call window.
+        let mut periods = interval(WINDOW_PERIOD);
         periods.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let began = periods.tick().await;
+        let started_at = periods.tick().await;
 
         // The first call of a distant or busy client can be late.
         self.calls.arrived.notified().await;
@@ -227,7 +232,9 @@ impl Visit {
             return false;
         }
 
-        while began.elapsed() + PERIOD <= hold_timeout || !self.calls.passed.is_empty() {
+        while started_at.elapsed() + WINDOW_PERIOD <= hold_timeout
+            || !self.calls.passed_through.is_empty()
+        {
             periods.tick().await;
         }
         true
@@ -236,8 +243,10 @@ impl Visit {
 
 /// Tells a client that none of its calls was processed. hyper can only say that of calls which it
 /// has not read yet.
-pub(crate) async fn send_away(stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
-    stream.write_all(&frames::go_away(REASON)).await?;
+pub(crate) async fn send_goaway(stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+    stream
+        .write_all(&frames::encode_goaway(GOAWAY_REASON))
+        .await?;
     stream.shutdown().await
 }
 
@@ -257,14 +266,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_request_or_the_largest_window_ends_the_wait() {
-        let window = |bytes: u32| frame(WINDOW_UPDATE, &bytes.to_be_bytes());
+    fn only_a_request_or_the_largest_flow_control_window_is_exempt() {
+        let window_update = |bytes: u32| frame(WINDOW_UPDATE, &bytes.to_be_bytes());
         // The payload of this frame resembles the header of a HEADERS frame.
         let settings = frame(SETTINGS, &frame(HEADERS, b"abc"));
         for (last, expected) in [
             (Vec::new(), false),
-            (window(4 << 20), false),
-            (window(0x7fff_0000), true),
+            (window_update(4 << 20), false),
+            (window_update(0x7fff_0000), true),
             (frame(HEADERS, b""), true),
         ] {
             let bytes = [&PREFACE[..], &settings, &last].concat();
@@ -275,11 +284,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn all_visits_begin_at_the_same_times(now_ms in 0..1_u64 << 48) {
+        fn call_windows_are_aligned_to_the_wall_clock(now_ms in 0..1_u64 << 48) {
             let now = Duration::from_millis(now_ms);
-            let wait = until_next_visit(now);
-            prop_assert!((WAIT_MIN..WAIT_MIN + PERIOD).contains(&wait));
-            prop_assert_eq!((now + wait).as_millis() % PERIOD.as_millis(), 0);
+            let wait = time_until_next_window(now);
+            prop_assert!((WINDOW_DELAY_MIN..WINDOW_DELAY_MIN + WINDOW_PERIOD).contains(&wait));
+            prop_assert_eq!((now + wait).as_millis() % WINDOW_PERIOD.as_millis(), 0);
         }
     }
 }

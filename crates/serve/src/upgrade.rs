@@ -12,8 +12,8 @@ use kv_tls::AnyStream;
 use parking_lot::Mutex;
 
 use crate::{
-    answer::{Answer, AnyBody},
-    clients::Underway,
+    clients::RequestGuard,
+    response::{BoxBody, ResponseBody},
 };
 
 /// An extension of a response with the status 101: what to do with the connection after it. The
@@ -23,11 +23,11 @@ use crate::{
 pub struct Upgrade(Arc<dyn Fn(AnyStream) -> BoxFuture<'static, ()> + Send + Sync>);
 
 impl Upgrade {
-    /// `speak` gets the connection, which is closed when its future ends.
+    /// `handler` gets the connection, which is closed when its future ends.
     pub fn new(
-        speak: impl Fn(AnyStream) -> BoxFuture<'static, ()> + Send + Sync + 'static,
+        handler: impl Fn(AnyStream) -> BoxFuture<'static, ()> + Send + Sync + 'static,
     ) -> Upgrade {
-        Upgrade(Arc::new(speak))
+        Upgrade(Arc::new(handler))
     }
 }
 
@@ -39,32 +39,32 @@ impl fmt::Debug for Upgrade {
 
 /// The upgrade of a connection, from its response until hyper is done.
 #[derive(Clone, Default)]
-pub(crate) struct Pending(Arc<Mutex<Option<(Upgrade, AnyBody, Underway)>>>);
+pub(crate) struct PendingUpgrade(Arc<Mutex<Option<(Upgrade, BoxBody, RequestGuard)>>>);
 
-impl Pending {
+impl PendingUpgrade {
     /// The response for hyper. If it has an upgrade, that is kept, and its request stays in
     /// progress.
-    pub(crate) fn answer(
+    pub(crate) fn intercept_response(
         &self,
-        mut response: Response<AnyBody>,
-        underway: Underway,
-    ) -> Response<Answer> {
+        mut response: Response<BoxBody>,
+        guard: RequestGuard,
+    ) -> Response<ResponseBody> {
         if response.status() == StatusCode::SWITCHING_PROTOCOLS
             && let Some(upgrade) = response.extensions_mut().remove()
         {
             let (head, body) = response.into_parts();
-            *self.0.lock() = Some((upgrade, body, underway));
-            return Response::from_parts(head, Answer::Own(None));
+            *self.0.lock() = Some((upgrade, body, guard));
+            return Response::from_parts(head, ResponseBody::Builtin(None));
         }
-        Answer::given(response, underway)
+        ResponseBody::wrap_response(response, guard)
     }
 
-    /// Speaks the other protocol. False if there was no upgrade.
-    pub(crate) async fn speak(self, stream: AnyStream) -> bool {
-        let Some((Upgrade(speak), _body, _underway)) = self.0.lock().take() else {
+    /// Runs the handler of the new protocol. False if there was no upgrade.
+    pub(crate) async fn run_handler(self, stream: AnyStream) -> bool {
+        let Some((Upgrade(handler), _body, _guard)) = self.0.lock().take() else {
             return false;
         };
-        speak(stream).await;
+        handler(stream).await;
         true
     }
 }

@@ -24,11 +24,11 @@ use kv_serve::{
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-struct Policy {
+struct TestPolicy {
     is_served_elsewhere: bool,
 }
 
-impl GatePolicy for Policy {
+impl GatePolicy for TestPolicy {
     fn action(&self, uri: &Uri, _: &HeaderMap) -> GateAction {
         match uri.path() {
             "/data" => GateAction::SendAwayAfter(Duration::ZERO),
@@ -44,27 +44,28 @@ impl GatePolicy for Policy {
 }
 
 /// A server that cannot answer `/data` and `/patient` yet.
-struct Starting {
+struct StartingServer {
     address: SocketAddr,
     opened: CancellationToken,
-    served: Arc<AtomicUsize>,
+    request_count: Arc<AtomicUsize>,
 }
 
-impl Starting {
-    async fn start() -> Starting {
-        Starting::with_policy(Policy {
+impl StartingServer {
+    async fn start() -> StartingServer {
+        StartingServer::with_policy(TestPolicy {
             is_served_elsewhere: true,
         })
         .await
     }
 
-    async fn with_policy(policy: Policy) -> Starting {
+    async fn with_policy(policy: TestPolicy) -> StartingServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let server = Starting {
+        let server = StartingServer {
             address: listener.local_addr().unwrap(),
             opened: CancellationToken::new(),
-            served: Arc::default(),
+            request_count: Arc::default(),
         };
+
         let clients = Clients::new(100, 100);
         let gate = StartupGate::new(server.opened.clone(), policy);
         set_startup_gate(&clients, gate);
@@ -76,13 +77,14 @@ impl Starting {
             stop: CancellationToken::new(),
             drain_timeout: Duration::ZERO,
         };
-        let served = server.served.clone();
+
+        let request_count = server.request_count.clone();
         let opened = server.opened.clone();
         tokio::spawn(port.serve(listener, move |_| {
-            let served = served.clone();
+            let request_count = request_count.clone();
             let opened = opened.clone();
             move |request: Request<hyper::body::Incoming>| {
-                served.fetch_add(1, SeqCst);
+                request_count.fetch_add(1, SeqCst);
                 let opened = opened.clone();
                 async move {
                     if request.uri().path() == "/held" {
@@ -96,23 +98,25 @@ impl Starting {
     }
 
     /// Waits for the server's settings, as gRPC's libraries do, and sends these requests. It reads
-    /// only afterwards, so that it cannot miss the visit on a busy machine.
-    async fn visit<const N: usize>(&self, paths: [&str; N]) -> [ResponseFuture; N] {
+    /// only afterwards, so that it cannot miss the call window on a busy machine.
+    async fn connect_and_send<const N: usize>(&self, paths: [&str; N]) -> [ResponseFuture; N] {
         let (mut from_server, to_server) =
             TcpStream::connect(self.address).await.unwrap().into_split();
         let (delayed, mut received) = tokio::io::duplex(64 << 10);
         let stream = tokio::io::join(delayed, to_server);
         let (mut sender, mut connection) = h2::client::handshake(stream).await.unwrap();
+
         from_server.peek(&mut [0]).await.unwrap();
-        let responses = paths.map(|path| send(&mut sender, path));
+        let responses = paths.map(|path| send_request(&mut sender, path));
         assert!((&mut connection).now_or_never().is_none());
+
         tokio::spawn(async move { tokio::io::copy(&mut from_server, &mut received).await });
         tokio::spawn(connection);
         responses
     }
 }
 
-fn send(sender: &mut SendRequest<Bytes>, path: &str) -> ResponseFuture {
+fn send_request(sender: &mut SendRequest<Bytes>, path: &str) -> ResponseFuture {
     let request = Request::get(format!("http://server{path}"))
         .body(())
         .unwrap();
@@ -120,9 +124,12 @@ fn send(sender: &mut SendRequest<Bytes>, path: &str) -> ResponseFuture {
 }
 
 #[tokio::test]
-async fn calls_that_are_sent_away_never_reach_the_service() {
-    let server = Starting::start().await;
-    for response in server.visit(["/status", "/data", "/patient"]).await {
+async fn calls_rejected_with_goaway_never_reach_the_service() {
+    let server = StartingServer::start().await;
+    for response in server
+        .connect_and_send(["/status", "/data", "/patient"])
+        .await
+    {
         let error = response.await.unwrap_err();
         assert!(error.is_go_away() && error.is_remote(), "{error}");
         assert!(
@@ -130,54 +137,56 @@ async fn calls_that_are_sent_away_never_reach_the_service() {
             "{error}"
         );
     }
+
     server.opened.cancel();
-    let [response] = server.visit(["/data"]).await;
+    let [response] = server.connect_and_send(["/data"]).await;
     assert_eq!(response.await.unwrap().status(), 200);
-    assert_eq!(server.served.load(SeqCst), 1);
+    assert_eq!(server.request_count.load(SeqCst), 1);
 }
 
 #[tokio::test]
-async fn calls_about_the_server_are_answered_during_a_visit() {
-    let server = Starting::start().await;
-    let [response] = server.visit(["/status"]).await;
+async fn status_calls_are_answered_while_the_gate_is_closed() {
+    let server = StartingServer::start().await;
+    let [response] = server.connect_and_send(["/status"]).await;
     assert_eq!(response.await.unwrap().status(), 200);
 }
 
 #[tokio::test]
-async fn a_patient_call_is_answered_once_the_server_is_ready() {
-    let server = Starting::start().await;
-    let [patient] = server.visit(["/patient"]).await;
-    // By then, the first visit has ended.
-    let [hasty] = server.visit(["/data"]).await;
-    hasty.await.unwrap_err();
-    assert_eq!(server.served.load(SeqCst), 0);
+async fn call_with_a_long_hold_is_answered_once_the_gate_opens() {
+    let server = StartingServer::start().await;
+    let [waiting] = server.connect_and_send(["/patient"]).await;
+    // By then, the first call window has ended.
+    let [rejected] = server.connect_and_send(["/data"]).await;
+    rejected.await.unwrap_err();
+    assert_eq!(server.request_count.load(SeqCst), 0);
+
     server.opened.cancel();
-    assert_eq!(patient.await.unwrap().status(), 200);
+    assert_eq!(waiting.await.unwrap().status(), 200);
 }
 
 #[tokio::test]
-async fn no_client_is_sent_away_unless_another_replica_serves() {
-    let server = Starting::with_policy(Policy {
+async fn no_client_is_rejected_unless_another_replica_serves() {
+    let server = StartingServer::with_policy(TestPolicy {
         is_served_elsewhere: false,
     })
     .await;
-    let [response] = server.visit(["/data"]).await;
+    let [response] = server.connect_and_send(["/data"]).await;
     assert_eq!(response.await.unwrap().status(), 200);
 }
 
 #[tokio::test]
-async fn a_call_that_its_client_repeats_does_not_wait_for_the_others_on_its_connection() {
-    let server = Starting::start().await;
-    let [_patient, repeated] = server.visit(["/patient", "/repeated"]).await;
+async fn passed_call_does_not_wait_for_other_calls_on_its_connection() {
+    let server = StartingServer::start().await;
+    let [_waiting, repeated] = server.connect_and_send(["/patient", "/repeated"]).await;
     assert_eq!(repeated.await.unwrap().status(), 200);
 }
 
 #[tokio::test]
-async fn no_client_is_sent_away_while_the_service_holds_one_of_its_calls() {
-    let server = Starting::start().await;
-    let responses = server.visit(["/held", "/data"]).await;
-    // By then, the first visit has ended.
-    let [later] = server.visit(["/data"]).await;
+async fn no_client_is_rejected_while_the_service_holds_one_of_its_calls() {
+    let server = StartingServer::start().await;
+    let responses = server.connect_and_send(["/held", "/data"]).await;
+    // By then, the first call window has ended.
+    let [later] = server.connect_and_send(["/data"]).await;
     later.await.unwrap_err();
 
     server.opened.cancel();

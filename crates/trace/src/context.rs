@@ -52,17 +52,22 @@ impl Context {
     pub fn of(headers: &HeaderMap) -> Option<Context> {
         let mut values = headers.get_all(TRACEPARENT).iter();
         let value = values.next()?.to_str().ok()?;
-        parse(value).filter(|_| values.next().is_none())
+        let context = parse_traceparent(value)?;
+        if values.next().is_some() {
+            return None;
+        }
+        Some(context)
     }
 
     /// Sets the context of a request.
     pub fn write(&self, headers: &mut HeaderMap) {
         if headers.contains_key(TRACESTATE)
-            && Context::of(headers).is_none_or(|known| known.trace != self.trace)
+            && Context::of(headers).is_none_or(|existing| existing.trace != self.trace)
         {
             // The `tracestate` header belongs to another trace.
             headers.remove(TRACESTATE);
         }
+
         if let Ok(value) = HeaderValue::try_from(self.header()) {
             headers.insert(TRACEPARENT, value);
         }
@@ -106,17 +111,20 @@ impl Default for Context {
 }
 
 /// Parses a `traceparent`. Later versions can append fields.
-fn parse(value: &str) -> Option<Context> {
+fn parse_traceparent(value: &str) -> Option<Context> {
     let mut fields = value.split('-');
-    let mut hex = |length: usize| {
+    let mut next_hex_field = |length: usize| {
         let field = fields.next()?;
-        let is_hex = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
-        (field.len() == length && field.bytes().all(is_hex)).then_some(field)
+        let is_hex = field
+            .bytes()
+            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+        (field.len() == length && is_hex).then_some(field)
     };
-    let version = hex(2)?;
-    let trace = hex(32)?;
-    let span = hex(16)?;
-    let flags = hex(2)?;
+    let version = next_hex_field(2)?;
+    let trace = next_hex_field(32)?;
+    let span = next_hex_field(16)?;
+    let flags = next_hex_field(2)?;
+
     let is_complete = version != "00" || fields.next().is_none();
     let context = Context {
         trace: u128::from_str_radix(trace, 16).ok()?,
@@ -130,41 +138,47 @@ fn parse(value: &str) -> Option<Context> {
 mod tests {
     use super::*;
 
-    const ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+    const TRACE_ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
     #[test]
-    fn known_flags_are_passed_on_in_the_known_version() {
-        for (flags, kept) in [("00", "00"), ("02", "02"), ("ff", "03")] {
-            let context = parse(&format!("cc-{ID}-00f067aa0ba902b7-{flags}-more")).unwrap();
-            assert_eq!(context.header(), format!("00-{ID}-00f067aa0ba902b7-{kept}"));
+    fn only_known_flags_are_propagated_as_version_0() {
+        for (flags, expected) in [("00", "00"), ("02", "02"), ("ff", "03")] {
+            let context =
+                parse_traceparent(&format!("cc-{TRACE_ID}-00f067aa0ba902b7-{flags}-more")).unwrap();
+            assert_eq!(
+                context.header(),
+                format!("00-{TRACE_ID}-00f067aa0ba902b7-{expected}")
+            );
         }
     }
 
     #[test]
-    fn only_valid_contexts_are_passed_on() {
+    fn only_valid_contexts_are_propagated() {
         for (value, is_valid) in [
-            (format!("00-{ID}-00f067aa0ba902b7-01"), true),
-            (format!("cc-{ID}-00f067aa0ba902b7-01-more"), true),
-            (format!("00-{ID}-00f067aa0ba902b7-01-more"), false),
-            (format!("ff-{ID}-00f067aa0ba902b7-01"), false),
+            (format!("00-{TRACE_ID}-00f067aa0ba902b7-01"), true),
+            (format!("cc-{TRACE_ID}-00f067aa0ba902b7-01-more"), true),
+            (format!("00-{TRACE_ID}-00f067aa0ba902b7-01-more"), false),
+            (format!("ff-{TRACE_ID}-00f067aa0ba902b7-01"), false),
             (
-                format!("00-{}-00f067aa0ba902b7-01", ID.to_uppercase()),
+                format!("00-{}-00f067aa0ba902b7-01", TRACE_ID.to_uppercase()),
                 false,
             ),
-            (format!("00-{ID}-0000000000000000-01"), false),
+            (format!("00-{TRACE_ID}-0000000000000000-01"), false),
             (format!("00-{}-00f067aa0ba902b7-01", "0".repeat(32)), false),
-            (format!("00-{ID}"), false),
+            (format!("00-{TRACE_ID}"), false),
             (String::new(), false),
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(TRACEPARENT, value.parse().unwrap());
             headers.insert(TRACESTATE, "vendor=1".parse().unwrap());
+
             let context = Context::of(&headers);
             assert_eq!(
-                context.map(|context| context.trace_id()).as_deref() == Some(ID),
+                context.map(|context| context.trace_id()).as_deref() == Some(TRACE_ID),
                 is_valid,
                 "{value}"
             );
+
             context.unwrap_or_default().write(&mut headers);
             assert_eq!(headers.contains_key(TRACESTATE), is_valid, "{value}");
             assert!(Context::of(&headers).is_some(), "{value}");

@@ -9,7 +9,7 @@ use crate::span::Span;
 
 /// Replaces a method that the server does not know. Collectors index names, so clients must not be
 /// able to choose them.
-const OTHER: &str = "_OTHER";
+const OTHER_METHOD: &str = "_OTHER";
 const HTTP_METHODS: [&str; 10] = [
     "GET", "POST", "PUT", "DELETE", "HEAD", "OPTIONS", "PATCH", "QUERY", "CONNECT", "TRACE",
 ];
@@ -41,19 +41,26 @@ impl Span {
     pub fn http<B>(request: &Request<B>, is_secure: bool) -> Span {
         let method = request.method().as_str();
         let is_known = HTTP_METHODS.contains(&method);
-        let mut span = Span::of_request(if is_known { method } else { "HTTP" }, request.headers());
+        let mut span =
+            Span::start_from_headers(if is_known { method } else { "HTTP" }, request.headers());
         if !span.is_recorded() {
             return span;
         }
+
         span.set("url.path", request.uri().path());
         span.set("url.scheme", if is_secure { "https" } else { "http" });
         if let Some(query) = request.uri().query() {
-            span.set("url.query", without_values(query));
+            span.set("url.query", redact_query_values(query));
         }
-        span.set("http.request.method", if is_known { method } else { OTHER });
+
+        span.set(
+            "http.request.method",
+            if is_known { method } else { OTHER_METHOD },
+        );
         if !is_known {
             span.set("http.request.method_original", method);
         }
+
         let version = match request.version() {
             Version::HTTP_10 => "1.0",
             Version::HTTP_2 => "2",
@@ -67,7 +74,7 @@ impl Span {
                 String::from_utf8_lossy(agent.as_bytes()),
             );
         }
-        span.set_server(request, is_secure);
+        span.set_server_address(request, is_secure);
         span
     }
 
@@ -75,7 +82,7 @@ impl Span {
     pub fn answered(&mut self, status: StatusCode) {
         self.set_number("http.response.status_code", status.as_u16());
         if status.is_server_error() {
-            self.fail(status.as_str());
+            self.mark_failed(status.as_str());
         }
     }
 
@@ -83,16 +90,18 @@ impl Span {
     #[must_use]
     pub fn grpc<B>(request: &Request<B>, is_secure: bool, is_known: bool) -> Span {
         let method = request.uri().path().trim_start_matches('/');
-        let mut span = Span::of_request(if is_known { method } else { "grpc" }, request.headers());
+        let mut span =
+            Span::start_from_headers(if is_known { method } else { "grpc" }, request.headers());
         if !span.is_recorded() {
             return span;
         }
+
         span.set("rpc.system.name", "grpc");
-        span.set("rpc.method", if is_known { method } else { OTHER });
+        span.set("rpc.method", if is_known { method } else { OTHER_METHOD });
         if !is_known {
             span.set("rpc.method_original", method);
         }
-        span.set_server(request, is_secure);
+        span.set_server_address(request, is_secure);
         span
     }
 
@@ -102,24 +111,28 @@ impl Span {
         let (name, is_error) = known.unwrap_or(("UNKNOWN", true));
         self.set("rpc.response.status_code", name);
         if is_error {
-            self.fail(name);
+            self.mark_failed(name);
         }
     }
 
     /// Records the host and port that the client asked for.
-    fn set_server<B>(&mut self, request: &Request<B>, is_secure: bool) {
-        let host = || Authority::try_from(request.headers().get(HOST)?.as_bytes()).ok();
-        if let Some(server) = request.uri().authority().cloned().or_else(host) {
+    fn set_server_address<B>(&mut self, request: &Request<B>, is_secure: bool) {
+        let server = request
+            .uri()
+            .authority()
+            .cloned()
+            .or_else(|| Authority::try_from(request.headers().get(HOST)?.as_bytes()).ok());
+        if let Some(server) = server {
             self.set("server.address", server.host().trim_matches(['[', ']']));
-            let usual = if is_secure { 443 } else { 80 };
-            self.set_number("server.port", server.port_u16().unwrap_or(usual));
+            let default_port = if is_secure { 443 } else { 80 };
+            self.set_number("server.port", server.port_u16().unwrap_or(default_port));
         }
     }
 }
 
 /// A query with only the names of its parameters. Any value may be a secret, and collectors often
 /// belong to somebody else.
-fn without_values(query: &str) -> String {
+fn redact_query_values(query: &str) -> String {
     let parameters = query
         .split('&')
         .map(|parameter| match parameter.split_once('=') {

@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName};
 /// The header with the ID of a request.
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
-const BYTES_MAX: usize = 128;
+const ID_BYTES_MAX: usize = 128;
 
 /// The ID of a request, if it has exactly one that is safe to write into a log: up to 128 ASCII
 /// letters, digits and `-_.:+/=`.
@@ -14,7 +14,10 @@ const BYTES_MAX: usize = 128;
 pub fn request_id(headers: &HeaderMap) -> Option<&str> {
     let mut values = headers.get_all(REQUEST_ID).iter();
     let id = values.next()?.to_str().ok()?;
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:+/=".contains(&byte);
-    let is_valid = (1..=BYTES_MAX).contains(&id.len()) && id.bytes().all(is_plain);
+
+    let is_log_safe = id
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-_.:+/=".contains(&byte));
+    let is_valid = (1..=ID_BYTES_MAX).contains(&id.len()) && is_log_safe;
     (is_valid && values.next().is_none()).then_some(id)
 }

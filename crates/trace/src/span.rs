@@ -11,7 +11,7 @@ use crate::export;
 
 /// Every program must accept a `tracestate` of this length. A longer one is passed on, but not
 /// recorded.
-const STATE_BYTES_MAX: usize = 512;
+const TRACE_STATE_BYTES_MAX: usize = 512;
 
 /// The time that a program spends on a request. It ends when it is dropped.
 #[derive(Debug)]
@@ -19,11 +19,11 @@ pub struct Span {
     context: Context,
     has_parent: bool,
     /// None if nothing is exported, or the sampler has dropped the span.
-    record: Option<Box<Record>>,
+    record: Option<Box<RecordedSpan>>,
 }
 
 #[derive(Debug)]
-struct Record {
+struct RecordedSpan {
     span: opentelemetry_sdk::trace::Span,
     value_chars_max: usize,
 }
@@ -32,26 +32,32 @@ impl Span {
     /// Starts a span, as part of the trace of a request, or of a new one.
     #[must_use]
     pub fn start(name: &str, parent: Option<Context>) -> Span {
-        Span::start_with(name, parent, TraceState::default)
+        Span::start_with_state(name, parent, TraceState::default)
     }
 
     /// Starts the span of a request with these headers.
-    pub(crate) fn of_request(name: &str, headers: &HeaderMap) -> Span {
-        let state = || trace_state(headers).unwrap_or_default();
-        Span::start_with(name, Context::of(headers), state)
+    pub(crate) fn start_from_headers(name: &str, headers: &HeaderMap) -> Span {
+        Span::start_with_state(name, Context::of(headers), || {
+            parse_trace_state(headers).unwrap_or_default()
+        })
     }
 
-    fn start_with(name: &str, parent: Option<Context>, state: impl FnOnce() -> TraceState) -> Span {
+    fn start_with_state(
+        name: &str,
+        parent: Option<Context>,
+        state: impl FnOnce() -> TraceState,
+    ) -> Span {
         let has_parent = parent.is_some();
-        let unrecorded = |context| Span {
+        let unrecorded_span = |context| Span {
             context,
             has_parent,
             record: None,
         };
         let Some(pipeline) = export::pipeline() else {
-            return unrecorded(parent.unwrap_or_default());
+            return unrecorded_span(parent.unwrap_or_default());
         };
-        let mut surrounding = opentelemetry::Context::new();
+
+        let mut parent_context = opentelemetry::Context::new();
         if let Some(Context { trace, span, flags }) = parent {
             let remote = SpanContext::new(
                 trace.into(),
@@ -60,28 +66,30 @@ impl Span {
                 true,
                 state(),
             );
-            surrounding = surrounding.with_remote_span_context(remote);
+            parent_context = parent_context.with_remote_span_context(remote);
         }
+
         let builder = pipeline.tracer.span_builder(name.to_owned());
         let span = builder
             .with_kind(SpanKind::Server)
-            .start_with_context(&pipeline.tracer, &surrounding);
+            .start_with_context(&pipeline.tracer, &parent_context);
         if !span.is_recording() {
             // A span that is never exported must not be the parent of others.
-            return unrecorded(parent.unwrap_or_else(|| Context {
+            return unrecorded_span(parent.unwrap_or_else(|| Context {
                 flags: 0,
                 ..Context::new()
             }));
         }
-        let own = span.span_context();
+
+        let span_context = span.span_context();
         Span {
             context: Context {
-                trace: u128::from_be_bytes(own.trace_id().to_bytes()),
-                span: u64::from_be_bytes(own.span_id().to_bytes()),
-                flags: own.trace_flags().to_u8(),
+                trace: u128::from_be_bytes(span_context.trace_id().to_bytes()),
+                span: u64::from_be_bytes(span_context.span_id().to_bytes()),
+                flags: span_context.trace_flags().to_u8(),
             },
             has_parent,
-            record: Some(Box::new(Record {
+            record: Some(Box::new(RecordedSpan {
                 span,
                 value_chars_max: pipeline.value_chars_max,
             })),
@@ -131,7 +139,7 @@ impl Span {
     }
 
     /// Marks the span as failed, with the status of the response as the type of the error.
-    pub(crate) fn fail(&mut self, status: &str) {
+    pub(crate) fn mark_failed(&mut self, status: &str) {
         self.set("error.type", status);
         if let Some(record) = &mut self.record {
             record.span.set_status(Status::error(""));
@@ -147,11 +155,14 @@ impl Drop for Span {
     }
 }
 
-fn trace_state(headers: &HeaderMap) -> Option<TraceState> {
+fn parse_trace_state(headers: &HeaderMap) -> Option<TraceState> {
     let lines = headers
         .get_all(TRACESTATE)
         .iter()
         .map(|line| line.to_str().ok());
     let state = lines.collect::<Option<Vec<_>>>()?.join(",");
-    (state.len() <= STATE_BYTES_MAX).then(|| state.parse().ok())?
+    if state.len() > TRACE_STATE_BYTES_MAX {
+        return None;
+    }
+    state.parse().ok()
 }

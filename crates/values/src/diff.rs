@@ -21,11 +21,14 @@ const SEARCH_TIME_MAX: Duration = Duration::from_millis(50);
 /// are left out, and remarks have parentheses. `None` is a key that does not exist.
 pub fn diff(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
     let values = [before, after];
-    let [mut old, mut new] = values.map(|value| value.map(lines::of).unwrap_or_default());
-    let is_json = |value: &[u8]| value.starts_with(b"{");
-    if old == new && values.into_iter().flatten().all(is_json) {
+    let [mut old, mut new] = values.map(|value| value.map(lines::split_value).unwrap_or_default());
+    let is_json = values
+        .into_iter()
+        .flatten()
+        .all(|value| value.starts_with(b"{"));
+    if old == new && is_json {
         // The fields of a custom resource do not show all of its structure.
-        [old, new] = values.map(|value| value.map(lines::undecoded).unwrap_or_default());
+        [old, new] = values.map(|value| value.map(lines::split_raw_value).unwrap_or_default());
     }
 
     if values.into_iter().flatten().all(has_only_crlf) {
@@ -38,9 +41,9 @@ pub fn diff(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
         }
     }
 
-    let shown = hunks(&old, &new) + &remarks(before, after);
-    if !shown.is_empty() {
-        return shown;
+    let output = render_hunks(&old, &new) + &describe_hidden_differences(before, after);
+    if !output.is_empty() {
+        return output;
     }
 
     let remark = match (before, after) {
@@ -57,80 +60,103 @@ pub fn diff(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
 
 /// If not, carriage returns are shown, because they may be what has changed.
 fn has_only_crlf(value: &[u8]) -> bool {
-    lines::text(value)
+    lines::decode_text(value)
         .is_some_and(|text| !text.split("\r\n").any(|line| line.contains(['\r', '\n'])))
 }
 
-/// The differences between two texts that their lines do not show.
-fn remarks(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
-    let [old, new] = [before, after].map(|value| {
-        let value = value.filter(|value| kubernetes::title(value).is_none())?;
-        Some((lines::encoding(value), lines::text(value)?.ends_with('\n')))
-    });
+/// The properties of a text that its lines do not show.
+#[derive(Clone, Copy)]
+struct TextFormat {
+    encoding: &'static str,
+    has_final_newline: bool,
+}
 
-    let encoding = match (old, new) {
-        (Some((old, _)), Some((new, _))) if old != new => format!("(encoding: {old} -> {new})\n"),
-        (Some((only, _)), None) | (None, Some((only, _))) if only != lines::UTF_8 => {
+impl TextFormat {
+    /// Returns `None` for binary values and objects of Kubernetes.
+    fn detect(value: &[u8]) -> Option<TextFormat> {
+        if kubernetes::title(value).is_some() {
+            return None;
+        }
+        Some(TextFormat {
+            encoding: lines::detect_encoding(value),
+            has_final_newline: lines::decode_text(value)?.ends_with('\n'),
+        })
+    }
+}
+
+/// The differences between two texts that their lines do not show.
+fn describe_hidden_differences(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
+    let formats = [before, after].map(|value| value.and_then(TextFormat::detect));
+
+    let encoding_remark = match formats.map(|side| side.map(|format| format.encoding)) {
+        [Some(old), Some(new)] if old != new => format!("(encoding: {old} -> {new})\n"),
+        [Some(only), None] | [None, Some(only)] if only != lines::UTF_8 => {
             format!("(encoding: {only})\n")
         }
         _ => String::new(),
     };
-    let end = match (old, new) {
-        (Some((_, false)), Some((_, true))) => "(a line break is added at the end)\n",
-        (Some((_, true)), Some((_, false))) => "(the line break at the end is removed)\n",
+    let newline_remark = match formats.map(|side| side.map(|format| format.has_final_newline)) {
+        [Some(false), Some(true)] => "(a line break is added at the end)\n",
+        [Some(true), Some(false)] => "(the line break at the end is removed)\n",
         _ => "",
     };
-    encoding + end
+    encoding_remark + newline_remark
 }
 
 /// The lines that an edit replaces with different ones that would look the same, and those
 /// replacements.
-fn lookalikes<'a>(edit: &DiffOp, old: &'a [String], new: &'a [String]) -> HashSet<&'a String> {
+fn find_lookalike_lines<'a>(
+    edit: &DiffOp,
+    old: &'a [String],
+    new: &'a [String],
+) -> HashSet<&'a String> {
     if !matches!(edit, DiffOp::Replace { .. }) {
         return HashSet::new();
     }
 
-    let look = |line: &str| lines::shown(line).trim_end().replace('\t', " ");
+    let appearance = |line: &str| lines::escape_line(line).trim_end().replace('\t', " ");
     let removed: HashMap<_, _> = old[edit.old_range()]
         .iter()
-        .map(|line| (look(line), line))
+        .map(|line| (appearance(line), line))
         .collect();
     let pairs = new[edit.new_range()]
         .iter()
-        .filter_map(|line| Some([*removed.get(&look(line))?, line]));
+        .filter_map(|line| Some([*removed.get(&appearance(line))?, line]));
     pairs.filter(|[old, new]| old != new).flatten().collect()
 }
 
-fn hunks(old: &[String], new: &[String]) -> String {
+fn render_hunks(old: &[String], new: &[String]) -> String {
     let deadline = Some(Instant::now() + SEARCH_TIME_MAX);
     let edits = similar::capture_diff_slices_deadline(Algorithm::Myers, old, new, deadline);
+
     let mut out = String::new();
-    let mut left_out = 0;
+    let mut omitted_lines = 0;
     for hunk in similar::group_diff_ops(edits, CONTEXT_LINES) {
-        if !out.is_empty() && left_out == 0 {
+        if !out.is_empty() && omitted_lines == 0 {
             out += "…\n";
         }
 
-        let unclear: HashSet<_> = hunk
+        let lookalikes: HashSet<_> = hunk
             .iter()
-            .flat_map(|edit| lookalikes(edit, old, new))
+            .flat_map(|edit| find_lookalike_lines(edit, old, new))
             .collect();
         for (tag, lines) in hunk.iter().flat_map(|edit| edit.iter_slices(old, new)) {
             for line in lines {
                 if out.len() < DIFF_BYTES_MAX {
-                    let show = if unclear.contains(line) {
-                        lines::quoted
+                    let render = if lookalikes.contains(line) {
+                        lines::quote_line
                     } else {
-                        lines::shown
+                        lines::escape_line
                     };
-                    out += &format!("{tag} {}\n", show(line));
-                } else {
-                    left_out += usize::from(tag != ChangeTag::Equal);
+                    out += &format!("{tag} {}\n", render(line));
+                } else if tag != ChangeTag::Equal {
+                    omitted_lines += 1;
                 }
             }
         }
     }
-    match left_out {
+
+    match omitted_lines {
         0 => out,
         lines => format!("{out}(too long: {lines} more lines differ)\n"),
     }
@@ -143,26 +169,29 @@ mod tests {
 
     use super::*;
 
-    fn of(before: impl AsRef<[u8]>, after: impl AsRef<[u8]>) -> String {
+    fn diff_values(before: impl AsRef<[u8]>, after: impl AsRef<[u8]>) -> String {
         diff(Some(before.as_ref()), Some(after.as_ref()))
     }
 
-    fn changed(diff: &str) -> Vec<&str> {
+    fn changed_lines(diff: &str) -> Vec<&str> {
         diff.lines()
             .filter(|line| line.starts_with(['-', '+']))
             .collect()
     }
 
     #[test]
-    fn every_edit_of_a_long_file_is_shown_however_it_was_saved() {
-        let utf16 = |text: String| {
+    fn edits_of_a_long_file_are_shown_in_every_encoding() {
+        fn utf16(text: String) -> Vec<u8> {
             format!("\u{feff}{text}")
                 .encode_utf16()
                 .flat_map(u16::to_le_bytes)
                 .collect()
-        };
-        let latin1 = |text: String| [b"# caf\xe9\n", text.as_bytes()].concat();
-        let forms: [fn(String) -> Vec<u8>; 4] = [
+        }
+        fn latin1(text: String) -> Vec<u8> {
+            [b"# caf\xe9\n", text.as_bytes()].concat()
+        }
+
+        let encoders: [fn(String) -> Vec<u8>; 4] = [
             String::into_bytes,
             |text| text.replace('\n', "\r\n").into_bytes(),
             utf16,
@@ -170,10 +199,11 @@ mod tests {
         ];
         let before: String = (0..10_000).map(|n| format!("key_{n}: {n};\n")).collect();
         let after = before.replace(" 1;", " one;").replace(" 9990;", " many;");
-        for saved in forms {
-            let diff = of(saved(before.clone()), saved(after.clone()));
+
+        for encode in encoders {
+            let diff = diff_values(encode(before.clone()), encode(after.clone()));
             assert_eq!(
-                changed(&diff),
+                changed_lines(&diff),
                 [
                     "- key_1: 1;",
                     "+ key_1: one;",
@@ -189,7 +219,7 @@ mod tests {
         let before: String = (0..1_000).map(|n| format!("\"k{n}\":{n},")).collect();
         let after = before.replace(":3,", ":333,").replace(":900,", ":9,");
         assert_eq!(
-            changed(&of(before, after)),
+            changed_lines(&diff_values(before, after)),
             [
                 "- \"k3\":3,",
                 "+ \"k3\":333,",
@@ -200,35 +230,44 @@ mod tests {
     }
 
     #[test]
-    fn invisible_differences_are_named() {
-        assert_eq!(of("a\n", "a\r\n"), "- a\n+ a\\r\n");
-        assert_eq!(of("a", "a\r"), "- a\n+ a\\r\n");
-        assert_eq!(of("a", "a\n"), "(a line break is added at the end)\n");
+    fn invisible_differences_are_described() {
+        assert_eq!(diff_values("a\n", "a\r\n"), "- a\n+ a\\r\n");
+        assert_eq!(diff_values("a", "a\r"), "- a\n+ a\\r\n");
         assert_eq!(
-            of("a\n", "b"),
-            "- a\n+ b\n(the line break at the end is removed)\n"
+            diff_values("a", "a\n"),
+            "(a line break is added at the end)\n"
         );
         assert_eq!(
-            of("a", "\u{feff}b"),
+            diff_values("a\n", "b"),
+            "- a\n+ b\n(the line break at the end is removed)\n"
+        );
+
+        assert_eq!(
+            diff_values("a", "\u{feff}b"),
             "- a\n+ b\n(encoding: UTF-8 -> UTF-8 with a byte order mark)\n"
         );
         assert_eq!(
             diff(None, Some(b"\xff\xfea\0")),
             "+ a\n(encoding: UTF-16LE)\n"
         );
-        assert_eq!(of("a b", "a\u{a0}b\u{200b}"), "- a b\n+ a\\u00a0b\\u200b\n");
-        assert_eq!(of("a", "a "), "- \"a\"\n+ \"a \"\n");
-        assert_eq!(of("a\\r", "a\r"), "- \"a\\\\r\"\n+ \"a\\r\"\n");
-        assert_eq!(of("a", "a"), "(the same value)\n");
+
+        assert_eq!(
+            diff_values("a b", "a\u{a0}b\u{200b}"),
+            "- a b\n+ a\\u00a0b\\u200b\n"
+        );
+        assert_eq!(diff_values("a", "a "), "- \"a\"\n+ \"a \"\n");
+        assert_eq!(diff_values("a\\r", "a\r"), "- \"a\\\\r\"\n+ \"a\\r\"\n");
+
+        assert_eq!(diff_values("a", "a"), "(the same value)\n");
         assert_eq!(diff(None, Some(b"")), "(an empty value)\n");
         assert_eq!(diff(Some(b"\0\xff"), None), "- base64:AP8=\n");
     }
 
     #[test]
-    fn the_end_of_a_very_long_difference_is_counted() {
+    fn long_diff_is_truncated_with_a_count_of_omitted_lines() {
         let diff = diff(None, Some("123456\n".repeat(100_000).as_bytes()));
-        let more = 100_000 - changed(&diff).len();
-        assert!(diff.ends_with(&format!("(too long: {more} more lines differ)\n")));
+        let omitted = 100_000 - changed_lines(&diff).len();
+        assert!(diff.ends_with(&format!("(too long: {omitted} more lines differ)\n")));
     }
 
     proptest! {
@@ -240,7 +279,7 @@ mod tests {
             before in "(?s)[a\r\n\u{1b}\u{202e}]{0,20}",
             after: Vec<u8>,
         ) {
-            let diff = of([start.as_bytes(), before.as_bytes()].concat(), [start.as_bytes(), &after].concat());
+            let diff = diff_values([start.as_bytes(), before.as_bytes()].concat(), [start.as_bytes(), &after].concat());
             prop_assert!(!diff.is_empty() && !diff.contains(|c| is_control(c) && c != '\n' && c != '\t'), "{diff:?}");
         }
     }

@@ -3,9 +3,9 @@
 
 /// The brackets, strings and other literals of valid JSON, without commas and colons.
 #[derive(Clone)]
-pub(crate) struct Tokens<'a>(pub(crate) &'a str);
+pub(crate) struct JsonTokens<'a>(pub(crate) &'a str);
 
-impl<'a> Iterator for Tokens<'a> {
+impl<'a> Iterator for JsonTokens<'a> {
     type Item = &'a str;
 
     fn next(&mut self) -> Option<&'a str> {
@@ -23,9 +23,9 @@ impl<'a> Iterator for Tokens<'a> {
     }
 }
 
-impl Tokens<'_> {
+impl JsonTokens<'_> {
     /// Consumes the next token if it ends an object or an array. The end of the text counts as one.
-    pub(crate) fn take_end(&mut self) -> bool {
+    pub(crate) fn consume_closing_bracket(&mut self) -> bool {
         let is_end = matches!(self.clone().next(), None | Some("}" | "]"));
         if is_end {
             self.next();
@@ -36,26 +36,28 @@ impl Tokens<'_> {
 
 /// The length of the string at the start of a text, with its quotes.
 fn string_length(text: &str) -> Option<usize> {
-    let mut at = 1;
+    let mut offset = 1;
     loop {
-        match text.as_bytes().get(at)? {
-            b'"' => return Some(at + 1),
-            b'\\' => at += 2,
-            _ => at += 1,
+        match text.as_bytes().get(offset)? {
+            b'"' => return Some(offset + 1),
+            b'\\' => offset += 2,
+            _ => offset += 1,
         }
     }
 }
 
 /// Removes the quotes of a string, unless it could then be mistaken for another value, as `"1"`
 /// could.
-pub(crate) fn unquoted(token: &str) -> &str {
-    let is_clear = |text: &&str| {
-        let is_literal =
-            text.parse::<f64>().is_ok() || ["true", "false", "null", "{}", "[]"].contains(text);
-        !is_literal && !text.is_empty() && !text.contains('\\') && text.trim() == *text
-    };
-    let text = token
+pub(crate) fn unquote(token: &str) -> &str {
+    let Some(text) = token
         .strip_prefix('"')
-        .and_then(|rest| rest.strip_suffix('"'));
-    text.filter(is_clear).unwrap_or(token)
+        .and_then(|rest| rest.strip_suffix('"'))
+    else {
+        return token;
+    };
+
+    let is_literal =
+        text.parse::<f64>().is_ok() || ["true", "false", "null", "{}", "[]"].contains(&text);
+    let needs_quotes = is_literal || text.is_empty() || text.contains('\\') || text.trim() != text;
+    if needs_quotes { token } else { text }
 }

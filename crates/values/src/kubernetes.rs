@@ -10,12 +10,12 @@ use kv_process::{plain::plain, time};
 use serde_json::Value;
 
 use crate::{
-    json::{Tokens, unquoted},
-    protobuf::{Field, Message},
+    json::{JsonTokens, unquote},
+    protobuf::{FieldValue, RawMessage},
 };
 
-const ENVELOPE: &[u8] = b"k8s\0";
-const ENCRYPTED: &[u8] = b"k8s:enc:";
+const PROTOBUF_PREFIX: &[u8] = b"k8s\0";
+const ENCRYPTED_PREFIX: &[u8] = b"k8s:enc:";
 /// Deeper messages are shown as bytes.
 const DEPTH_MAX: usize = 16;
 /// Every line repeats its path, so a longer one is cut.
@@ -26,7 +26,7 @@ const LINES_MAX: usize = 50_000;
 const TITLE_CHARS_MAX: usize = 300;
 
 /// The fields of `ObjectMeta`, and of the messages in it, by their path.
-const NAMES: [(&str, &[(u32, &str)]); 3] = [
+const FIELD_NAMES: [(&str, &[(u32, &str)]); 3] = [
     (
         "metadata",
         &[
@@ -66,100 +66,108 @@ const MANAGED_FIELDS: &str = "metadata.managedFields";
 /// One line that says what an object is, such as `Deployment shop/web (app=web)`; `None` if the
 /// value is no object.
 pub fn title(value: &[u8]) -> Option<String> {
-    let title = match Object::parse(value)? {
-        Object::Encrypted(how) => how,
-        Object::Protobuf { types, body } => {
-            let metadata = Message::parse(body.bytes(1)).unwrap_or_default();
-            let labels = metadata.all(11).filter_map(Message::parse);
-            let labels = labels.map(|label| format!("{}={}", label.text(1), label.text(2)));
-            named(
-                &types.text(2),
-                &metadata.text(3),
-                &metadata.text(1),
-                labels.collect(),
-            )
+    let title = match StoredObject::parse(value)? {
+        StoredObject::Encrypted(description) => description,
+        StoredObject::Protobuf { type_meta, body } => {
+            // See `FIELD_NAMES` for the field numbers of the metadata.
+            let metadata = RawMessage::parse(body.bytes_field(1)).unwrap_or_default();
+            let labels = metadata.repeated_field(11).filter_map(RawMessage::parse);
+            let labels =
+                labels.map(|label| format!("{}={}", label.text_field(1), label.text_field(2)));
+            let kind = type_meta.text_field(2);
+            let namespace = metadata.text_field(3);
+            let name = metadata.text_field(1);
+            format_title(&kind, &namespace, &name, labels.collect())
         }
-        Object::Json(object) => {
-            let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        StoredObject::Json(object) => {
+            let string_value = |value: &Value| value.as_str().unwrap_or_default().to_owned();
             let metadata = &object["metadata"];
             let labels = metadata["labels"].as_object().into_iter().flatten();
-            let labels = labels.map(|(name, value)| format!("{name}={}", text(value)));
-            named(
-                &text(&object["kind"]),
-                &text(&metadata["namespace"]),
-                &text(&metadata["name"]),
+            let labels = labels.map(|(name, value)| format!("{name}={}", string_value(value)));
+            format_title(
+                &string_value(&object["kind"]),
+                &string_value(&metadata["namespace"]),
+                &string_value(&metadata["name"]),
                 labels.collect(),
             )
         }
     };
-    Some(plain(shortened(&title, TITLE_CHARS_MAX)))
+
+    Some(plain(truncate_chars(&title, TITLE_CHARS_MAX)))
 }
 
 /// A line for each field, with its path, so that a changed line says by itself what it is.
-pub(crate) fn fields(value: &[u8]) -> Option<Vec<String>> {
-    let mut lines = Lines::default();
-    match Object::parse(value)? {
-        Object::Encrypted(how) => {
+pub(crate) fn render_fields(value: &[u8]) -> Option<Vec<String>> {
+    let mut lines = FieldLines::default();
+    match StoredObject::parse(value)? {
+        StoredObject::Encrypted(description) => {
             // The value ends with the authentication tag or the last cipher block, which changes
             // whenever the plaintext does.
             let end = STANDARD.encode(&value[value.len().saturating_sub(6)..]);
             lines.0.push(format!(
-                "{how}: {} bytes that end with base64:{end}",
+                "{description}: {} bytes that end with base64:{end}",
                 value.len()
             ));
         }
-        Object::Protobuf { types, body } => {
-            lines.text("apiVersion", &types.text(1));
-            lines.text("kind", &types.text(2));
-            lines.message("", &body, 0);
+        StoredObject::Protobuf { type_meta, body } => {
+            lines.push_text("apiVersion", &type_meta.text_field(1));
+            lines.push_text("kind", &type_meta.text_field(2));
+            lines.push_message("", &body, 0);
         }
-        Object::Json(_) => lines.json("", &mut Tokens(str::from_utf8(value).ok()?)),
+        StoredObject::Json(_) => lines.push_json("", &mut JsonTokens(str::from_utf8(value).ok()?)),
     }
+
     Some(lines.0).filter(|lines| lines.len() <= LINES_MAX)
 }
 
-enum Object<'a> {
+enum StoredObject<'a> {
+    /// Holds a description of the encryption provider and key.
     Encrypted(String),
     Protobuf {
-        types: Message<'a>,
-        body: Message<'a>,
+        type_meta: RawMessage<'a>,
+        body: RawMessage<'a>,
     },
     Json(Value),
 }
 
-impl Object<'_> {
-    fn parse(value: &[u8]) -> Option<Object<'_>> {
-        if let Some(rest) = value.strip_prefix(ENCRYPTED) {
+impl StoredObject<'_> {
+    fn parse(value: &[u8]) -> Option<StoredObject<'_>> {
+        if let Some(rest) = value.strip_prefix(ENCRYPTED_PREFIX) {
             let mut words = rest
                 .split(|byte| *byte == b':')
                 .map(String::from_utf8_lossy);
             let provider = words.next()?;
             let version = words.next()?;
             let key = words.next()?;
-            return Some(Object::Encrypted(format!(
+            return Some(StoredObject::Encrypted(format!(
                 "encrypted by Kubernetes ({provider} {version}, key {key})"
             )));
         }
-        if let Some(rest) = value.strip_prefix(ENVELOPE) {
-            let envelope = Message::parse(rest)?;
-            let types = Message::parse(envelope.all(1).next()?)?;
-            return Some(Object::Protobuf {
-                types,
-                body: Message::parse(envelope.bytes(2))?,
+
+        if let Some(rest) = value.strip_prefix(PROTOBUF_PREFIX) {
+            let envelope = RawMessage::parse(rest)?;
+            let type_meta = RawMessage::parse(envelope.repeated_field(1).next()?)?;
+            return Some(StoredObject::Protobuf {
+                type_meta,
+                body: RawMessage::parse(envelope.bytes_field(2))?,
             });
         }
+
         // The API server sorts the fields, and writes no spaces. What people have written stays
         // text.
-        let is_sorted = [&br#"{"apiVersion":""#[..], br#"{"kind":""#]
+        let has_object_prefix = [&br#"{"apiVersion":""#[..], br#"{"kind":""#]
             .iter()
             .any(|start| value.starts_with(start));
-        let object: Value = serde_json::from_slice(Some(value).filter(|_| is_sorted)?).ok()?;
+        if !has_object_prefix {
+            return None;
+        }
+        let object: Value = serde_json::from_slice(value).ok()?;
         (object["kind"].is_string() && object["metadata"].is_object())
-            .then_some(Object::Json(object))
+            .then_some(StoredObject::Json(object))
     }
 }
 
-fn named(kind: &str, namespace: &str, name: &str, labels: Vec<String>) -> String {
+fn format_title(kind: &str, namespace: &str, name: &str, labels: Vec<String>) -> String {
     let slash = if namespace.is_empty() { "" } else { "/" };
     if labels.is_empty() {
         format!("{kind} {namespace}{slash}{name}")
@@ -168,57 +176,59 @@ fn named(kind: &str, namespace: &str, name: &str, labels: Vec<String>) -> String
     }
 }
 
-fn shortened(text: &str, chars_max: usize) -> String {
+fn truncate_chars(text: &str, chars_max: usize) -> String {
     match text.char_indices().nth(chars_max) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
     }
 }
 
-fn joined(path: &str, name: &str) -> String {
+fn join_path(path: &str, name: &str) -> String {
     let dot = if path.is_empty() { "" } else { "." };
-    shortened(&format!("{path}{dot}{name}"), PATH_CHARS_MAX)
+    truncate_chars(&format!("{path}{dot}{name}"), PATH_CHARS_MAX)
 }
 
 fn as_text(bytes: &[u8]) -> Option<&str> {
-    let is_binary = |c: char| c.is_control() && !matches!(c, '\n' | '\r' | '\t');
-    str::from_utf8(bytes)
-        .ok()
-        .filter(|text| !text.contains(is_binary))
+    let text = str::from_utf8(bytes).ok()?;
+    if text.contains(|c: char| c.is_control() && !matches!(c, '\n' | '\r' | '\t')) {
+        return None;
+    }
+    Some(text)
 }
 
+/// Collects the fields of an object as lines of the form `path: value`.
 #[derive(Default)]
-struct Lines(Vec<String>);
+struct FieldLines(Vec<String>);
 
-impl Lines {
-    fn text(&mut self, path: &str, text: &str) {
+impl FieldLines {
+    fn push_text(&mut self, path: &str, text: &str) {
         let text = if text.is_empty() { "\"\"" } else { text };
-        let room = (LINES_MAX + 1).saturating_sub(self.0.len());
+        let remaining_lines = (LINES_MAX + 1).saturating_sub(self.0.len());
         self.0.extend(
             text.split('\n')
-                .take(room)
+                .take(remaining_lines)
                 .map(|line| format!("{path}: {line}")),
         );
     }
 
-    /// Adds the next value. `Object::parse` has checked its syntax, and limited its depth.
-    fn json(&mut self, path: &str, tokens: &mut Tokens<'_>) {
+    /// Adds the next value. `StoredObject::parse` has checked its syntax, and limited its depth.
+    fn push_json(&mut self, path: &str, tokens: &mut JsonTokens<'_>) {
         let earlier_lines = self.0.len();
         match tokens.next().unwrap_or_default() {
-            "{" if tokens.take_end() => self.text(path, "{}"),
-            "[" if tokens.take_end() => self.text(path, "[]"),
+            "{" if tokens.consume_closing_bracket() => self.push_text(path, "{}"),
+            "[" if tokens.consume_closing_bracket() => self.push_text(path, "[]"),
             "{" => {
-                while !tokens.take_end() {
-                    let name = unquoted(tokens.next().unwrap_or_default());
-                    self.json(&joined(path, name), tokens);
+                while !tokens.consume_closing_bracket() {
+                    let name = unquote(tokens.next().unwrap_or_default());
+                    self.push_json(&join_path(path, name), tokens);
                 }
             }
             "[" => {
-                while !tokens.take_end() {
-                    self.json(path, tokens);
+                while !tokens.consume_closing_bracket() {
+                    self.push_json(path, tokens);
                 }
             }
-            literal => self.text(path, unquoted(literal)),
+            literal => self.push_text(path, unquote(literal)),
         }
 
         if path == MANAGED_FIELDS {
@@ -226,59 +236,63 @@ impl Lines {
         }
     }
 
-    fn message(&mut self, path: &str, message: &Message<'_>, depth: usize) {
-        let names = NAMES
+    fn push_message(&mut self, path: &str, message: &RawMessage<'_>, depth: usize) {
+        let names = FIELD_NAMES
             .iter()
             .find(|(known, _)| *known == path)
             .map_or(&[][..], |(_, names)| names);
+
         for (number, field) in &message.0 {
-            let name = names.iter().find(|(known, _)| known == number);
-            let path = joined(
-                path,
-                &name.map_or_else(|| number.to_string(), |(_, name)| (*name).to_owned()),
-            );
+            let name = match names.iter().find(|(known, _)| known == number) {
+                Some((_, name)) => (*name).to_owned(),
+                None => number.to_string(),
+            };
+            let path = join_path(path, &name);
+
             match *field {
-                Field::Number(number) => self.text(&path, &number.to_string()),
+                FieldValue::Number(number) => self.push_text(&path, &number.to_string()),
                 // Kubernetes also writes the fields that are not set.
-                Field::Bytes([]) => {}
-                Field::Bytes(_) if path == MANAGED_FIELDS => {}
-                Field::Bytes(bytes) => self.bytes(&path, bytes, depth),
+                FieldValue::Bytes([]) => {}
+                FieldValue::Bytes(_) if path == MANAGED_FIELDS => {}
+                FieldValue::Bytes(bytes) => self.push_bytes_field(&path, bytes, depth),
             }
         }
     }
 
-    fn bytes(&mut self, path: &str, bytes: &[u8], depth: usize) {
+    fn push_bytes_field(&mut self, path: &str, bytes: &[u8], depth: usize) {
         // Some texts are also valid messages, but few of them begin with a control character, as
         // fields 1 to 3 do.
         let is_text = as_text(bytes).is_some() && bytes.first().is_none_or(|first| *first >= b' ');
-        let message = (!is_text && depth < DEPTH_MAX)
-            .then(|| Message::parse(bytes))
-            .flatten();
-        let Some(message) = message else {
-            return self.data(path, bytes);
+        if is_text || depth >= DEPTH_MAX {
+            return self.push_text_or_base64(path, bytes);
+        }
+        let Some(message) = RawMessage::parse(bytes) else {
+            return self.push_text_or_base64(path, bytes);
         };
+
         match message.0[..] {
-            [(1, Field::Number(seconds)), ..] if path.ends_with("Timestamp") => {
-                self.text(
+            [(1, FieldValue::Number(seconds)), ..] if path.ends_with("Timestamp") => {
+                self.push_text(
                     path,
                     &time::utc(seconds.unsigned_abs().saturating_mul(1000)),
                 );
             }
             // An entry of a map, or a name with what belongs to it.
-            [(1, Field::Bytes(name)), (2, Field::Bytes(value))]
+            [(1, FieldValue::Bytes(name)), (2, FieldValue::Bytes(value))]
                 if !name.is_empty() && name.iter().all(u8::is_ascii_graphic) =>
             {
-                let path = shortened(&format!("{path}[{}]", name.escape_ascii()), PATH_CHARS_MAX);
-                self.bytes(&path, value, depth + 1);
+                let path =
+                    truncate_chars(&format!("{path}[{}]", name.escape_ascii()), PATH_CHARS_MAX);
+                self.push_bytes_field(&path, value, depth + 1);
             }
-            _ => self.message(path, &message, depth + 1),
+            _ => self.push_message(path, &message, depth + 1),
         }
     }
 
-    fn data(&mut self, path: &str, bytes: &[u8]) {
+    fn push_text_or_base64(&mut self, path: &str, bytes: &[u8]) {
         match as_text(bytes) {
-            Some(text) => self.text(path, text),
-            None => self.text(path, &format!("base64:{}", STANDARD.encode(bytes))),
+            Some(text) => self.push_text(path, text),
+            None => self.push_text(path, &format!("base64:{}", STANDARD.encode(bytes))),
         }
     }
 }
@@ -291,26 +305,27 @@ mod tests {
     use crate::diff::diff;
 
     /// A pod as a real API server has stored it, before and after it became ready.
-    const UNREADY: &[u8] =
+    const UNREADY_POD: &[u8] =
         include_bytes!("../../../kv-client/cli/src/bench/kube/samples/web-unready.bin");
-    const READY: &[u8] =
+    const READY_POD: &[u8] =
         include_bytes!("../../../kv-client/cli/src/bench/kube/samples/web-ready.bin");
 
     #[test]
     fn a_pod_shows_its_metadata_and_what_has_changed() {
-        let title = title(READY).unwrap();
+        let title = title(READY_POD).unwrap();
         assert_eq!(
             title,
             "Pod shop/web-75f7c87b89-bzxr7 (app=web, pod-template-hash=75f7c87b89)"
         );
-        let lines = fields(READY).unwrap();
+
+        let lines = render_fields(READY_POD).unwrap();
         for line in [
             "kind: Pod",
             "metadata.labels[app]: web",
             "metadata.ownerReferences.kind: ReplicaSet",
         ] {
             assert!(
-                lines.iter().any(|shown| shown == line),
+                lines.iter().any(|actual| actual == line),
                 "{line}: {lines:#?}"
             );
         }
@@ -319,7 +334,8 @@ mod tests {
                 .iter()
                 .any(|line| line.starts_with("metadata.creationTimestamp: 20"))
         );
-        let diff = diff(Some(UNREADY), Some(READY));
+
+        let diff = diff(Some(UNREADY_POD), Some(READY_POD));
         assert!(
             diff.contains("- 3.2.2: False\n") && diff.contains("+ 3.2.2: True\n"),
             "{diff}"
@@ -337,6 +353,7 @@ mod tests {
                 r#"{{"apiVersion":"a.example/v1","kind":"Widget","metadata":{{"name":"w"}},"spec":{{"size":{size}}}}}"#
             )
         };
+
         assert_eq!(title(widget(1).as_bytes()).unwrap(), "Widget w");
         assert!(
             diff(Some(widget(1).as_bytes()), Some(widget(2).as_bytes()))
@@ -345,14 +362,14 @@ mod tests {
         assert_eq!(title(br#"{"kind":"blue"}"#), None);
     }
 
-    fn resource(fields: &str) -> Vec<u8> {
+    fn custom_resource(fields: &str) -> Vec<u8> {
         format!(r#"{{"kind":"A","metadata":{{"managedFields":[{{"a":1}}]}},{fields}}}"#)
             .into_bytes()
     }
 
     #[test]
     fn a_custom_resource_keeps_its_literals_and_their_order() {
-        let value = resource(
+        let value = custom_resource(
             r#""z":123456789012345678901,"a":[1.10, 1e3,{},[ ]],"a":"1","s":"\u00e9\"]\\""#,
         );
         let expected = [
@@ -365,34 +382,36 @@ mod tests {
             r#"a: "1""#,
             r#"s: "\u00e9\"]\\""#,
         ];
-        assert_eq!(fields(&value).unwrap(), expected);
+        assert_eq!(render_fields(&value).unwrap(), expected);
     }
 
     #[test]
     fn resources_with_the_same_fields_are_compared_as_text() {
-        let diff = diff(Some(&resource(r#""a":1"#)), Some(&resource(r#""a":[1]"#)));
+        let diff = diff(
+            Some(&custom_resource(r#""a":1"#)),
+            Some(&custom_resource(r#""a":[1]"#)),
+        );
         assert!(diff.ends_with("\"a\":[1]}\n"), "{diff}");
     }
 
     #[test]
     fn a_field_keeps_its_line_ends() {
-        let mut lines = Lines::default();
-        lines.data("password", b"secret\r\n");
+        let mut lines = FieldLines::default();
+        lines.push_text_or_base64("password", b"secret\r\n");
         assert_eq!(lines.0, ["password: secret\r", "password: "]);
     }
 
     #[test]
-    fn an_encrypted_value_is_named() {
-        let [one, other] = [
-            b"k8s:enc:aescbc:v1:key1:\x01\xff:\x02",
-            b"k8s:enc:aescbc:v1:key1:\x01\xff:\x03",
-        ];
+    fn encrypted_value_shows_its_provider_and_key() {
+        let first = b"k8s:enc:aescbc:v1:key1:\x01\xff:\x02";
+        let second = b"k8s:enc:aescbc:v1:key1:\x01\xff:\x03";
+
         assert_eq!(
-            title(one).unwrap(),
+            title(first).unwrap(),
             "encrypted by Kubernetes (aescbc v1, key key1)"
         );
         assert_eq!(
-            diff(Some(one), Some(other))
+            diff(Some(first), Some(second))
                 .matches("encrypted by Kubernetes")
                 .count(),
             2
@@ -403,10 +422,10 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn a_damaged_object_still_differs(at in 0..READY.len(), bits in 1..=255_u8) {
-            let mut damaged = READY.to_vec();
-            damaged[at] ^= bits;
-            prop_assert_ne!(diff(Some(READY), Some(&damaged)), "(the same value)\n");
+        fn corrupt_object_differs_from_the_original(offset in 0..READY_POD.len(), bits in 1..=255_u8) {
+            let mut corrupt = READY_POD.to_vec();
+            corrupt[offset] ^= bits;
+            prop_assert_ne!(diff(Some(READY_POD), Some(&corrupt)), "(the same value)\n");
         }
     }
 }

@@ -11,5 +11,5 @@ mod protobuf;
 /// For the other crates of Quorate. It changes without notice.
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::{diff::diff, kubernetes::title, lines::decoded};
+    pub use crate::{diff::diff, kubernetes::title, lines::render_kubernetes_object};
 }

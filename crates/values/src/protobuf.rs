@@ -4,7 +4,7 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 
 /// What a field holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Field<'a> {
+pub(crate) enum FieldValue<'a> {
     Number(i64),
     /// Text, bytes or a message: only the schema knows.
     Bytes(&'a [u8]),
@@ -12,19 +12,19 @@ pub(crate) enum Field<'a> {
 
 /// The fields of a message, with their numbers.
 #[derive(Debug, Default)]
-pub(crate) struct Message<'a>(pub(crate) Vec<(u32, Field<'a>)>);
+pub(crate) struct RawMessage<'a>(pub(crate) Vec<(u32, FieldValue<'a>)>);
 
-impl<'a> Message<'a> {
+impl<'a> RawMessage<'a> {
     /// `None` if the bytes are no message.
-    pub(crate) fn parse(mut rest: &'a [u8]) -> Option<Message<'a>> {
+    pub(crate) fn parse(mut rest: &'a [u8]) -> Option<RawMessage<'a>> {
         let mut fields = Vec::new();
         while !rest.is_empty() {
-            let (number, kind) = decode_key(&mut rest).ok()?;
-            let length = match kind {
+            let (number, wire_type) = decode_key(&mut rest).ok()?;
+            let length = match wire_type {
                 WireType::Varint => {
                     fields.push((
                         number,
-                        Field::Number(decode_varint(&mut rest).ok()?.cast_signed()),
+                        FieldValue::Number(decode_varint(&mut rest).ok()?.cast_signed()),
                     ));
                     continue;
                 }
@@ -35,25 +35,25 @@ impl<'a> Message<'a> {
                 WireType::ThirtyTwoBit => 4,
                 WireType::StartGroup | WireType::EndGroup => return None,
             };
-            fields.push((number, Field::Bytes(rest.split_off(..length)?)));
+            fields.push((number, FieldValue::Bytes(rest.split_off(..length)?)));
         }
-        Some(Message(fields))
+        Some(RawMessage(fields))
     }
 
     /// All occurrences of a field that has bytes.
-    pub(crate) fn all(&self, wanted: u32) -> impl Iterator<Item = &'a [u8]> {
+    pub(crate) fn repeated_field(&self, field_number: u32) -> impl Iterator<Item = &'a [u8]> {
         self.0.iter().filter_map(move |field| match *field {
-            (number, Field::Bytes(bytes)) if number == wanted => Some(bytes),
+            (number, FieldValue::Bytes(bytes)) if number == field_number => Some(bytes),
             _ => None,
         })
     }
 
     /// A field that has bytes; empty if it is missing.
-    pub(crate) fn bytes(&self, number: u32) -> &'a [u8] {
-        self.all(number).last().unwrap_or_default()
+    pub(crate) fn bytes_field(&self, number: u32) -> &'a [u8] {
+        self.repeated_field(number).last().unwrap_or_default()
     }
 
-    pub(crate) fn text(&self, number: u32) -> String {
-        String::from_utf8_lossy(self.bytes(number)).into_owned()
+    pub(crate) fn text_field(&self, number: u32) -> String {
+        String::from_utf8_lossy(self.bytes_field(number)).into_owned()
     }
 }

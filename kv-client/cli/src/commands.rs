@@ -100,7 +100,7 @@ impl Session {
         };
         let mut answer = answer.map_err(|error| unread(error, range.consistency))?;
         for kv in answer.kvs.iter_mut().filter(|_| extra.decode) {
-            if let Some(lines) = kv_values::internals::decoded(&kv.value) {
+            if let Some(lines) = kv_values::internals::render_kubernetes_object(&kv.value) {
                 kv.value = lines.trim_end().to_owned().into();
             }
         }

@@ -4,7 +4,7 @@
 //! care. clap reads variables itself, and a process cannot safely change its own, so a variable
 //! that needs a change is passed as a flag instead.
 
-mod line;
+mod command_line;
 mod names;
 mod value;
 
@@ -12,7 +12,7 @@ use std::ffi::{OsStr, OsString};
 
 use clap::{Arg, ArgMatches, Command, Parser, error::ErrorKind};
 
-use line::Line;
+use command_line::CommandLine;
 pub use names::{similar, similar_variable, variable_names};
 pub use value::{ValueError, boolean, clean, doubts, has_contents, integer, is_blank, path};
 
@@ -29,9 +29,14 @@ pub fn matches(
     is_setting: impl Fn(&Arg) -> bool,
     warn: &mut dyn FnMut(String),
 ) -> Result<ArgMatches, clap::Error> {
-    let variable = |name: &OsStr| std::env::var_os(name);
-    let (command, arguments) = prepare(command, arguments, &is_setting, &variable, warn)
-        .map_err(|error| clap::Error::raw(ErrorKind::ValueValidation, format!("{error}\n")))?;
+    let (command, arguments) = normalize_arguments(
+        command,
+        arguments,
+        &is_setting,
+        &|name: &OsStr| std::env::var_os(name),
+        warn,
+    )
+    .map_err(|error| clap::Error::raw(ErrorKind::ValueValidation, format!("{error}\n")))?;
     command.try_get_matches_from(arguments)
 }
 
@@ -45,54 +50,59 @@ pub fn parse<T: Parser>() -> T {
 }
 
 /// The command without the variables that clap must not read, and the arguments that replace them.
-fn prepare(
+fn normalize_arguments(
     command: Command,
     arguments: &[OsString],
     is_setting: &dyn Fn(&Arg) -> bool,
-    variable: &dyn Fn(&OsStr) -> Option<OsString>,
+    read_variable: &dyn Fn(&OsStr) -> Option<OsString>,
     warn: &mut dyn FnMut(String),
 ) -> Result<(Command, Vec<OsString>), ValueError> {
-    let mut line = Line::read(&command, arguments, is_setting, warn)?;
-    let mut replaced = Vec::new();
-    for arg in line.flags.clone() {
-        let Some((name, written)) = arg.get_env().and_then(|name| Some((name, variable(name)?)))
+    let mut line = CommandLine::parse(&command, arguments, is_setting, warn)?;
+
+    let mut replaced_variables = Vec::new();
+    for arg in line.known_flags.clone() {
+        let Some((name, raw)) = arg
+            .get_env()
+            .and_then(|name| Some((name, read_variable(name)?)))
         else {
             continue;
         };
-        if line.given.contains(&arg.get_id()) || written.is_empty() {
-            replaced.push(name.to_owned());
+        if line.present_flags.contains(&arg.get_id()) || raw.is_empty() {
+            replaced_variables.push(name.to_owned());
             continue;
         }
-        let Some(written) = written.to_str().filter(|_| is_setting(arg)) else {
+        let Some(raw) = raw.to_str().filter(|_| is_setting(arg)) else {
             continue;
         };
-        let meant = value::meant(arg, &name.to_string_lossy(), written, warn)?;
+
+        let normalized = value::normalize(arg, &name.to_string_lossy(), raw, warn)?;
         // To clap, a switch that is off would still require other flags.
-        if meant != written || value::is_plain_switch(arg) {
-            replaced.push(name.to_owned());
-            if !meant.is_empty() {
-                line.add(arg, &meant);
+        if normalized != raw || value::is_valueless_switch(arg) {
+            replaced_variables.push(name.to_owned());
+            if !normalized.is_empty() {
+                line.add_flag(arg, &normalized);
             }
         }
     }
+
     let arguments = line.words;
-    Ok((without(command, &replaced), arguments))
+    Ok((remove_env_bindings(command, &replaced_variables), arguments))
 }
 
-fn without(command: Command, variables: &[OsString]) -> Command {
+fn remove_env_bindings(command: Command, variables: &[OsString]) -> Command {
     if variables.is_empty() {
         return command;
     }
-    let forget = |arg: Arg| {
-        if variables.iter().any(|name| Some(&**name) == arg.get_env()) {
-            arg.env(None::<&'static str>)
-        } else {
-            arg
-        }
-    };
+
     command
-        .mut_args(forget)
-        .mut_subcommands(|command| without(command, variables))
+        .mut_args(|arg| {
+            if variables.iter().any(|name| Some(&**name) == arg.get_env()) {
+                arg.env(None::<&'static str>)
+            } else {
+                arg
+            }
+        })
+        .mut_subcommands(|command| remove_env_bindings(command, variables))
 }
 
 #[cfg(test)]
@@ -108,11 +118,11 @@ mod tests {
         #[arg(short, long, global = true, env = "TEST_FORMAT", value_parser = ["json", "table"])]
         format: Option<String>,
         #[command(subcommand)]
-        command: Sub,
+        command: CliCommand,
     }
 
     #[derive(Debug, clap::Subcommand, PartialEq)]
-    enum Sub {
+    enum CliCommand {
         Serve {
             #[arg(long, env = "TEST_SEED", value_delimiter = ',', required = true)]
             seed: Vec<String>,
@@ -134,33 +144,39 @@ mod tests {
         },
     }
 
-    /// The words of `line` are separated by `|`.
-    fn prepared(line: &str, variables: &[(&str, &str)]) -> Result<(String, Vec<String>), String> {
+    /// Returns the normalized command line and the warnings. Words are separated by `|`.
+    fn try_normalize(
+        line: &str,
+        variables: &[(&str, &str)],
+    ) -> Result<(String, Vec<String>), String> {
         let words: Vec<_> = format!("p|{line}").split('|').map(OsString::from).collect();
-        let variable =
+        let read_variable =
             |name: &OsStr| Some(variables.iter().find(|(known, _)| name == *known)?.1.into());
         let mut warnings = Vec::new();
         let mut warn = |warning| warnings.push(warning);
-        let (command, words) = prepare(Cli::command(), &words, &|_| true, &variable, &mut warn)
-            .map_err(|error| error.to_string())?;
+        let (command, words) =
+            normalize_arguments(Cli::command(), &words, &|_| true, &read_variable, &mut warn)
+                .map_err(|error| error.to_string())?;
+
         Cli::from_arg_matches(&command.try_get_matches_from(&words).unwrap()).unwrap();
         let words = words[1..].join(OsStr::new("|"));
         Ok((words.into_string().unwrap(), warnings))
     }
 
-    fn words(line: &str, variables: &[(&str, &str)]) -> String {
-        prepared(line, variables).unwrap().0
+    fn normalize(line: &str, variables: &[(&str, &str)]) -> String {
+        try_normalize(line, variables).unwrap().0
     }
 
     #[test]
     fn variables_that_need_a_change_become_flags() {
-        for written in ["a,b\r", " a, b ", "\"a,b\"\r", "'a','b'", "a,,b,", "“a,b”"] {
+        for raw in ["a,b\r", " a, b ", "\"a,b\"\r", "'a','b'", "a,,b,", "“a,b”"] {
             assert_eq!(
-                words("serve", &[("TEST_SEED", written)]),
+                normalize("serve", &[("TEST_SEED", raw)]),
                 "serve|--seed=a,b"
             );
         }
-        for (name, written, expected) in [
+
+        for (name, raw, expected) in [
             ("TEST_ROUTES", "1", "--routes|"),
             ("TEST_ROUTES", "Yes\r", "--routes|"),
             ("TEST_ROUTES", "False", ""),
@@ -168,62 +184,74 @@ mod tests {
             ("TEST_COUNT", "\"\"\r", ""),
             ("TEST_FORMAT", "JSON", "--format=json|"),
         ] {
-            let found = words("serve|--seed|a|--dir|d", &[(name, written)]);
-            assert_eq!(found, format!("serve|{expected}--seed|a|--dir|d"));
+            let actual = normalize("serve|--seed|a|--dir|d", &[(name, raw)]);
+            assert_eq!(actual, format!("serve|{expected}--seed|a|--dir|d"));
         }
     }
 
     #[test]
-    fn a_flag_counts_before_its_variable() {
+    fn flag_takes_precedence_over_its_variable() {
         let variables = [
             ("TEST_SEED", "b,"),
             ("TEST_ROUTES", "1"),
             ("TEST_FORMAT", "JSON"),
         ];
         assert_eq!(
-            words("-ftable|serve|--seed|a, |--routes=off", &variables),
+            normalize("-ftable|serve|--seed|a, |--routes=off", &variables),
             "-ftable|serve|--seed|a"
         );
     }
 
     #[test]
-    fn data_commands_and_secrets_stay_as_they_are() {
+    fn positionals_commands_and_passwords_are_unchanged() {
         for line in [
             "run|'a' |echo|--format|JSON",
             "run|--|--format=JSON",
             "serve|--seed=a|--password|'x' |--then|\"/my tools/upload\"",
             "serve|--seed=,",
         ] {
-            assert_eq!(words(line, &[]), line);
+            assert_eq!(normalize(line, &[]), line);
         }
+
         let (line, warnings) =
-            prepared("serve|--seed=a", &[("TEST_PASSWORD", "secret\r")]).unwrap();
+            try_normalize("serve|--seed=a", &[("TEST_PASSWORD", "secret\r")]).unwrap();
         assert_eq!(line, "serve|--seed=a");
         assert!(
-            matches!(&warnings[..], [one] if one.starts_with("TEST_PASSWORD") && !one.contains("secret"))
+            matches!(&warnings[..], [warning] if warning.starts_with("TEST_PASSWORD") && !warning.contains("secret"))
         );
     }
 
     #[test]
-    fn a_list_has_a_limit() {
-        let error = prepared("serve", &[("TEST_SEED", &"a,".repeat(4097))]).unwrap_err();
+    fn list_with_too_many_items_is_rejected() {
+        let error = try_normalize("serve", &[("TEST_SEED", &"a,".repeat(4097))]).unwrap_err();
         assert_eq!(error, "TEST_SEED has more than 4096 items");
     }
 
     #[test]
     fn a_directory_with_a_stray_character_is_used_only_if_it_has_the_data() {
         let parent = tempfile::tempdir().unwrap();
-        let clean = parent.path().join("data").to_str().unwrap().to_owned();
-        let odd = format!("{clean}\r");
-        let chosen = || prepared(&format!("serve|--seed=a|--dir={odd}"), &[]);
-        let line = |dir| format!("serve|--seed=a|--dir={dir}");
-        fs::create_dir_all(format!("{clean}/lost+found")).unwrap();
-        fs::create_dir(&odd).unwrap();
-        assert_eq!(chosen(), Ok((line(&clean), vec![])));
-        fs::write(format!("{odd}/store"), "").unwrap();
-        let (found, warnings) = chosen().unwrap();
-        assert_eq!((found, warnings.len()), (line(&odd), 1));
-        fs::write(format!("{clean}/store"), "").unwrap();
-        assert!(chosen().unwrap_err().contains("data\\r\" and "));
+        let clean_dir = parent.path().join("data").to_str().unwrap().to_owned();
+        let stray_dir = format!("{clean_dir}\r");
+        let normalize_stray_dir =
+            || try_normalize(&format!("serve|--seed=a|--dir={stray_dir}"), &[]);
+        let expected_line = |dir| format!("serve|--seed=a|--dir={dir}");
+
+        fs::create_dir_all(format!("{clean_dir}/lost+found")).unwrap();
+        fs::create_dir(&stray_dir).unwrap();
+        assert_eq!(
+            normalize_stray_dir(),
+            Ok((expected_line(&clean_dir), vec![]))
+        );
+
+        fs::write(format!("{stray_dir}/store"), "").unwrap();
+        let (actual, warnings) = normalize_stray_dir().unwrap();
+        assert_eq!((actual, warnings.len()), (expected_line(&stray_dir), 1));
+
+        fs::write(format!("{clean_dir}/store"), "").unwrap();
+        assert!(
+            normalize_stray_dir()
+                .unwrap_err()
+                .contains("data\\r\" and ")
+        );
     }
 }

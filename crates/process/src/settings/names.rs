@@ -1,6 +1,6 @@
 //! Suggestions for misspelled names of settings.
 
-/// How alike two names must be: one slip in four letters.
+/// How alike two names must be: one typo in four letters.
 const SIMILARITY_MIN: f64 = 0.75;
 /// No setting has a longer name, and comparing takes quadratic time.
 const NAME_BYTES_MAX: usize = 100;
@@ -10,18 +10,19 @@ pub fn similar<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
     if name.len() > NAME_BYTES_MAX {
         return None;
     }
-    let plain = |name: &str| name.to_ascii_lowercase().replace('_', "-");
-    let name = plain(name);
+
+    let normalize = |name: &str| name.to_ascii_lowercase().replace('_', "-");
+    let name = normalize(name);
     known
         .into_iter()
         .map(|known| {
             (
-                strsim::normalized_damerau_levenshtein(&name, &plain(known)),
+                strsim::normalized_damerau_levenshtein(&name, &normalize(known)),
                 known,
             )
         })
         .filter(|(similarity, _)| *similarity >= SIMILARITY_MIN)
-        .max_by(|one, other| one.0.total_cmp(&other.0))
+        .max_by(|a, b| a.0.total_cmp(&b.0))
         .map(|(_, known)| known)
 }
 
@@ -29,14 +30,18 @@ pub fn similar<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
 /// would make all short names alike. Of two that differ only in it, the earlier one is suggested.
 #[must_use]
 pub fn similar_variable<'a>(name: &str, known: &'a [String]) -> Option<&'a str> {
-    fn stem(name: &str) -> &str {
+    fn without_prefix(name: &str) -> &str {
         name.split_once('_').map_or(name, |(_, stem)| stem.trim())
     }
-    let found = similar(stem(name), known.iter().map(|name| stem(name)))?;
+
+    let best_match = similar(
+        without_prefix(name),
+        known.iter().map(|name| without_prefix(name)),
+    )?;
     known
         .iter()
         .map(String::as_str)
-        .find(|name| stem(name) == found)
+        .find(|name| without_prefix(name) == best_match)
 }
 
 /// The names of this process's variables that have a value and this prefix, in any letter case and
@@ -57,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slips_get_a_suggestion_and_other_names_none() {
+    fn only_typos_get_a_suggestion() {
         let known = [
             "QUORATE_NAME",
             "QUORATE_DATA_DIR",
@@ -65,6 +70,7 @@ mod tests {
             "ETCD_NAME",
         ]
         .map(String::from);
+
         for (name, expected) in [
             ("QUORATE_NMAE", Some("QUORATE_NAME")),
             ("QUORATE_DATADIR", Some("QUORATE_DATA_DIR")),

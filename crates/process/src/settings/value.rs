@@ -27,23 +27,23 @@ impl std::error::Error for ValueError {}
 /// A value without the spaces, line ends and quotes around it, and without a comment after the
 /// quotes.
 #[must_use]
-pub fn clean(written: &str) -> &str {
-    kv_input::clean(written)
+pub fn clean(raw: &str) -> &str {
+    kv_input::clean(raw)
 }
 
 /// Whether a value counts as missing: it is empty once it is clean, and no directory with data has
 /// it as its name.
 #[must_use]
-pub fn is_blank(written: &str) -> bool {
-    clean(written).is_empty() && !has_contents(Path::new(written))
+pub fn is_blank(raw: &str) -> bool {
+    clean(raw).is_empty() && !has_contents(Path::new(raw))
 }
 
 /// A warning if a value seems to include what follows it in an env file. It cannot be removed,
 /// because a name or path may contain it.
 #[must_use]
-pub fn doubts(source: &str, written: &str) -> Option<String> {
-    let value = clean(written);
-    let what = if value.contains(" #") {
+pub fn doubts(source: &str, raw: &str) -> Option<String> {
+    let value = clean(raw);
+    let suspected_content = if value.contains(" #") {
         "a comment"
     } else if value.split("\r\n").any(|line| line.contains('\r')) {
         "several lines"
@@ -51,14 +51,14 @@ pub fn doubts(source: &str, written: &str) -> Option<String> {
         return None;
     };
     Some(format!(
-        "{source} seems to contain {what}, but all of it counts as the value"
+        "{source} seems to contain {suspected_content}, but all of it counts as the value"
     ))
 }
 
 /// The booleans of Go's flags and of YAML, in any letter case.
 #[must_use]
-pub fn boolean(written: &str) -> Option<bool> {
-    match clean(written).to_ascii_lowercase().as_str() {
+pub fn boolean(raw: &str) -> Option<bool> {
+    match clean(raw).to_ascii_lowercase().as_str() {
         "true" | "t" | "1" | "yes" | "y" | "on" => Some(true),
         "false" | "f" | "0" | "no" | "n" | "off" => Some(false),
         _ => None,
@@ -68,8 +68,8 @@ pub fn boolean(written: &str) -> Option<bool> {
 /// A whole number such as `10000`, `10_000` or `0x2710`. Unlike in Go, a leading zero does not make
 /// it octal.
 #[must_use]
-pub fn integer(written: &str) -> Option<i128> {
-    let digits = clean(written).replace('_', "").to_ascii_lowercase();
+pub fn integer(raw: &str) -> Option<i128> {
+    let digits = clean(raw).replace('_', "").to_ascii_lowercase();
     match digits.strip_prefix("0x") {
         Some(hexadecimal) => i128::from_str_radix(hexadecimal, 16).ok(),
         None => digits.parse().ok(),
@@ -82,80 +82,89 @@ pub fn has_contents(path: &Path) -> bool {
     has_contents_besides(path, Path::new(""))
 }
 
-/// `other` can be in `path`: a carriage return after `data/` is the name of a subdirectory.
-fn has_contents_besides(path: &Path, other: &Path) -> bool {
-    let counts = |entry: fs::DirEntry| entry.file_name() != "lost+found" && entry.path() != other;
+/// `ignored` can be in `path`: a carriage return after `data/` is the name of a subdirectory.
+fn has_contents_besides(path: &Path, ignored: &Path) -> bool {
     match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().any(counts),
+        Ok(entries) => entries
+            .flatten()
+            .any(|entry| entry.file_name() != "lost+found" && entry.path() != ignored),
         Err(_) => path.exists(),
     }
 }
 
-/// Chooses between a path as it was `written` in the flag or variable `source`, and its `clean`
-/// form. Earlier releases did not clean paths, so the data may be under either name.
+/// Chooses between the `raw` path in the flag or variable `source`, and its `clean` form. Earlier
+/// releases did not clean paths, so the data may be under either name.
 ///
 /// # Errors
 /// If both are directories with contents.
 pub fn path<'a>(
     source: &str,
-    written: &'a str,
+    raw: &'a str,
     clean: &'a str,
     warn: &mut dyn FnMut(String),
 ) -> Result<&'a str, ValueError> {
-    if written == clean || !has_contents(Path::new(written)) {
+    if raw == clean || !has_contents(Path::new(raw)) {
         return Ok(clean);
     }
-    let is_same = || fs::canonicalize(written).ok() == fs::canonicalize(clean).ok();
-    if Path::new(written).is_dir()
-        && has_contents_besides(Path::new(clean), Path::new(written))
-        && !is_same()
+
+    if Path::new(raw).is_dir()
+        && has_contents_besides(Path::new(clean), Path::new(raw))
+        && fs::canonicalize(raw).ok() != fs::canonicalize(clean).ok()
     {
         return Err(ValueError(format!(
-            "{source} has stray spaces, line ends or quotes, and both {written:?} and {clean:?} contain files: correct the value, \
+            "{source} has stray spaces, line ends or quotes, and both {raw:?} and {clean:?} contain files: correct the value, \
              and make sure that the data to keep are in {clean:?}"
         )));
     }
+
     warn(format!(
-        "{source} has stray spaces, line ends or quotes, but {written:?} exists and is used: rename it, and correct the value"
+        "{source} has stray spaces, line ends or quotes, but {raw:?} exists and is used: rename it, and correct the value"
     ));
-    Ok(written)
+    Ok(raw)
 }
 
 /// Whether a flag is on if it is given, and takes no value.
-pub(super) fn is_plain_switch(arg: &Arg) -> bool {
+pub(super) fn is_valueless_switch(arg: &Arg) -> bool {
     matches!(arg.get_action(), ArgAction::SetTrue) && !arg.is_require_equals_set()
 }
 
 /// The value for `arg` in the form that its parser expects. `source` is the flag or variable.
-pub(super) fn meant(
+pub(super) fn normalize(
     arg: &Arg,
     source: &str,
-    written: &str,
+    raw: &str,
     warn: &mut dyn FnMut(String),
 ) -> Result<String, ValueError> {
     let mut value_names = arg.get_value_names().into_iter().flatten();
     if value_names.any(|name| name.contains("PASSWORD")) {
-        return Ok(secret(source, written, warn).to_owned());
+        return Ok(normalize_password(source, raw, warn).to_owned());
     }
+
     // A command keeps its quotes, which are for the shell that runs it.
     if arg
         .get_value_names()
         .is_some_and(|names| names == ["COMMAND"])
-        && !clean(written).is_empty()
+        && !clean(raw).is_empty()
     {
-        return Ok(written.trim().to_owned());
+        return Ok(raw.trim().to_owned());
     }
-    doubts(source, written).into_iter().for_each(&mut *warn);
-    let kind = arg.get_value_parser().type_id();
-    if (kind == TypeId::of::<PathBuf>() || kind == TypeId::of::<OsString>())
+
+    if let Some(warning) = doubts(source, raw) {
+        warn(warning);
+    }
+
+    let value_type = arg.get_value_parser().type_id();
+    if (value_type == TypeId::of::<PathBuf>() || value_type == TypeId::of::<OsString>())
         && arg.get_value_delimiter().is_none()
     {
-        return path(source, written, clean(written), warn).map(str::to_owned);
+        return path(source, raw, clean(raw), warn).map(str::to_owned);
     }
+
     let Some(delimiter) = arg.get_value_delimiter() else {
-        return Ok(item(arg, clean(written)));
+        return Ok(normalize_item(arg, clean(raw)));
     };
-    let items = clean(written).split(delimiter).map(clean);
+
+    let items = clean(raw).split(delimiter).map(clean);
     let items: Vec<_> = items.filter(|text| !text.is_empty()).collect();
     if items.len() > ITEMS_MAX {
         return Err(ValueError(format!(
@@ -165,46 +174,54 @@ pub(super) fn meant(
     // Nothing but commas is left where a template has lost all items. That must not become the
     // default.
     if items.is_empty() {
-        return Ok(clean(written).to_owned());
+        return Ok(clean(raw).to_owned());
     }
-    let items: Vec<_> = items.into_iter().map(|text| item(arg, text)).collect();
+
+    let items: Vec<_> = items
+        .into_iter()
+        .map(|text| normalize_item(arg, text))
+        .collect();
     Ok(items.join(&delimiter.to_string()))
 }
 
 /// Any character can be part of a password, and the user may have been created with the same value.
-fn secret<'a>(source: &str, written: &'a str, warn: &mut dyn FnMut(String)) -> &'a str {
-    if written == "\r" {
+fn normalize_password<'a>(source: &str, raw: &'a str, warn: &mut dyn FnMut(String)) -> &'a str {
+    if raw == "\r" {
         return "";
     }
-    if written.ends_with('\r') {
+    if raw.ends_with('\r') {
         warn(format!(
             "{source} ends with a carriage return, which counts as part of it: save its file with Unix line ends"
         ));
     }
-    written
+    raw
 }
 
-fn item(arg: &Arg, text: &str) -> String {
+/// Rewrites a boolean, an integer or a choice to the spelling that the parser of `arg` accepts.
+fn normalize_item(arg: &Arg, text: &str) -> String {
     let parser = arg.get_value_parser();
     let choices: Vec<_> = parser.possible_values().into_iter().flatten().collect();
-    let integers = [
+    let integer_types = [
         TypeId::of::<u16>(),
         TypeId::of::<u32>(),
         TypeId::of::<u64>(),
         TypeId::of::<usize>(),
     ];
-    let meant = if is_plain_switch(arg) || choices.iter().any(|choice| choice.get_name() == "true")
-    {
-        boolean(text).map(|is_on| is_on.to_string())
-    } else if integers.iter().any(|kind| parser.type_id() == *kind)
-        && text.contains(['_', 'x', 'X'])
-    {
-        integer(text).map(|number| number.to_string())
-    } else {
-        let choice = choices.iter().find(|choice| choice.matches(text, true));
-        choice.map(|choice| choice.get_name().to_owned())
-    };
-    meant.unwrap_or_else(|| text.to_owned())
+
+    let normalized =
+        if is_valueless_switch(arg) || choices.iter().any(|choice| choice.get_name() == "true") {
+            boolean(text).map(|is_on| is_on.to_string())
+        } else if integer_types
+            .iter()
+            .any(|value_type| parser.type_id() == *value_type)
+            && text.contains(['_', 'x', 'X'])
+        {
+            integer(text).map(|number| number.to_string())
+        } else {
+            let choice = choices.iter().find(|choice| choice.matches(text, true));
+            choice.map(|choice| choice.get_name().to_owned())
+        };
+    normalized.unwrap_or_else(|| text.to_owned())
 }
 
 #[cfg(test)]
@@ -215,22 +232,22 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_surrounds_a_value_is_removed(
+        fn clean_removes_surrounding_spaces_and_quotes(
             value in "[a-zä/]([a-z ,=/]*[a-z])?",
             before in "[ \t\u{feff}]{0,2}",
             quote in "[\"']?",
             after in "[ \r\n\u{a0}]{0,2}",
         ) {
-            let written = format!("{before}{quote}{value}{quote}{after}");
-            prop_assert_eq!(clean(&written), value);
+            let raw = format!("{before}{quote}{value}{quote}{after}");
+            prop_assert_eq!(clean(&raw), value);
         }
     }
 
     #[test]
-    fn what_cannot_be_removed_causes_a_warning() {
+    fn unquoted_comment_or_extra_line_causes_a_warning() {
         let values = ["n1 # first", "n1\rB=2", "'n1' # first\r", "a,\r\nb", "n#1"];
-        let is_doubted = values.map(|value| doubts("A", value).is_some());
-        assert_eq!(is_doubted, [true, true, false, false, false]);
+        let has_warning = values.map(|value| doubts("A", value).is_some());
+        assert_eq!(has_warning, [true, true, false, false, false]);
     }
 
     #[test]

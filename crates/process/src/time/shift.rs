@@ -17,25 +17,28 @@ const UNITS: [(&str, i64, i64, i64); 8] = [
 /// What a text adds to its date and time. Days are calendar days, so they keep the time of day when
 /// summer time begins or ends.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Shift {
+pub(super) struct TimeShift {
     months: i64,
     days: i64,
     seconds: i64,
 }
 
-impl Shift {
+impl TimeShift {
     /// Removes terms such as `-2 days`, `-2days`, `- 2 days` and `last week`, and returns their
     /// sum.
-    pub(super) fn take(words: &mut Vec<&str>) -> Shift {
-        let mut sum = Shift::default();
-        let mut at = 0;
-        while at < words.len() {
-            let found = (at + 1..=at + 3).find_map(|end| Some((end, term(words.get(at..end)?)?)));
+    pub(super) fn extract(words: &mut Vec<&str>) -> TimeShift {
+        let mut sum = TimeShift::default();
+        let mut start = 0;
+        while start < words.len() {
+            // A term has up to three words.
+            let found = (start + 1..=start + 3)
+                .find_map(|end| Some((end, parse_term(words.get(start..end)?)?)));
             let Some((end, shift)) = found else {
-                at += 1;
+                start += 1;
                 continue;
             };
-            words.drain(at..end);
+
+            words.drain(start..end);
             sum.months += shift.months;
             sum.days += shift.days;
             sum.seconds += shift.seconds;
@@ -49,14 +52,14 @@ impl Shift {
 
     /// Returns `None` if the other month lacks this day, because programs disagree on what is a
     /// month before 31 March.
-    pub(super) fn of_date(self, date: Date) -> Option<Date> {
-        let in_month = date
+    pub(super) fn apply_to_date(self, date: Date) -> Option<Date> {
+        let month_shifted = date
             .checked_add(Span::new().try_months(self.months).ok()?)
             .ok()?;
-        let shifted = in_month
+        let shifted = month_shifted
             .checked_add(Span::new().try_days(self.days).ok()?)
             .ok()?;
-        (in_month.day() == date.day()).then_some(shifted)
+        (month_shifted.day() == date.day()).then_some(shifted)
     }
 
     /// The hours, minutes and seconds.
@@ -66,10 +69,11 @@ impl Shift {
 }
 
 /// A number needs a sign: `2 days` means later to GNU `date`, but earlier on its own.
-fn term(words: &[&str]) -> Option<Shift> {
+fn parse_term(words: &[&str]) -> Option<TimeShift> {
     let text = words.join(" ").to_ascii_lowercase();
     let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = &text[number.len()..];
+
     let count: i32 = match number.trim_end() {
         "last" => -1,
         "this" => 0,
@@ -79,11 +83,14 @@ fn term(words: &[&str]) -> Option<Shift> {
             format!("{}{digits}", &signed[..1]).parse().ok()?
         }
     };
+
     let singular = unit.strip_suffix('s').unwrap_or(unit);
-    let is_named = |names: &str| names.split(' ').any(|name| name == singular);
-    let (_, months, days, seconds) = UNITS.into_iter().find(|(names, ..)| is_named(names))?;
+    let (_, months, days, seconds) = UNITS
+        .into_iter()
+        .find(|(names, ..)| names.split(' ').any(|name| name == singular))?;
+
     let count = i64::from(count);
-    Some(Shift {
+    Some(TimeShift {
         months: count * months,
         days: count * days,
         seconds: count * seconds,

@@ -257,8 +257,9 @@ impl ErrorCode {
     pub fn find_in(text: &str) -> Option<ErrorCode> {
         // The REST cases come first, because they quote keys, which can contain any other message.
         let errors = ERRORS.iter().map(|&(code, _, message)| (code, message));
-        let mut all = REST_CASES.iter().copied().chain(errors);
-        all.find(|(_, message)| text.contains(message))
+        let mut candidates = REST_CASES.iter().copied().chain(errors);
+        candidates
+            .find(|(_, message)| text.contains(message))
             .map(|(code, _)| code)
     }
 }
@@ -268,11 +269,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_error_hides_another() {
+    fn each_name_and_message_identifies_its_own_error() {
         for &(code, name, message) in ERRORS {
             assert_eq!(ErrorCode::from_name(name), Some(code));
             assert_eq!(ErrorCode::find_in(&format!("a:1: {message}")), Some(code));
         }
+
         for &(code, message) in REST_CASES {
             let text = format!("key {:?} {message}", messages::NO_SPACE);
             assert_eq!(ErrorCode::find_in(&text), Some(code));

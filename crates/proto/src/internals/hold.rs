@@ -87,13 +87,17 @@ impl HoldPolicy {
         let is_grpc =
             content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
 
-        let client = match is_grpc {
-            _ if headers.contains_key(CLIENT_HEADER) => Client::Quorate,
-            true if headers.contains_key(GO_CLIENT_HEADER) => Client::EtcdGo,
+        let client = if headers.contains_key(CLIENT_HEADER) {
+            Client::Quorate
+        } else if is_grpc && headers.contains_key(GO_CLIENT_HEADER) {
+            Client::EtcdGo
+        } else if is_grpc && !headers.contains_key(USER_AGENT) {
             // Up to release 0.1.4, our client sent neither its header nor a user agent.
-            true if !headers.contains_key(USER_AGENT) => Client::Quorate,
-            false if method.is_none() => Client::Rest,
-            _ => Client::Etcd,
+            Client::Quorate
+        } else if !is_grpc && method.is_none() {
+            Client::Rest
+        } else {
+            Client::Etcd
         };
         let require_leader = headers
             .get(REQUIRE_LEADER_HEADER)
@@ -147,10 +151,12 @@ impl HoldPolicy {
 
         match (self.go_retry(), self.timeout) {
             (GoRetry::Never, None) => DEFAULT_HOLD,
-            (GoRetry::Never, Some(left)) => left - REFUSAL_MARGIN.min(left / 4),
+            (GoRetry::Never, Some(remaining)) => remaining - REFUSAL_MARGIN.min(remaining / 4),
             (GoRetry::Reconnect, _) => self.brief_hold(),
             (_, None) => GO_HOLD_MAX,
-            (_, Some(left)) => (left / GO_HOLD_DIVISOR).clamp(self.brief_hold(), GO_HOLD_MAX),
+            (_, Some(remaining)) => {
+                (remaining / GO_HOLD_DIVISOR).clamp(self.brief_hold(), GO_HOLD_MAX)
+            }
         }
     }
 
@@ -158,7 +164,7 @@ impl HoldPolicy {
     #[must_use]
     pub fn brief_hold(self) -> Duration {
         self.timeout
-            .map_or(BRIEF_HOLD, |left| BRIEF_HOLD.min(left / 4))
+            .map_or(BRIEF_HOLD, |remaining| BRIEF_HOLD.min(remaining / 4))
     }
 
     /// The policy once a running node has accepted the call.
@@ -168,7 +174,11 @@ impl HoldPolicy {
         if self.method.is_some_and(is_open_ended) {
             self.is_repeated_by_balancer = false;
         }
-        if self.client == Client::EtcdGo && self.timeout.is_some_and(|left| left < ATTEMPT_TIME_MIN)
+
+        if self.client == Client::EtcdGo
+            && self
+                .timeout
+                .is_some_and(|remaining| remaining < ATTEMPT_TIME_MIN)
         {
             self.client = Client::Etcd;
         }
@@ -177,7 +187,7 @@ impl HoldPolicy {
 
     fn go_retry(self) -> GoRetry {
         match (self.client, self.method) {
-            (Client::EtcdGo, Some(method)) => retry_rule(method).go,
+            (Client::EtcdGo, Some(method)) => retry_rule(method).go_retry,
             _ => GoRetry::Never,
         }
     }
@@ -208,7 +218,7 @@ mod tests {
     const GRPC: (&str, &str) = ("content-type", "application/grpc");
     const AGENT: (&str, &str) = ("user-agent", "grpc");
     const GO: (&str, &str) = ("client-api-version", "3.7");
-    const OWN: (&str, &str) = ("quorate-client", "1");
+    const QUORATE: (&str, &str) = ("quorate-client", "1");
     const BALANCER: (&str, &str) = ("quorate-balancer-retry", "true");
 
     fn policy(path: &str, headers: &[(&str, &str)], timeout: Option<Duration>) -> HoldPolicy {
@@ -236,9 +246,9 @@ mod tests {
             (put, &[GRPC, GO], None, 7_000),
             (Method::Watch.path(), &[GRPC, GO], None, 1_000),
             (put, &[GRPC, AGENT, BALANCER], None, 1_000),
-            (put, &[GRPC, AGENT, OWN], None, 0),
+            (put, &[GRPC, AGENT, QUORATE], None, 0),
             (put, &[GRPC], None, 0),
-            ("/v3/kv/put", &[AGENT, OWN], None, 0),
+            ("/v3/kv/put", &[AGENT, QUORATE], None, 0),
             ("/v1/kv/a", &[AGENT], None, 0),
             ("/grpc.health.v1.Health/Check", &[GRPC, AGENT], None, 0),
         ] {
@@ -255,13 +265,13 @@ mod tests {
     #[test]
     fn the_attempts_of_the_go_client_last_until_its_deadline() {
         for seconds in 1..=180 {
-            let mut left = Duration::from_secs(seconds);
+            let mut remaining = Duration::from_secs(seconds);
             for attempt in 1..=100 {
                 let pause = Duration::from_millis(if attempt % 3 == 0 { 26 } else { 1 });
-                let hold = policy(Method::Put.path(), &[GRPC, GO], Some(left)).hold();
-                left = left.saturating_sub(hold + pause);
+                let hold = policy(Method::Put.path(), &[GRPC, GO], Some(remaining)).hold();
+                remaining = remaining.saturating_sub(hold + pause);
             }
-            assert_eq!(left, Duration::ZERO, "{seconds} s");
+            assert_eq!(remaining, Duration::ZERO, "{seconds} s");
         }
     }
 }

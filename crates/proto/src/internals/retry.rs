@@ -21,7 +21,7 @@ pub struct RetryRule {
     /// Whether a call may be sent again although it may have been executed.
     pub is_safe_to_repeat: bool,
     /// What makes etcd's Go client send it again.
-    pub go: GoRetry,
+    pub go_retry: GoRetry,
 }
 
 /// The rule for a method.
@@ -29,7 +29,7 @@ pub struct RetryRule {
 pub const fn retry_rule(method: Method) -> RetryRule {
     use Method::*;
 
-    let (is_safe_to_repeat, go) = match method {
+    let (is_safe_to_repeat, go_retry) = match method {
         Range | LeaseTimeToLive | LeaseLeases | MemberList | Status | Hash | HashKV | Snapshot
         | UserGet | UserList | RoleGet | RoleList => (true, GoRetry::Unavailable),
         Authenticate | AuthStatus | Leader => (true, GoRetry::NoConnection),
@@ -43,9 +43,10 @@ pub const fn retry_rule(method: Method) -> RetryRule {
         | RoleDelete | RoleGrantPermission | RoleRevokePermission | Lock | Unlock | Campaign
         | Proclaim | Resign => (false, GoRetry::NoConnection),
     };
+
     RetryRule {
         is_safe_to_repeat,
-        go,
+        go_retry,
     }
 }
 
@@ -67,6 +68,7 @@ pub fn method_at(path: &str) -> Option<Method> {
     else {
         return Method::of_path(path);
     };
+
     let mut methods = Method::ALL.iter().copied();
     methods.find(|method| method.gateway_paths().contains(&rest))
 }

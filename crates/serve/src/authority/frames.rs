@@ -32,77 +32,86 @@ const PRIORITY_BYTES: usize = 5;
 /// The entry of the static table with the name `:authority`. Its value is empty.
 const AUTHORITY_INDEX: usize = 1;
 /// `:authority` in HPACK's Huffman code.
-const AUTHORITY_CODED: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
+const AUTHORITY_HUFFMAN: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
 /// The replacement as a string: `-`, which is valid but no host's name.
-const OTHER_VALUE: &[u8] = b"\x01-";
+const REPLACEMENT_VALUE: &[u8] = b"\x01-";
 /// The replacement as a whole field, which is not added to the table.
-const OTHER_FIELD: &[u8] = b"\x01\x01-";
+const REPLACEMENT_FIELD: &[u8] = b"\x01\x01-";
 /// The most bytes that follow the prefix of an integer. h2 has the same limit.
 const INTEGER_BYTES_MAX: usize = 4;
 
 /// A position in the bytes that a client sends.
 #[derive(Debug)]
-pub(super) struct Frames {
+pub(super) struct FrameScanner {
     /// How many bytes come before the next frame that has not been checked.
-    checked: usize,
+    bytes_to_skip: usize,
 }
 
 /// A change to a frame.
 #[derive(Debug)]
-struct Repair {
+struct FrameRepair {
     range: Range<usize>,
-    with: &'static [u8],
+    replacement: &'static [u8],
 }
 
-impl Frames {
+impl FrameScanner {
     /// The start of a connection.
-    pub(super) fn new() -> Frames {
-        Frames {
-            checked: PREFACE.len(),
+    pub(super) fn new() -> FrameScanner {
+        FrameScanner {
+            bytes_to_skip: PREFACE.len(),
         }
     }
 
     /// Advances over the bytes that can be passed on as they are, and returns their number. The
     /// rest begins with a frame that is incomplete or needs a repair.
-    pub(super) fn pass(&mut self, data: &[u8]) -> usize {
+    pub(super) fn skip_unchanged(&mut self, data: &[u8]) -> usize {
         self.scan(data).0
     }
 
-    /// Like [`Frames::pass`], but makes the repairs.
+    /// Like [`FrameScanner::skip_unchanged`], but makes the repairs.
     pub(super) fn repair(&mut self, data: &mut Vec<u8>) -> usize {
-        let mut at = 0;
+        let mut offset = 0;
         loop {
-            let (passed, repair) = self.scan(&data[at..]);
-            at += passed;
-            let Some(Repair { range, with }) = repair else {
-                return at;
+            let (skipped, repair) = self.scan(&data[offset..]);
+            offset += skipped;
+            let Some(FrameRepair { range, replacement }) = repair else {
+                return offset;
             };
-            let payload = payload_bytes(&data[at..]) - range.len() + with.len();
-            data.splice(at + range.start..at + range.end, with.iter().copied());
-            data[at..at + 3].copy_from_slice(&(payload as u32).to_be_bytes()[1..]);
-            self.checked = HEAD_BYTES + payload;
+
+            let payload_length = payload_bytes(&data[offset..]) - range.len() + replacement.len();
+            data.splice(
+                offset + range.start..offset + range.end,
+                replacement.iter().copied(),
+            );
+            data[offset..offset + 3].copy_from_slice(&(payload_length as u32).to_be_bytes()[1..]);
+            self.bytes_to_skip = HEAD_BYTES + payload_length;
         }
     }
 
-    fn scan(&mut self, data: &[u8]) -> (usize, Option<Repair>) {
-        let mut at = 0;
+    /// Returns the number of leading bytes that need no change, and the repair of the frame that
+    /// follows them, if it needs one.
+    fn scan(&mut self, data: &[u8]) -> (usize, Option<FrameRepair>) {
+        let mut offset = 0;
         loop {
-            let step = self.checked.min(data.len() - at);
-            at += step;
-            self.checked -= step;
-            let Some(head) = data.get(at..at + HEAD_BYTES) else {
-                return (at, None);
+            let step = self.bytes_to_skip.min(data.len() - offset);
+            offset += step;
+            self.bytes_to_skip -= step;
+
+            let Some(head) = data.get(offset..offset + HEAD_BYTES) else {
+                return (offset, None);
             };
-            let payload = payload_bytes(head);
-            if head[3] == HEADERS && payload <= PAYLOAD_BYTES_MAX as usize {
-                let Some(frame) = data.get(at..at + HEAD_BYTES + payload) else {
-                    return (at, None);
+            let payload_length = payload_bytes(head);
+            if head[3] == HEADERS && payload_length <= PAYLOAD_BYTES_MAX as usize {
+                let Some(frame) = data.get(offset..offset + HEAD_BYTES + payload_length) else {
+                    return (offset, None);
                 };
-                if let Some(repair) = Block::of(frame).and_then(Block::repair) {
-                    return (at, Some(repair));
+                if let Some(repair) =
+                    HeaderBlockReader::from_frame(frame).and_then(HeaderBlockReader::find_repair)
+                {
+                    return (offset, Some(repair));
                 }
             }
-            self.checked = HEAD_BYTES + payload;
+            self.bytes_to_skip = HEAD_BYTES + payload_length;
         }
     }
 }
@@ -112,90 +121,97 @@ fn payload_bytes(head: &[u8]) -> usize {
 }
 
 /// Reads the header block in a frame. All methods return `None` at its end.
-struct Block<'a> {
+struct HeaderBlockReader<'a> {
     /// The frame without its padding.
     frame: &'a [u8],
-    at: usize,
+    offset: usize,
 }
 
 /// A name or a value.
-enum Text<'a> {
+enum HpackString<'a> {
     Plain(&'a [u8]),
-    Coded(&'a [u8]),
+    Huffman(&'a [u8]),
 }
 
-impl<'a> Block<'a> {
-    fn of(frame: &'a [u8]) -> Option<Block<'a>> {
+impl<'a> HeaderBlockReader<'a> {
+    fn from_frame(frame: &'a [u8]) -> Option<HeaderBlockReader<'a>> {
         let flags = frame[4];
-        let mut block = Block {
+        let mut block = HeaderBlockReader {
             frame,
-            at: HEAD_BYTES,
+            offset: HEAD_BYTES,
         };
+
         if flags & PADDED != 0 {
-            let padding = block.byte()?;
+            let padding = block.read_byte()?;
             block.frame = &frame[..frame.len().checked_sub(padding.into())?];
         }
         if flags & PRIORITY != 0 {
-            block.at += PRIORITY_BYTES;
+            block.offset += PRIORITY_BYTES;
         }
         Some(block)
     }
 
     /// The repair of the first authority, if it needs one.
-    fn repair(mut self) -> Option<Repair> {
+    fn find_repair(mut self) -> Option<FrameRepair> {
         loop {
-            let field = self.at;
-            let index = match self.frame.get(field)? {
+            let field_start = self.offset;
+            let index = match self.frame.get(field_start)? {
                 // Name and value are in a table.
-                0x80.. => match self.integer(7)? {
-                    AUTHORITY_INDEX => return Some(self.replace_from(field, OTHER_FIELD)),
+                0x80.. => match self.read_integer(7)? {
+                    AUTHORITY_INDEX => {
+                        return Some(self.replace_from(field_start, REPLACEMENT_FIELD));
+                    }
                     _ => continue,
                 },
                 // A field that is added to the table.
-                0x40.. => self.integer(6)?,
+                0x40.. => self.read_integer(6)?,
                 // A new size of the table.
                 0x20.. => {
-                    self.integer(5)?;
+                    self.read_integer(5)?;
                     continue;
                 }
                 // A field that is not added.
-                _ => self.integer(4)?,
+                _ => self.read_integer(4)?,
             };
+
             let is_authority = match index {
                 0 => matches!(
-                    self.text()?,
-                    Text::Plain(b":authority") | Text::Coded(AUTHORITY_CODED)
+                    self.read_string()?,
+                    HpackString::Plain(b":authority") | HpackString::Huffman(AUTHORITY_HUFFMAN)
                 ),
                 index => index == AUTHORITY_INDEX,
             };
-            let start = self.at;
-            let value = self.text()?;
+            let value_start = self.offset;
+            let value = self.read_string()?;
             if is_authority {
-                return is_invalid(&value).then(|| self.replace_from(start, OTHER_VALUE));
+                return is_invalid(&value)
+                    .then(|| self.replace_from(value_start, REPLACEMENT_VALUE));
             }
         }
     }
 
-    fn replace_from(&self, start: usize, with: &'static [u8]) -> Repair {
-        let range = start..self.at;
-        Repair { range, with }
+    fn replace_from(&self, start: usize, replacement: &'static [u8]) -> FrameRepair {
+        let range = start..self.offset;
+        FrameRepair { range, replacement }
     }
 
-    fn byte(&mut self) -> Option<u8> {
-        let byte = *self.frame.get(self.at)?;
-        self.at += 1;
+    fn read_byte(&mut self) -> Option<u8> {
+        let byte = *self.frame.get(self.offset)?;
+        self.offset += 1;
         Some(byte)
     }
 
-    fn integer(&mut self, prefix_bits: u32) -> Option<usize> {
-        let full = (1 << prefix_bits) - 1;
-        let mut value = usize::from(self.byte()?) & full;
-        if value < full {
+    /// Reads an HPACK integer, which begins in the low `prefix_bits` of a byte (RFC 7541, 5.1).
+    fn read_integer(&mut self, prefix_bits: u32) -> Option<usize> {
+        let prefix_max = (1 << prefix_bits) - 1;
+        let mut value = usize::from(self.read_byte()?) & prefix_max;
+        if value < prefix_max {
             return Some(value);
         }
-        for place in 0..INTEGER_BYTES_MAX {
-            let byte = self.byte()?;
-            value += usize::from(byte & 0x7f) << (7 * place);
+
+        for index in 0..INTEGER_BYTES_MAX {
+            let byte = self.read_byte()?;
+            value += usize::from(byte & 0x7f) << (7 * index);
             if byte < 0x80 {
                 return Some(value);
             }
@@ -203,27 +219,28 @@ impl<'a> Block<'a> {
         None
     }
 
-    fn text(&mut self) -> Option<Text<'a>> {
-        let is_coded = *self.frame.get(self.at)? >= 0x80;
-        let length = self.integer(7)?;
-        let bytes = self.frame.get(self.at..self.at + length)?;
-        self.at += length;
-        Some(if is_coded {
-            Text::Coded(bytes)
+    fn read_string(&mut self) -> Option<HpackString<'a>> {
+        let is_huffman = *self.frame.get(self.offset)? >= 0x80;
+        let length = self.read_integer(7)?;
+        let bytes = self.frame.get(self.offset..self.offset + length)?;
+        self.offset += length;
+
+        Some(if is_huffman {
+            HpackString::Huffman(bytes)
         } else {
-            Text::Plain(bytes)
+            HpackString::Plain(bytes)
         })
     }
 }
 
 /// Whether h2 would reject a request with this authority.
-fn is_invalid(authority: &Text<'_>) -> bool {
+fn is_invalid(authority: &HpackString<'_>) -> bool {
     match authority {
-        Text::Plain(plain) => Authority::try_from(*plain).is_err(),
-        Text::Coded(coded) => {
+        HpackString::Plain(plain) => Authority::try_from(*plain).is_err(),
+        HpackString::Huffman(encoded) => {
             let mut plain = Vec::new();
-            let decoded = httlib_huffman::decode(coded, &mut plain, DecoderSpeed::FourBits);
-            decoded.is_ok() && is_invalid(&Text::Plain(&plain))
+            let decoded = httlib_huffman::decode(encoded, &mut plain, DecoderSpeed::FourBits);
+            decoded.is_ok() && is_invalid(&HpackString::Plain(&plain))
         }
     }
 }

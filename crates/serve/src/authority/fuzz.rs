@@ -8,17 +8,17 @@ use http::{HeaderMap, Method, Uri, uri::Authority};
 use quorate_fuzzing::{join, pieces};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{AnyAuthority, PAYLOAD_BYTES_MAX};
+use super::{AuthorityRewriter, PAYLOAD_BYTES_MAX};
 use crate::sniff::PREFACE;
 
 const HEAD_BYTES: usize = 9;
 const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
 /// The flags END_STREAM and END_HEADERS.
-const COMPLETE: u8 = 0x5;
+const END_FLAGS: u8 = 0x5;
 /// `POST`, `http` and `/` from the static table, and a field that is added to the dynamic one.
-const BEFORE: &[u8] = b"\x83\x86\x84";
-const AFTER: &[u8] = b"\x40\x02te\x08trailers";
+const FIELDS_BEFORE: &[u8] = b"\x83\x86\x84";
+const FIELDS_AFTER: &[u8] = b"\x40\x02te\x08trailers";
 /// An authority of this length fits into a frame in any code.
 const AUTHORITY_BYTES_MAX: usize = 300;
 
@@ -30,48 +30,64 @@ const AUTHORITY_BYTES_MAX: usize = 300;
 /// # Panics
 /// If anything but an invalid authority changes, or if one reaches h2.
 pub fn authority(input: &[u8]) {
-    rewritten(input);
-    let mut requests = 0_u32;
-    let frames = pieces(input).into_iter().filter_map(|part| {
-        let (&[kind, flags], payload) = part.split_first_chunk()?;
-        requests += u32::from(kind == HEADERS);
-        Some(frame(
-            kind,
-            flags,
-            (2 * requests).saturating_sub(1),
-            payload,
-        ))
-    });
-    check_frames(&frames.collect::<Vec<_>>());
+    rewrite_checked(input);
+
+    let mut request_count = 0_u32;
+    let mut frames = Vec::new();
+    for part in pieces(input) {
+        let Some((&[kind, flags], payload)) = part.split_first_chunk() else {
+            continue;
+        };
+        if kind == HEADERS {
+            request_count += 1;
+        }
+        // The streams of a client have odd IDs.
+        let stream_id = (2 * request_count).saturating_sub(1);
+        frames.push(encode_frame(kind, flags, stream_id, payload));
+    }
+    check_frames(&frames);
+
     check_authority(&input[..input.len().min(AUTHORITY_BYTES_MAX)]);
 }
 
 /// Connections with valid and invalid authorities, in each way to write them.
 pub fn seeds() -> Vec<Vec<u8>> {
-    let request = |field: &[u8]| [&[HEADERS, COMPLETE], BEFORE, field, AFTER].concat();
+    let request =
+        |field: &[u8]| [&[HEADERS, END_FLAGS], FIELDS_BEFORE, field, FIELDS_AFTER].concat();
     let mut seeds = vec![join([request(b"\x81")])];
+
     for authority in ["etcd.example:2379", "http://127.0.0.1:2379"] {
-        for is_coded in [false, true] {
-            let value = text(authority.as_bytes(), is_coded);
+        for is_huffman in [false, true] {
+            let value = encode_string(authority.as_bytes(), is_huffman);
             let indexed = [&[0x41], &value[..]].concat();
-            let spelled = [&[0x10], &text(b":authority", is_coded)[..], &value].concat();
+            let literal_name = [
+                &[0x10],
+                &encode_string(b":authority", is_huffman)[..],
+                &value,
+            ]
+            .concat();
             seeds.push(join([
                 request(&indexed),
                 request(b"\xbf"),
-                request(&spelled),
+                request(&literal_name),
             ]));
+
             // Padding, a priority and a size of the table; then a continuation, and data that looks
             // like a request.
             seeds.push(join([
                 [
                     b"\x01\x28\x02\0\0\0\0\x81\x3f\xe1\x1f",
-                    BEFORE,
+                    FIELDS_BEFORE,
                     &indexed,
                     b"\0\0",
                 ]
                 .concat(),
-                [b"\x09\x04", AFTER].concat(),
-                [b"\x00\x01", &frame(HEADERS, COMPLETE, 1, b"\x81")[..]].concat(),
+                [b"\x09\x04", FIELDS_AFTER].concat(),
+                [
+                    b"\x00\x01",
+                    &encode_frame(HEADERS, END_FLAGS, 1, b"\x81")[..],
+                ]
+                .concat(),
             ]));
         }
     }
@@ -79,29 +95,31 @@ pub fn seeds() -> Vec<Vec<u8>> {
 }
 
 fn check_frames(sent: &[Vec<u8>]) {
-    let passed = split(&rewritten(&sent.concat()));
-    assert_eq!(passed.len(), sent.len(), "no frame is lost or added");
-    for (sent, passed) in sent.iter().zip(&passed) {
-        assert_eq!(sent[3..HEAD_BYTES], passed[3..HEAD_BYTES]);
-        assert!(sent == passed || sent[3] == HEADERS && passed.len() <= sent.len() + 2);
+    let rewritten = split_frames(&rewrite_checked(&sent.concat()));
+    assert_eq!(rewritten.len(), sent.len(), "no frame is lost or added");
+    for (sent, rewritten) in sent.iter().zip(&rewritten) {
+        assert_eq!(sent[3..HEAD_BYTES], rewritten[3..HEAD_BYTES]);
+        assert!(sent == rewritten || sent[3] == HEADERS && rewritten.len() <= sent.len() + 2);
     }
-    let alone = requests(sent);
-    let helped = requests(&passed);
-    for (stream, request) in &alone {
-        let is_first =
-            |frame: &Vec<u8>| frame[3] == HEADERS && frame[5..HEAD_BYTES] == stream.to_be_bytes();
-        let place = sent
+
+    let accepted_original = accepted_requests(sent);
+    let accepted_rewritten = accepted_requests(&rewritten);
+    for (stream, request) in &accepted_original {
+        let index = sent
             .iter()
-            .position(is_first)
+            .position(|frame| frame[3] == HEADERS && frame[5..HEAD_BYTES] == stream.to_be_bytes())
             .expect("a request begins with headers");
         assert_eq!(
-            sent[place], passed[place],
+            sent[index], rewritten[index],
             "what h2 accepts is not rewritten"
         );
+
         // The request can be missing, because h2 overlooks errors in the rest of a request that it
         // has refused.
         assert!(
-            helped.get(stream).is_none_or(|same| same == request),
+            accepted_rewritten
+                .get(stream)
+                .is_none_or(|actual| actual == request),
             "the table is intact"
         );
     }
@@ -110,16 +128,23 @@ fn check_frames(sent: &[Vec<u8>]) {
 /// Any bytes are accepted as an authority, also when a later request finds them in the table.
 fn check_authority(authority: &[u8]) {
     let expected = Authority::try_from(authority).unwrap_or(Authority::from_static("-"));
-    for is_coded in [false, true] {
-        let first = [BEFORE, &[0x41], &text(authority, is_coded), AFTER].concat();
-        let second = [BEFORE, b"\xbf\xbe"].concat();
+    for is_huffman in [false, true] {
+        let first = [
+            FIELDS_BEFORE,
+            &[0x41],
+            &encode_string(authority, is_huffman),
+            FIELDS_AFTER,
+        ]
+        .concat();
+        let second = [FIELDS_BEFORE, b"\xbf\xbe"].concat();
         let sent = [
-            frame(HEADERS, COMPLETE, 1, &first),
-            frame(HEADERS, COMPLETE, 3, &second),
+            encode_frame(HEADERS, END_FLAGS, 1, &first),
+            encode_frame(HEADERS, END_FLAGS, 3, &second),
         ];
-        let found = requests(&split(&rewritten(&sent.concat())));
-        assert_eq!(found.len(), 2);
-        for (_, uri, headers) in found.values() {
+
+        let accepted = accepted_requests(&split_frames(&rewrite_checked(&sent.concat())));
+        assert_eq!(accepted.len(), 2);
+        for (_, uri, headers) in accepted.values() {
             assert_eq!(uri.authority(), Some(&expected));
             assert_eq!(headers["te"], "trailers");
         }
@@ -127,60 +152,65 @@ fn check_authority(authority: &[u8]) {
 }
 
 /// What h2 gets to read. It does not depend on the size of the reads, and needs no second repair.
-fn rewritten(sent: &[u8]) -> Vec<u8> {
-    let whole = read(sent, PREFACE.len() + sent.len());
-    assert_eq!(read(sent, 1 + sent.len() % 23), whole);
-    assert_eq!(read(&whole, 64), whole);
+fn rewrite_checked(sent: &[u8]) -> Vec<u8> {
+    let whole = read_through_rewriter(sent, PREFACE.len() + sent.len());
+    assert_eq!(read_through_rewriter(sent, 1 + sent.len() % 23), whole);
+    assert_eq!(read_through_rewriter(&whole, 64), whole);
     whole
 }
 
-fn read(sent: &[u8], buffer_bytes: usize) -> Vec<u8> {
+fn read_through_rewriter(sent: &[u8], buffer_bytes: usize) -> Vec<u8> {
     let sent = [&PREFACE, sent].concat();
-    let mut stream = AnyAuthority::new(&sent[..]);
+    let mut stream = AuthorityRewriter::new(&sent[..]);
     let mut buffer = vec![0; buffer_bytes];
-    let mut all = Vec::new();
-    while let length @ 1.. = at_once(stream.read(&mut buffer)) {
-        all.extend_from_slice(&buffer[..length]);
-        assert!(stream.held.len() <= HEAD_BYTES + PAYLOAD_BYTES_MAX as usize + 2 * buffer_bytes);
+    let mut output = Vec::new();
+    while let length @ 1.. = expect_ready(stream.read(&mut buffer)) {
+        output.extend_from_slice(&buffer[..length]);
+        assert!(
+            stream.buffered.len() <= HEAD_BYTES + PAYLOAD_BYTES_MAX as usize + 2 * buffer_bytes
+        );
     }
-    all.strip_prefix(&PREFACE)
+
+    output
+        .strip_prefix(&PREFACE)
         .expect("the preface is passed on")
         .to_vec()
 }
 
 /// The requests that h2 accepts, by stream. It gets one frame at a time, because an error discards
 /// those that are waiting.
-fn requests(frames: &[Vec<u8>]) -> BTreeMap<u32, (Method, Uri, HeaderMap)> {
+fn accepted_requests(frames: &[Vec<u8>]) -> BTreeMap<u32, (Method, Uri, HeaderMap)> {
     let (mut client, server) = tokio::io::duplex(usize::MAX);
-    at_once(client.write_all(&[&PREFACE[..], &frame(SETTINGS, 0, 0, &[])].concat()));
-    let mut server = at_once(h2::server::handshake(server));
-    let mut found = BTreeMap::new();
+    expect_ready(client.write_all(&[&PREFACE[..], &encode_frame(SETTINGS, 0, 0, &[])].concat()));
+    let mut server = expect_ready(h2::server::handshake(server));
+
+    let mut accepted = BTreeMap::new();
     // Dropping a response would reset its stream.
-    let mut open = Vec::new();
+    let mut open_streams = Vec::new();
     for frame in frames {
-        at_once(client.write_all(frame));
+        expect_ready(client.write_all(frame));
         match server.accept().now_or_never() {
             Some(Some(Ok((request, response)))) => {
                 let (head, body) = request.into_parts();
-                found.insert(
+                accepted.insert(
                     response.stream_id().as_u32(),
                     (head.method, head.uri, head.headers),
                 );
-                open.push((body, response));
+                open_streams.push((body, response));
             }
             Some(_) => break,
             None => {}
         }
     }
-    found
+    accepted
 }
 
-fn at_once<T, E: std::fmt::Debug>(future: impl Future<Output = Result<T, E>>) -> T {
+fn expect_ready<T, E: std::fmt::Debug>(future: impl Future<Output = Result<T, E>>) -> T {
     let result = future.now_or_never().expect("nothing waits in memory");
     result.expect("nothing fails in memory")
 }
 
-fn split(mut bytes: &[u8]) -> Vec<Vec<u8>> {
+fn split_frames(mut bytes: &[u8]) -> Vec<Vec<u8>> {
     let mut frames = Vec::new();
     while !bytes.is_empty() {
         let length = HEAD_BYTES + u32::from_be_bytes([0, bytes[0], bytes[1], bytes[2]]) as usize;
@@ -194,27 +224,30 @@ fn split(mut bytes: &[u8]) -> Vec<Vec<u8>> {
     frames
 }
 
-pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+pub(super) fn encode_frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = (payload.len() as u32).to_be_bytes();
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-pub(super) fn text(plain: &[u8], is_coded: bool) -> Vec<u8> {
+/// Encodes an HPACK string literal (RFC 7541, 5.2).
+pub(super) fn encode_string(plain: &[u8], is_huffman: bool) -> Vec<u8> {
     let mut bytes = plain.to_vec();
-    if is_coded {
+    if is_huffman {
         bytes.clear();
         httlib_huffman::encode(plain, &mut bytes).expect("every byte has a code");
     }
-    let flag = u8::from(is_coded) << 7;
+
+    let huffman_flag: u8 = if is_huffman { 0x80 } else { 0 };
     let length = match bytes.len().checked_sub(127) {
-        None => vec![flag | bytes.len() as u8],
-        Some(rest) => vec![flag | 127, rest as u8 | 0x80, (rest >> 7) as u8],
+        None => vec![huffman_flag | bytes.len() as u8],
+        Some(rest) => vec![huffman_flag | 127, rest as u8 | 0x80, (rest >> 7) as u8],
     };
     [length, bytes].concat()
 }
 
 #[cfg(test)]
 mod tests {
+    /// Runs the fuzz target as an ordinary property test.
     #[test]
     fn twin() {
         quorate_fuzzing::twin("authority", super::seeds(), super::authority);

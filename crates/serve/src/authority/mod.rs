@@ -22,32 +22,32 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use frames::Frames;
+use frames::FrameScanner;
 pub(crate) use frames::PAYLOAD_BYTES_MAX;
 
 /// The stream of an HTTP/2 connection, in which invalid authorities are replaced.
-pub(crate) struct AnyAuthority<T> {
+pub(crate) struct AuthorityRewriter<T> {
     stream: T,
-    frames: Frames,
+    scanner: FrameScanner,
     /// What has been read but not passed on: at most one frame and one read.
-    held: Vec<u8>,
-    /// How many bytes of `held` can be passed on.
-    ready: usize,
+    buffered: Vec<u8>,
+    /// How many bytes of `buffered` can be passed on.
+    ready_bytes: usize,
 }
 
-impl<T> AnyAuthority<T> {
+impl<T> AuthorityRewriter<T> {
     /// Wraps a stream that begins with the preface.
-    pub(crate) fn new(stream: T) -> AnyAuthority<T> {
-        AnyAuthority {
+    pub(crate) fn new(stream: T) -> AuthorityRewriter<T> {
+        AuthorityRewriter {
             stream,
-            frames: Frames::new(),
-            held: Vec::new(),
-            ready: 0,
+            scanner: FrameScanner::new(),
+            buffered: Vec::new(),
+            ready_bytes: 0,
         }
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for AnyAuthority<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for AuthorityRewriter<T> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -55,37 +55,41 @@ impl<T: AsyncRead + Unpin> AsyncRead for AnyAuthority<T> {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let start = buffer.filled().len();
-        while this.ready == 0 {
+
+        while this.ready_bytes == 0 {
             ready!(Pin::new(&mut this.stream).poll_read(context, buffer))?;
-            let read = &buffer.filled()[start..];
-            if read.is_empty() {
+            let received = &buffer.filled()[start..];
+            if received.is_empty() {
                 // The stream has ended. An incomplete frame is of no use to h2.
                 return Poll::Ready(Ok(()));
             }
-            let passed = if this.held.is_empty() {
-                this.frames.pass(read)
+
+            let unchanged_bytes = if this.buffered.is_empty() {
+                this.scanner.skip_unchanged(received)
             } else {
                 0
             };
-            if passed < read.len() {
-                this.held.extend_from_slice(&read[passed..]);
-                this.ready = this.frames.repair(&mut this.held);
-                buffer.set_filled(start + passed);
+            if unchanged_bytes < received.len() {
+                this.buffered
+                    .extend_from_slice(&received[unchanged_bytes..]);
+                this.ready_bytes = this.scanner.repair(&mut this.buffered);
+                buffer.set_filled(start + unchanged_bytes);
             }
-            if passed > 0 {
+            if unchanged_bytes > 0 {
                 return Poll::Ready(Ok(()));
             }
         }
-        let length = this.ready.min(buffer.remaining());
-        buffer.put_slice(&this.held[..length]);
+
+        let length = this.ready_bytes.min(buffer.remaining());
+        buffer.put_slice(&this.buffered[..length]);
         // `split_off` also frees the memory, which idle connections would otherwise keep.
-        this.held = this.held.split_off(length);
-        this.ready -= length;
+        this.buffered = this.buffered.split_off(length);
+        this.ready_bytes -= length;
         Poll::Ready(Ok(()))
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for AnyAuthority<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for AuthorityRewriter<T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -27,22 +27,22 @@ use opentelemetry_sdk::resource::TelemetryResourceDetector;
 use opentelemetry_sdk::trace::{SdkTracer, SdkTracerProvider};
 use tokio::runtime::{Builder, Runtime};
 
-use queue::{Backlog, Queue};
-use settings::Settings;
-use variables::Variables;
+use queue::{ExportStatus, SpanQueue};
+use settings::ExportSettings;
+use variables::EnvReader;
 
 /// How long a program that ends waits for the collector.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Holds `None` if the export could not be started.
-static PIPELINE: OnceLock<Option<Pipeline>> = OnceLock::new();
+static PIPELINE: OnceLock<Option<ExportPipeline>> = OnceLock::new();
 
-/// The way from a span to the collector.
-pub(crate) struct Pipeline {
+/// The tracer, and everything that delivers its spans to the collector.
+pub(crate) struct ExportPipeline {
     pub(crate) tracer: SdkTracer,
     pub(crate) value_chars_max: usize,
     provider: SdkTracerProvider,
-    backlog: Arc<Backlog>,
+    status: Arc<ExportStatus>,
     /// Drives the connection. That of the program would delay requests, and may end while spans are
     /// being sent.
     _runtime: Runtime,
@@ -59,7 +59,7 @@ pub enum ExportError {
     Tls(#[from] kv_tls::TlsError),
 }
 
-pub(crate) fn pipeline() -> Option<&'static Pipeline> {
+pub(crate) fn pipeline() -> Option<&'static ExportPipeline> {
     PIPELINE.get()?.as_ref()
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn pipeline() -> Option<&'static Pipeline> {
 /// Never, because a program is more useful without traces than not at all. Problems are logged as
 /// warnings.
 pub fn export_from_env(service: &str) -> Result<(), ExportError> {
-    if let Err(error) = start(service, &|name| std::env::var_os(name)) {
+    if let Err(error) = start_export(service, &|name| std::env::var_os(name)) {
         tracing::warn!("not exporting traces: {error}");
     }
     Ok(())
@@ -87,7 +87,8 @@ pub fn export(url: &str, service: &str) -> Result<(), ExportError> {
     if !url.contains("://") {
         return Err(ExportError::Url(hide_in_url(url)));
     }
-    start(service, &|name| match name {
+
+    start_export(service, &|name| match name {
         "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT" => Some(url.into()),
         "OTEL_EXPORTER_OTLP_TRACES_PROTOCOL" => Some("http/json".into()),
         "OTEL_SERVICE_NAME" => Some(service.into()),
@@ -99,7 +100,7 @@ pub fn export(url: &str, service: &str) -> Result<(), ExportError> {
 /// for up to two seconds, but not at all if the collector is known to fail.
 pub fn shutdown() {
     if let Some(pipeline) = pipeline()
-        && !pipeline.backlog.is_failing()
+        && !pipeline.status.is_failing()
         && let Err(OTelSdkError::InternalFailure(_)) =
             pipeline.provider.shutdown_with_timeout(SHUTDOWN_TIMEOUT)
     {
@@ -107,9 +108,9 @@ pub fn shutdown() {
     }
 }
 
-fn start(service: &str, lookup: variables::Lookup<'_>) -> Result<(), ExportError> {
-    let mut variables = Variables::new(lookup);
-    let settings = Settings::read(&mut variables, service);
+fn start_export(service: &str, lookup: variables::EnvLookup<'_>) -> Result<(), ExportError> {
+    let mut variables = EnvReader::new(lookup);
+    let settings = ExportSettings::read(&mut variables, service);
     if !variables.warnings.is_empty() {
         // In one line, because a log may limit how often a warning repeats.
         tracing::warn!("{}", variables.warnings.join(". "));
@@ -117,6 +118,7 @@ fn start(service: &str, lookup: variables::Lookup<'_>) -> Result<(), ExportError
     let Some(settings) = settings? else {
         return Ok(());
     };
+
     let tls = settings
         .collector
         .tls
@@ -124,7 +126,7 @@ fn start(service: &str, lookup: variables::Lookup<'_>) -> Result<(), ExportError
         .map(ClientTls::load)
         .transpose()?;
     PIPELINE.get_or_init(|| {
-        let started = Pipeline::start(settings, tls);
+        let started = ExportPipeline::start(settings, tls);
         started
             .inspect_err(|error| tracing::warn!("not exporting traces: {error}"))
             .ok()
@@ -132,26 +134,28 @@ fn start(service: &str, lookup: variables::Lookup<'_>) -> Result<(), ExportError
     Ok(())
 }
 
-impl Pipeline {
+impl ExportPipeline {
     fn start(
-        settings: Settings,
+        settings: ExportSettings,
         tls: Option<ClientTls>,
-    ) -> Result<Pipeline, Box<dyn std::error::Error>> {
+    ) -> Result<ExportPipeline, Box<dyn std::error::Error>> {
         let mut runtime = Builder::new_multi_thread();
         let runtime = runtime
             .worker_threads(1)
             .thread_name("traces")
             .enable_all()
             .build()?;
-        let exporter = match transport::Exporter::new(&settings.collector, tls, runtime.handle()) {
-            Ok(exporter) => exporter,
-            Err(error) => {
-                // Dropping it would block, which panics in a task.
-                runtime.shutdown_background();
-                return Err(error.into());
-            }
-        };
-        let url = settings.collector.shown_url();
+        let exporter =
+            match transport::OtlpExporter::new(&settings.collector, tls, runtime.handle()) {
+                Ok(exporter) => exporter,
+                Err(error) => {
+                    // Dropping it would block, which panics in a task.
+                    runtime.shutdown_background();
+                    return Err(error.into());
+                }
+            };
+
+        let url = settings.collector.redacted_url();
         let protocol = settings.collector.protocol_name();
         tracing::info!(
             url,
@@ -159,24 +163,26 @@ impl Pipeline {
             service = settings.service,
             "exporting traces"
         );
+
         let resource = Resource::builder_empty()
             .with_detector(Box::new(TelemetryResourceDetector))
             .with_attributes(settings.resource)
             .with_service_name(settings.service);
-        let backlog = Arc::new(Backlog::new(url));
+        let status = Arc::new(ExportStatus::new(url));
         let provider = SdkTracerProvider::builder()
-            .with_span_processor(Queue::new(exporter, &settings.batches, backlog.clone()))
+            .with_span_processor(SpanQueue::new(exporter, &settings.batches, status.clone()))
             .with_sampler(settings.sampler)
             .with_max_attributes_per_span(settings.attributes_max)
             .with_resource(resource.build())
             .build();
+
         let scope =
             InstrumentationScope::builder("quorate").with_version(env!("CARGO_PKG_VERSION"));
-        Ok(Pipeline {
+        Ok(ExportPipeline {
             tracer: provider.tracer_with_scope(scope.build()),
             value_chars_max: settings.value_chars_max,
             provider,
-            backlog,
+            status,
             _runtime: runtime,
         })
     }

@@ -15,19 +15,19 @@ use opentelemetry_sdk::trace::{
 };
 use parking_lot::Mutex;
 
-use super::settings::Batches;
-use super::transport::Exporter;
+use super::settings::BatchSettings;
+use super::transport::OtlpExporter;
 
 /// An outage is over once no span has been lost for this long.
-const CALM: Duration = Duration::from_secs(60);
+const OUTAGE_END_DELAY: Duration = Duration::from_secs(60);
 
 /// How the collector keeps up.
 #[derive(Debug)]
-pub(super) struct Backlog {
+pub(super) struct ExportStatus {
     url: String,
-    waiting: AtomicUsize,
+    queued_spans: AtomicUsize,
     /// Spans that found the queue full, since the last batch.
-    dropped: AtomicUsize,
+    dropped_spans: AtomicUsize,
     /// Whether the last batch failed.
     is_failing: AtomicBool,
     outage: Mutex<Option<Outage>>,
@@ -35,16 +35,16 @@ pub(super) struct Backlog {
 
 #[derive(Debug)]
 struct Outage {
-    lost: usize,
-    last_loss: Instant,
+    lost_spans: usize,
+    last_loss_at: Instant,
 }
 
-impl Backlog {
-    pub(super) fn new(url: String) -> Backlog {
-        Backlog {
+impl ExportStatus {
+    pub(super) fn new(url: String) -> ExportStatus {
+        ExportStatus {
             url,
-            waiting: AtomicUsize::new(0),
-            dropped: AtomicUsize::new(0),
+            queued_spans: AtomicUsize::new(0),
+            dropped_spans: AtomicUsize::new(0),
             is_failing: AtomicBool::new(false),
             outage: Mutex::new(None),
         }
@@ -55,96 +55,110 @@ impl Backlog {
     }
 
     /// Takes note of a batch with this many spans.
-    fn sent(&self, spans: usize, problem: Option<&str>) {
-        self.is_failing.store(problem.is_some(), Relaxed);
-        let lost = self.dropped.swap(0, Relaxed) + problem.map_or(0, |_| spans);
+    fn record_batch(&self, span_count: usize, error: Option<&str>) {
+        self.is_failing.store(error.is_some(), Relaxed);
+        let failed = if error.is_some() { span_count } else { 0 };
+        let lost = self.dropped_spans.swap(0, Relaxed) + failed;
+
         let url = &self.url;
         let mut outage = self.outage.lock();
         if lost > 0 {
             if outage.is_none() {
-                let problem = problem
+                let error = error
                     .unwrap_or("the queue is full: sample fewer, or raise OTEL_BSP_MAX_QUEUE_SIZE");
-                tracing::warn!(url, problem, "cannot export traces");
+                tracing::warn!(url, problem = error, "cannot export traces");
             }
             *outage = Some(Outage {
-                lost: lost + outage.as_ref().map_or(0, |outage| outage.lost),
-                last_loss: Instant::now(),
+                lost_spans: lost + outage.as_ref().map_or(0, |outage| outage.lost_spans),
+                last_loss_at: Instant::now(),
             });
-        } else if let Some(past) = outage.take_if(|outage| outage.last_loss.elapsed() >= CALM) {
-            tracing::info!(url, lost_spans = past.lost, "exporting all traces again");
+        } else if let Some(ended) =
+            outage.take_if(|outage| outage.last_loss_at.elapsed() >= OUTAGE_END_DELAY)
+        {
+            tracing::info!(
+                url,
+                lost_spans = ended.lost_spans,
+                "exporting all traces again"
+            );
         }
     }
 }
 
 /// The SDK's queue, and a count of the spans that do not fit into it.
 #[derive(Debug)]
-pub(super) struct Queue {
-    batches: BatchSpanProcessor,
+pub(super) struct SpanQueue {
+    processor: BatchSpanProcessor,
     spans_max: usize,
-    backlog: Arc<Backlog>,
+    status: Arc<ExportStatus>,
 }
 
-impl Queue {
-    pub(super) fn new(exporter: Exporter, settings: &Batches, backlog: Arc<Backlog>) -> Queue {
+impl SpanQueue {
+    pub(super) fn new(
+        exporter: OtlpExporter,
+        settings: &BatchSettings,
+        status: Arc<ExportStatus>,
+    ) -> SpanQueue {
         let config = BatchConfigBuilder::default()
             .with_max_queue_size(settings.queue_max)
             .with_max_export_batch_size(settings.batch_max)
             .with_scheduled_delay(settings.interval);
-        let sender = Sender {
+        let sender = BatchSender {
             exporter,
-            backlog: backlog.clone(),
+            status: status.clone(),
         };
-        Queue {
-            batches: BatchSpanProcessor::new(sender, config.build()),
+
+        SpanQueue {
+            processor: BatchSpanProcessor::new(sender, config.build()),
             spans_max: settings.queue_max,
-            backlog,
+            status,
         }
     }
 }
 
-impl SpanProcessor for Queue {
+impl SpanProcessor for SpanQueue {
     fn on_start(&self, span: &mut Span, context: &opentelemetry::Context) {
-        self.batches.on_start(span, context);
+        self.processor.on_start(span, context);
     }
 
     fn on_end(&self, span: SpanData) {
-        if self.backlog.waiting.fetch_add(1, Relaxed) < self.spans_max {
-            self.batches.on_end(span);
+        if self.status.queued_spans.fetch_add(1, Relaxed) < self.spans_max {
+            self.processor.on_end(span);
         } else {
-            self.backlog.waiting.fetch_sub(1, Relaxed);
-            self.backlog.dropped.fetch_add(1, Relaxed);
+            self.status.queued_spans.fetch_sub(1, Relaxed);
+            self.status.dropped_spans.fetch_add(1, Relaxed);
         }
     }
 
     fn force_flush(&self) -> OTelSdkResult {
-        self.batches.force_flush()
+        self.processor.force_flush()
     }
 
     fn shutdown_with_timeout(&self, timeout: Duration) -> OTelSdkResult {
-        self.batches.shutdown_with_timeout(timeout)
+        self.processor.shutdown_with_timeout(timeout)
     }
 
     fn set_resource(&mut self, resource: &Resource) {
-        self.batches.set_resource(resource);
+        self.processor.set_resource(resource);
     }
 }
 
 /// The consumer of the queue, which exports the batches.
 #[derive(Debug)]
-struct Sender {
-    exporter: Exporter,
-    backlog: Arc<Backlog>,
+struct BatchSender {
+    exporter: OtlpExporter,
+    status: Arc<ExportStatus>,
 }
 
-impl SpanExporter for Sender {
+impl SpanExporter for BatchSender {
     /// This method may block, because the SDK's thread does nothing else.
     async fn export(&self, spans: Vec<SpanData>) -> OTelSdkResult {
         let count = spans.len();
-        self.backlog.waiting.fetch_sub(count, Relaxed);
-        let outcome = self.exporter.send(spans);
-        self.backlog
-            .sent(count, outcome.as_ref().err().map(String::as_str));
-        outcome.map_err(OTelSdkError::InternalFailure)
+        self.status.queued_spans.fetch_sub(count, Relaxed);
+
+        let result = self.exporter.send(spans);
+        self.status
+            .record_batch(count, result.as_ref().err().map(String::as_str));
+        result.map_err(OTelSdkError::InternalFailure)
     }
 
     fn set_resource(&mut self, resource: &Resource) {

@@ -13,7 +13,7 @@ use opentelemetry_sdk::trace::Sampler;
 use percent_encoding::percent_decode_str;
 
 use super::ExportError;
-use super::variables::Variables;
+use super::variables::EnvReader;
 
 const PROTOCOLS: [(&str, Protocol); 3] = [
     ("http/json", Protocol::HttpJson),
@@ -32,9 +32,9 @@ const MILLISECONDS_MAX: u32 = 86_400_000;
 const SPANS_MAX: u32 = 1 << 17;
 
 #[derive(Debug)]
-pub(super) struct Settings {
-    pub(super) collector: Collector,
-    pub(super) batches: Batches,
+pub(super) struct ExportSettings {
+    pub(super) collector: CollectorSettings,
+    pub(super) batches: BatchSettings,
     pub(super) sampler: Sampler,
     pub(super) service: String,
     pub(super) resource: Vec<KeyValue>,
@@ -43,7 +43,7 @@ pub(super) struct Settings {
 }
 
 #[derive(Debug)]
-pub(super) struct Collector {
+pub(super) struct CollectorSettings {
     /// Without user and password, which are in `headers`.
     pub(super) url: Uri,
     pub(super) protocol: Protocol,
@@ -55,65 +55,85 @@ pub(super) struct Collector {
 }
 
 #[derive(Debug)]
-pub(super) struct Batches {
+pub(super) struct BatchSettings {
     pub(super) queue_max: usize,
     pub(super) batch_max: usize,
     pub(super) interval: Duration,
 }
 
-impl Settings {
+impl ExportSettings {
     /// `None` if nothing is to be exported.
     pub(super) fn read(
-        variables: &mut Variables,
+        variables: &mut EnvReader,
         service: &str,
-    ) -> Result<Option<Settings>, ExportError> {
+    ) -> Result<Option<ExportSettings>, ExportError> {
         if !is_enabled(variables) {
             return Ok(None);
         }
-        let resource = variables.pairs("OTEL_RESOURCE_ATTRIBUTES", |name, value| {
+
+        let resource = variables.read_pairs("OTEL_RESOURCE_ATTRIBUTES", |name, value| {
             Some(KeyValue::new(name.to_owned(), value.to_owned()))
         });
-        let named = resource
+        let resource_service = resource
             .iter()
             .rfind(|pair| pair.key.as_str() == "service.name");
-        let named = named.map(|pair| pair.value.to_string());
-        variables.parsed("OTEL_PROPAGATORS", "a list with tracecontext", |list| {
+        let resource_service = resource_service.map(|pair| pair.value.to_string());
+
+        // Read only for the warning: W3C Trace Context is the only supported propagator.
+        variables.parse_with("OTEL_PROPAGATORS", "a list with tracecontext", |list| {
             list.contains("tracecontext").then_some(())
         });
-        let mut limit = |what: &str, unit| {
-            let mut read = |name: String| variables.number(&name, unit, 0..=u32::MAX);
-            read(format!("OTEL_SPAN_{what}_LIMIT")).or_else(|| read(format!("OTEL_{what}_LIMIT")))
+
+        let mut read_limit = |subject: &str, unit| {
+            let mut read = |name: String| variables.read_number(&name, unit, 0..=u32::MAX);
+            read(format!("OTEL_SPAN_{subject}_LIMIT"))
+                .or_else(|| read(format!("OTEL_{subject}_LIMIT")))
         };
-        Ok(Some(Settings {
-            attributes_max: limit("ATTRIBUTE_COUNT", "attributes").unwrap_or(128),
+
+        Ok(Some(ExportSettings {
+            attributes_max: read_limit("ATTRIBUTE_COUNT", "attributes").unwrap_or(128),
             // The specification has no limit, but clients choose paths and headers, and thousands
             // of spans may wait.
-            value_chars_max: limit("ATTRIBUTE_VALUE_LENGTH", "characters").unwrap_or(1024) as usize,
-            collector: Collector::read(variables)?,
-            batches: Batches::read(variables),
-            sampler: sampler(variables),
-            service: (variables.text("OTEL_SERVICE_NAME").or(named))
-                .unwrap_or_else(|| service.to_owned()),
+            value_chars_max: read_limit("ATTRIBUTE_VALUE_LENGTH", "characters").unwrap_or(1024)
+                as usize,
+            collector: CollectorSettings::read(variables)?,
+            batches: BatchSettings::read(variables),
+            sampler: read_sampler(variables),
+            service: (variables
+                .read_text("OTEL_SERVICE_NAME")
+                .or(resource_service))
+            .unwrap_or_else(|| service.to_owned()),
             resource,
         }))
     }
 }
 
 /// Unlike an application with an SDK, a server does not look for a collector unless it is asked to.
-fn is_enabled(variables: &mut Variables) -> bool {
-    if variables.is_true("OTEL_SDK_DISABLED") {
+fn is_enabled(variables: &mut EnvReader) -> bool {
+    if variables.read_bool("OTEL_SDK_DISABLED") {
         return false;
     }
-    let asked = variables.parsed("OTEL_TRACES_EXPORTER", "otlp or none", |list| {
-        let has = |name| list.split(',').any(|exporter| exporter.trim() == name);
-        (has("otlp") || has("none")).then(|| !has("none"))
+
+    let is_requested = variables.parse_with("OTEL_TRACES_EXPORTER", "otlp or none", |list| {
+        let contains = |name| list.split(',').any(|exporter| exporter.trim() == name);
+        if contains("none") {
+            Some(false)
+        } else if contains("otlp") {
+            Some(true)
+        } else {
+            None
+        }
     });
-    asked.unwrap_or_else(|| variables.text(&variables.of_exporter("ENDPOINT")).is_some())
+    is_requested.unwrap_or_else(|| {
+        variables
+            .read_text(&variables.exporter_variable("ENDPOINT"))
+            .is_some()
+    })
 }
 
-fn sampler(variables: &mut Variables) -> Sampler {
+fn read_sampler(variables: &mut EnvReader) -> Sampler {
     let expected = "always_on, always_off or traceidratio, optionally after parentbased_";
-    let named = variables.parsed("OTEL_TRACES_SAMPLER", expected, |name| {
+    let configured = variables.parse_with("OTEL_TRACES_SAMPLER", expected, |name| {
         let root = name.strip_prefix("parentbased_");
         let sampler = match root.unwrap_or(name) {
             "always_on" => Sampler::AlwaysOn,
@@ -123,21 +143,22 @@ fn sampler(variables: &mut Variables) -> Sampler {
         };
         Some((sampler, root.is_some()))
     });
-    let (mut sampler, follows_parent) = named.unwrap_or((Sampler::AlwaysOn, true));
+    let (mut sampler, follows_parent) = configured.unwrap_or((Sampler::AlwaysOn, true));
+
     if let Sampler::TraceIdRatioBased(ratio) = &mut sampler {
-        let parse = |value: &str| {
-            value
-                .parse()
-                .ok()
-                .filter(|ratio| (0.0..=1.0).contains(ratio))
-        };
-        let given = variables.parsed(
+        let configured_ratio = variables.parse_with(
             "OTEL_TRACES_SAMPLER_ARG",
             "a number from 0 to 1, such as 0.25",
-            parse,
+            |value| {
+                value
+                    .parse::<f64>()
+                    .ok()
+                    .filter(|ratio| (0.0..=1.0).contains(ratio))
+            },
         );
-        *ratio = given.unwrap_or(*ratio);
+        *ratio = configured_ratio.unwrap_or(*ratio);
     }
+
     if follows_parent {
         Sampler::ParentBased(Box::new(sampler))
     } else {
@@ -145,146 +166,176 @@ fn sampler(variables: &mut Variables) -> Sampler {
     }
 }
 
-impl Batches {
-    fn read(variables: &mut Variables) -> Batches {
-        let mut spans = |name, default| {
+impl BatchSettings {
+    fn read(variables: &mut EnvReader) -> BatchSettings {
+        let mut read_span_count = |name, default| {
             variables
-                .number(name, "spans", 1..=SPANS_MAX)
+                .read_number(name, "spans", 1..=SPANS_MAX)
                 .unwrap_or(default)
         };
-        let queue_max = spans("OTEL_BSP_MAX_QUEUE_SIZE", 2048) as usize;
-        let batch_max = spans("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 512) as usize;
-        let delay = variables.number(
+        let queue_max = read_span_count("OTEL_BSP_MAX_QUEUE_SIZE", 2048) as usize;
+        let batch_max = read_span_count("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 512) as usize;
+
+        let delay_ms = variables.read_number(
             "OTEL_BSP_SCHEDULE_DELAY",
             "milliseconds",
             0..=MILLISECONDS_MAX,
         );
-        Batches {
+        BatchSettings {
             queue_max,
             batch_max,
             // Without any pause, the SDK's thread would spin.
-            interval: Duration::from_millis(delay.unwrap_or(500).max(1).into()),
+            interval: Duration::from_millis(delay_ms.unwrap_or(500).max(1).into()),
         }
     }
 }
 
-impl Collector {
-    fn read(variables: &mut Variables) -> Result<Collector, ExportError> {
+impl CollectorSettings {
+    fn read(variables: &mut EnvReader) -> Result<CollectorSettings, ExportError> {
         // The specification prefers protobuf, but lets an exporter keep the default that its users'
         // collectors rely on.
-        let protocol = variables.choice(&variables.of_exporter("PROTOCOL"), &PROTOCOLS);
+        let protocol = variables.read_choice(&variables.exporter_variable("PROTOCOL"), &PROTOCOLS);
         let protocol = protocol.unwrap_or(Protocol::HttpJson);
-        let (url, login) = endpoint(variables, protocol)?;
-        let listed = variables.pairs(&variables.of_exporter("HEADERS"), |name, value| {
-            Some((
-                HeaderName::try_from(name).ok()?,
-                HeaderValue::try_from(value).ok()?,
-            ))
-        });
+
+        let (url, authorization) = read_endpoint(variables, protocol)?;
+        let configured_headers =
+            variables.read_pairs(&variables.exporter_variable("HEADERS"), |name, value| {
+                Some((
+                    HeaderName::try_from(name).ok()?,
+                    HeaderValue::try_from(value).ok()?,
+                ))
+            });
         let mut headers = HeaderMap::new();
-        for (name, mut value) in login
-            .map(|login| (AUTHORIZATION, login))
-            .into_iter()
-            .chain(listed)
-        {
+        let url_header = authorization.map(|value| (AUTHORIZATION, value));
+        for (name, mut value) in url_header.into_iter().chain(configured_headers) {
             value.set_sensitive(true);
             headers.insert(name, value);
         }
-        let compression = variables.of_exporter("COMPRESSION");
-        let exporter_timeout = timeout(variables, &variables.of_exporter("TIMEOUT"), 10_000);
-        Ok(Collector {
+
+        let compression_variable = variables.exporter_variable("COMPRESSION");
+        let exporter_timeout =
+            read_timeout(variables, &variables.exporter_variable("TIMEOUT"), 10_000);
+        Ok(CollectorSettings {
             protocol,
             headers,
-            is_compressed: variables.choice(&compression, &[("gzip", true), ("none", false)])
+            is_compressed: variables
+                .read_choice(&compression_variable, &[("gzip", true), ("none", false)])
                 == Some(true),
-            timeout: exporter_timeout.min(timeout(variables, "OTEL_BSP_EXPORT_TIMEOUT", 30_000)),
-            tls: (url.scheme_str() == Some("https")).then(|| certificates(variables)),
+            timeout: exporter_timeout.min(read_timeout(
+                variables,
+                "OTEL_BSP_EXPORT_TIMEOUT",
+                30_000,
+            )),
+            tls: (url.scheme_str() == Some("https")).then(|| read_tls_files(variables)),
             url,
         })
     }
 
     /// The URL without its query, which may contain a key.
-    pub(super) fn shown_url(&self) -> String {
+    pub(super) fn redacted_url(&self) -> String {
         let url = self.url.to_string();
         hide_in_url(url.split_once('?').map_or(&url, |(start, _)| start))
     }
 
     pub(super) fn protocol_name(&self) -> &'static str {
-        let known = PROTOCOLS
+        let entry = PROTOCOLS
             .iter()
             .find(|(_, protocol)| *protocol == self.protocol);
-        known.expect("the protocol is one of these").0
+        entry.expect("the protocol is one of these").0
     }
 }
 
-fn timeout(variables: &mut Variables, name: &str, default: u32) -> Duration {
-    let milliseconds = match variables.number(name, "milliseconds", 0..=MILLISECONDS_MAX) {
+fn read_timeout(variables: &mut EnvReader, name: &str, default_ms: u32) -> Duration {
+    let milliseconds = match variables.read_number(name, "milliseconds", 0..=MILLISECONDS_MAX) {
         Some(0) => MILLISECONDS_MAX,
-        given => given.unwrap_or(default),
+        configured => configured.unwrap_or(default_ms),
     };
     Duration::from_millis(milliseconds.into())
 }
 
-fn certificates(variables: &Variables) -> ClientFiles {
-    let file = |option| {
+fn read_tls_files(variables: &EnvReader) -> ClientFiles {
+    let read_path = |option| {
         variables
-            .text(&variables.of_exporter(option))
+            .read_text(&variables.exporter_variable(option))
             .map(Into::into)
     };
     ClientFiles {
-        ca: file("CERTIFICATE"),
+        ca: read_path("CERTIFICATE"),
         allowed: Allowed::default(),
-        cert: file("CLIENT_CERTIFICATE"),
-        key: file("CLIENT_KEY"),
+        cert: read_path("CLIENT_CERTIFICATE"),
+        key: read_path("CLIENT_KEY"),
         insecure_skip_verify: false,
         flags: TLS_VARIABLES,
     }
 }
 
 /// The URL to which spans are sent, and the value of `Authorization` if it was written with a user.
-fn endpoint(
-    variables: &mut Variables,
+fn read_endpoint(
+    variables: &mut EnvReader,
     protocol: Protocol,
 ) -> Result<(Uri, Option<HeaderValue>), ExportError> {
-    let name = variables.of_exporter("ENDPOINT");
+    let name = variables.exporter_variable("ENDPOINT");
     let (default, path) = match protocol {
         Protocol::Grpc => ("http://localhost:4317", None),
         _ => ("http://localhost:4318", Some("/v1/traces")),
     };
-    let written = variables.text(&name).unwrap_or_else(|| default.to_owned());
+    let raw_url = variables
+        .read_text(&name)
+        .unwrap_or_else(|| default.to_owned());
+
     // The specification has this rule for gRPC. Guessing `http` would send the keys in the headers
     // unencrypted.
-    let is_insecure = variables.is_true(&variables.of_exporter("INSECURE"));
-    let guess = (if is_insecure { "http" } else { "https" }, written.as_str());
-    let (scheme, rest) = written.split_once("://").unwrap_or(guess);
-    let appended = path.filter(|_| name == "OTEL_EXPORTER_OTLP_ENDPOINT");
-    let parsed = parse_url(&scheme.to_ascii_lowercase(), rest, appended);
-    parsed.ok_or_else(|| ExportError::Url(hide_in_url(&written)))
+    let is_insecure = variables.read_bool(&variables.exporter_variable("INSECURE"));
+    let default_scheme = if is_insecure { "http" } else { "https" };
+    let (scheme, rest) = raw_url
+        .split_once("://")
+        .unwrap_or((default_scheme, raw_url.as_str()));
+
+    // Only the endpoint for all signals is a base URL. The one for traces is used as it is.
+    let path_suffix = if name == "OTEL_EXPORTER_OTLP_ENDPOINT" {
+        path
+    } else {
+        None
+    };
+    let parsed = parse_url(&scheme.to_ascii_lowercase(), rest, path_suffix);
+    parsed.ok_or_else(|| ExportError::Url(hide_in_url(&raw_url)))
 }
 
 fn parse_url(
     scheme: &str,
     rest: &str,
-    appended: Option<&str>,
+    path_suffix: Option<&str>,
 ) -> Option<(Uri, Option<HeaderValue>)> {
     let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-    let (user, server) = authority.rsplit_once('@').unzip();
-    let server = server.unwrap_or(authority);
+    let (user_info, server) = match authority.rsplit_once('@') {
+        Some((user_info, server)) => (Some(user_info), server),
+        None => (None, authority),
+    };
     let (path, query) = target.split_at(target.find('?').unwrap_or(target.len()));
-    let path = appended.map_or(path.to_owned(), |end| {
-        [path.trim_end_matches('/'), end].concat()
-    });
+    let path = match path_suffix {
+        Some(suffix) => [path.trim_end_matches('/'), suffix].concat(),
+        None => path.to_owned(),
+    };
+
     let url: Uri = format!("{scheme}://{server}{path}{query}").parse().ok()?;
     let host = url.host().filter(|host| !host.is_empty())?;
     // `Uri` takes an invalid port for none.
     let is_valid =
         matches!(scheme, "http" | "https") && (host == server || url.port_u16().is_some());
-    let login = user.and_then(|user| {
-        let mut login: Vec<u8> = percent_decode_str(user).collect();
-        login.extend((!user.contains(':')).then_some(b':'));
-        HeaderValue::try_from(format!("Basic {}", BASE64_STANDARD.encode(login))).ok()
-    });
-    is_valid.then_some((url, login))
+    if !is_valid {
+        return None;
+    }
+
+    Some((url, user_info.and_then(basic_authorization)))
+}
+
+/// The `Authorization` header for the `user` or `user:password` of a URL.
+fn basic_authorization(user_info: &str) -> Option<HeaderValue> {
+    let mut credentials: Vec<u8> = percent_decode_str(user_info).collect();
+    if !user_info.contains(':') {
+        credentials.push(b':');
+    }
+    HeaderValue::try_from(format!("Basic {}", BASE64_STANDARD.encode(credentials))).ok()
 }
 
 #[cfg(test)]

@@ -24,41 +24,42 @@ use tokio::runtime::Handle;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Endpoint;
 
-use super::settings::Collector;
+use super::settings::CollectorSettings;
 
 /// Why the last HTTP request got no response. The exporter only reports that there was none.
-type Cause = Arc<Mutex<Option<String>>>;
+type LastHttpError = Arc<Mutex<Option<String>>>;
 
 #[derive(Debug)]
-pub(super) struct Exporter {
+pub(super) struct OtlpExporter {
     otlp: SpanExporter,
     runtime: Handle,
     timeout: Duration,
-    cause: Cause,
+    last_http_error: LastHttpError,
 }
 
-impl Exporter {
+impl OtlpExporter {
     pub(super) fn new(
-        collector: &Collector,
+        collector: &CollectorSettings,
         tls: Option<ClientTls>,
         runtime: &Handle,
-    ) -> Result<Exporter, ExporterBuildError> {
+    ) -> Result<OtlpExporter, ExporterBuildError> {
         let _entered = runtime.enter();
-        let cause = Cause::default();
+        let last_http_error = LastHttpError::default();
         let connector = |alpn| Connector {
             tls,
             alpn,
             server_name: None,
         };
         let otlp = match collector.protocol {
-            Protocol::Grpc => over_grpc(collector, connector(Alpn::Http2)),
-            _ => over_http(collector, connector(Alpn::Http1), cause.clone()),
+            Protocol::Grpc => build_grpc_exporter(collector, connector(Alpn::Http2)),
+            _ => build_http_exporter(collector, connector(Alpn::Http1), last_http_error.clone()),
         };
-        Ok(Exporter {
+
+        Ok(OtlpExporter {
             otlp: otlp?,
             runtime: runtime.clone(),
             timeout: collector.timeout,
-            cause,
+            last_http_error,
         })
     }
 
@@ -68,12 +69,15 @@ impl Exporter {
 
     /// Blocks until the collector has the spans, or returns why it may not have them.
     pub(super) fn send(&self, spans: Vec<SpanData>) -> Result<(), String> {
-        let sent = async { tokio::time::timeout(self.timeout, self.otlp.export(spans)).await };
-        let outcome = self.runtime.block_on(sent);
-        let cause = self.cause.lock().take();
-        match outcome {
+        let export = async { tokio::time::timeout(self.timeout, self.otlp.export(spans)).await };
+        let result = self.runtime.block_on(export);
+        let last_http_error = self.last_http_error.lock().take();
+
+        match result {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(OTelSdkError::InternalFailure(problem))) => Err(cause.unwrap_or(problem)),
+            Ok(Err(OTelSdkError::InternalFailure(message))) => {
+                Err(last_http_error.unwrap_or(message))
+            }
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(format!(
                 "no response within {} ms",
@@ -83,8 +87,8 @@ impl Exporter {
     }
 }
 
-fn over_grpc(
-    collector: &Collector,
+fn build_grpc_exporter(
+    collector: &CollectorSettings,
     connector: Connector,
 ) -> Result<SpanExporter, ExporterBuildError> {
     let channel = Endpoint::from(collector.url.clone())
@@ -93,6 +97,7 @@ fn over_grpc(
         // gRPC's servers allow no more pings.
         .http2_keep_alive_interval(Duration::from_secs(300))
         .connect_with_connector_lazy(connector);
+
     let metadata = MetadataMap::from_headers(collector.headers.clone());
     let mut builder = SpanExporter::builder()
         .with_tonic()
@@ -108,17 +113,18 @@ fn over_grpc(
     builder.build()
 }
 
-fn over_http(
-    collector: &Collector,
+fn build_http_exporter(
+    collector: &CollectorSettings,
     connector: Connector,
-    cause: Cause,
+    last_http_error: LastHttpError,
 ) -> Result<SpanExporter, ExporterBuildError> {
-    let client = Client {
-        // `Exporter::send` has the timeout, which includes retries.
+    let client = CollectorClient {
+        // `OtlpExporter::send` has the timeout, which includes retries.
         hyper: HyperClient::new(connector, Duration::MAX, None),
         headers: collector.headers.clone(),
-        cause,
+        last_http_error,
     };
+
     let mut builder = SpanExporter::builder()
         .with_http()
         .with_http_client(client)
@@ -132,26 +138,27 @@ fn over_http(
 }
 
 #[derive(Debug)]
-struct Client {
+struct CollectorClient {
     hyper: HyperClient<Connector>,
     headers: HeaderMap,
-    cause: Cause,
+    last_http_error: LastHttpError,
 }
 
 #[async_trait::async_trait]
-impl HttpClient for Client {
+impl HttpClient for CollectorClient {
     async fn send_bytes(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let given = std::mem::replace(request.headers_mut(), self.headers.clone());
+        let exporter_headers = std::mem::replace(request.headers_mut(), self.headers.clone());
         for name in [CONTENT_TYPE, CONTENT_ENCODING, USER_AGENT] {
-            if let Some(value) = given.get(&name) {
+            if let Some(value) = exporter_headers.get(&name) {
                 request
                     .headers_mut()
                     .entry(name)
                     .or_insert_with(|| value.clone());
             }
         }
+
         let response = self.hyper.send_bytes(request).await;
-        *self.cause.lock() = response
+        *self.last_http_error.lock() = response
             .as_ref()
             .err()
             .map(|error| root_cause(error.as_ref()));

@@ -4,6 +4,7 @@
 //! The SDK can read most of them itself, but takes stray quotes and line ends literally, and
 //! ignores what it does not understand.
 
+use std::borrow::Cow;
 use std::ffi::OsString;
 use std::ops::RangeInclusive;
 
@@ -11,45 +12,45 @@ use kv_input::clean;
 use percent_encoding::percent_decode_str;
 
 /// Returns the value of a variable.
-pub(super) type Lookup<'a> = &'a dyn Fn(&str) -> Option<OsString>;
+pub(super) type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<OsString>;
 
-pub(super) struct Variables<'a> {
-    lookup: Lookup<'a>,
+pub(super) struct EnvReader<'a> {
+    lookup: EnvLookup<'a>,
     /// Warnings never quote the values of variables, which may be secrets.
     pub(super) warnings: Vec<String>,
 }
 
-impl<'a> Variables<'a> {
-    pub(super) fn new(lookup: Lookup<'a>) -> Variables<'a> {
-        Variables {
+impl<'a> EnvReader<'a> {
+    pub(super) fn new(lookup: EnvLookup<'a>) -> EnvReader<'a> {
+        EnvReader {
             lookup,
             warnings: Vec::new(),
         }
     }
 
-    pub(super) fn text(&self, name: &str) -> Option<String> {
-        let written = (self.lookup)(name)?;
-        Some(clean(&written.to_string_lossy()).to_owned()).filter(|value| !value.is_empty())
+    pub(super) fn read_text(&self, name: &str) -> Option<String> {
+        let raw = (self.lookup)(name)?;
+        Some(clean(&raw.to_string_lossy()).to_owned()).filter(|value| !value.is_empty())
     }
 
     /// The variable for an option of the exporter: the one for traces if it is set, or else the one
     /// for all signals.
-    pub(super) fn of_exporter(&self, option: &str) -> String {
-        let own = format!("OTEL_EXPORTER_OTLP_TRACES_{option}");
-        match self.text(&own) {
-            Some(_) => own,
+    pub(super) fn exporter_variable(&self, option: &str) -> String {
+        let traces_variable = format!("OTEL_EXPORTER_OTLP_TRACES_{option}");
+        match self.read_text(&traces_variable) {
+            Some(_) => traces_variable,
             None => format!("OTEL_EXPORTER_OTLP_{option}"),
         }
     }
 
     /// Parses the value in lower case. `expected` tells the user what `parse` accepts.
-    pub(super) fn parsed<T>(
+    pub(super) fn parse_with<T>(
         &mut self,
         name: &str,
         expected: &str,
         parse: impl FnOnce(&str) -> Option<T>,
     ) -> Option<T> {
-        let value = parse(&self.text(name)?.to_ascii_lowercase());
+        let value = parse(&self.read_text(name)?.to_ascii_lowercase());
         if value.is_none() {
             self.warnings
                 .push(format!("{name} has no effect: use {expected}"));
@@ -57,18 +58,18 @@ impl<'a> Variables<'a> {
         value
     }
 
-    pub(super) fn choice<T: Clone>(&mut self, name: &str, choices: &[(&str, T)]) -> Option<T> {
+    pub(super) fn read_choice<T: Clone>(&mut self, name: &str, choices: &[(&str, T)]) -> Option<T> {
         let words: Vec<_> = choices.iter().map(|(word, _)| *word).collect();
-        self.parsed(name, &format!("one of {}", words.join(", ")), |value| {
+        self.parse_with(name, &format!("one of {}", words.join(", ")), |value| {
             Some(choices.iter().find(|(word, _)| *word == value)?.1.clone())
         })
     }
 
-    pub(super) fn is_true(&mut self, name: &str) -> bool {
-        self.choice(name, &[("true", true), ("false", false)]) == Some(true)
+    pub(super) fn read_bool(&mut self, name: &str) -> bool {
+        self.read_choice(name, &[("true", true), ("false", false)]) == Some(true)
     }
 
-    pub(super) fn number(
+    pub(super) fn read_number(
         &mut self,
         name: &str,
         unit: &str,
@@ -79,32 +80,29 @@ impl<'a> Variables<'a> {
             range.start(),
             range.end()
         );
-        self.parsed(name, &expected, |value| {
+        self.parse_with(name, &expected, |value| {
             value.parse().ok().filter(|number| range.contains(number))
         })
     }
 
     /// The entries of a list such as `a=1,b=x%20y` that `accept` returns something for.
-    pub(super) fn pairs<T>(
+    pub(super) fn read_pairs<T>(
         &mut self,
         name: &str,
         accept: impl Fn(&str, &str) -> Option<T>,
     ) -> Vec<T> {
-        let list = self.text(name).unwrap_or_default();
-        let pair = |entry: &str| {
-            let (key, value) = entry.split_once('=')?;
-            let decode = |text| percent_decode_str(clean(text)).decode_utf8().ok();
-            accept(&decode(key).filter(|key| !key.is_empty())?, &decode(value)?)
-        };
+        let list = self.read_text(name).unwrap_or_default();
+
         let mut accepted = Vec::new();
         let mut first_invalid = None;
         for (number, entry) in (1..).zip(list.split(',')) {
-            match pair(entry) {
+            match decode_pair(entry).and_then(|(key, value)| accept(&key, &value)) {
                 Some(pair) => accepted.push(pair),
                 None if entry.trim().is_empty() => {}
                 None => first_invalid = first_invalid.or(Some(number)),
             }
         }
+
         if let Some(number) = first_invalid {
             self.warnings.push(format!(
                 "entry {number} of {name} has no effect: use NAME=VALUE,NAME=VALUE, with %2C for a comma in a value"
@@ -112,4 +110,16 @@ impl<'a> Variables<'a> {
         }
         accepted
     }
+}
+
+/// Splits `key=value`, and percent-decodes both parts. The key must not be empty.
+fn decode_pair(entry: &str) -> Option<(Cow<'_, str>, Cow<'_, str>)> {
+    let (key, value) = entry.split_once('=')?;
+    let key = percent_decode_str(clean(key)).decode_utf8().ok()?;
+    if key.is_empty() {
+        return None;
+    }
+
+    let value = percent_decode_str(clean(value)).decode_utf8().ok()?;
+    Some((key, value))
 }

@@ -65,7 +65,8 @@ pub(super) async fn get(api: &Session, key: Bytes, head: &Parts) -> Result<Respo
         HeaderValue::from_static("nosniff"),
     );
     let decoded = if query.decode {
-        api.scan(|| kv_values::internals::decoded(&kv.value)).await
+        api.scan(|| kv_values::internals::render_kubernetes_object(&kv.value))
+            .await
     } else {
         None
     };

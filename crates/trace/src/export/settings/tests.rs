@@ -2,34 +2,35 @@ use super::*;
 
 /// Reads variables in the form `NAME=VALUE NAME=VALUE`. `OTEL_` is left out, and `*` stands for
 /// `EXPORTER_OTLP_`.
-fn read_as(
+fn read_settings(
     list: &str,
-    write: fn(&str) -> String,
-) -> (Result<Option<Settings>, ExportError>, Vec<String>) {
+    format_value: fn(&str) -> String,
+) -> (Result<Option<ExportSettings>, ExportError>, Vec<String>) {
     let list = list.replace('*', "EXPORTER_OTLP_");
     let lookup = |name: &str| {
-        let start = format!("{}=", name.strip_prefix("OTEL_")?);
+        let prefix = format!("{}=", name.strip_prefix("OTEL_")?);
         let value = list
             .split(' ')
             .rev()
-            .find_map(|entry| entry.strip_prefix(&start))?;
-        Some(write(value).into())
+            .find_map(|entry| entry.strip_prefix(&prefix))?;
+        Some(format_value(value).into())
     };
-    let mut variables = Variables::new(&lookup);
+
+    let mut variables = EnvReader::new(&lookup);
     (
-        Settings::read(&mut variables, "default"),
+        ExportSettings::read(&mut variables, "default"),
         variables.warnings,
     )
 }
 
-fn valid(list: &str) -> Option<Settings> {
-    let (settings, warnings) = read_as(list, str::to_owned);
+fn read_valid_settings(list: &str) -> Option<ExportSettings> {
+    let (settings, warnings) = read_settings(list, str::to_owned);
     assert_eq!(warnings, [""; 0], "{list}");
     settings.unwrap()
 }
 
 #[test]
-fn nothing_is_exported_unless_it_is_asked_for() {
+fn export_is_disabled_unless_configured() {
     for list in [
         "",
         "*ENDPOINT=",
@@ -37,7 +38,7 @@ fn nothing_is_exported_unless_it_is_asked_for() {
         "*ENDPOINT=ftp:// SDK_DISABLED=TRUE",
         "*ENDPOINT=ftp:// TRACES_EXPORTER=none",
     ] {
-        assert!(valid(list).is_none(), "{list}");
+        assert!(read_valid_settings(list).is_none(), "{list}");
     }
 }
 
@@ -58,10 +59,11 @@ fn endpoints_follow_the_specification() {
             "http://localhost:4317/",
         ),
     ] {
-        let collector = valid(list).unwrap().collector;
+        let collector = read_valid_settings(list).unwrap().collector;
         assert_eq!(collector.url.to_string(), url, "{list}");
         assert_eq!(collector.tls.is_some(), url.starts_with("https"), "{list}");
     }
+
     for url in [
         "ftp://c",
         "http://",
@@ -69,7 +71,7 @@ fn endpoints_follow_the_specification() {
         "http://c:99999",
         "http://me:hidden/word@c",
     ] {
-        let error = read_as(&format!("*ENDPOINT={url}"), str::to_owned)
+        let error = read_settings(&format!("*ENDPOINT={url}"), str::to_owned)
             .0
             .unwrap_err();
         assert!(!error.to_string().contains("word"), "{error}");
@@ -77,28 +79,37 @@ fn endpoints_follow_the_specification() {
 }
 
 #[test]
-fn a_user_in_the_url_logs_in_and_is_not_shown() {
-    let collector = valid("*ENDPOINT=http://Aladdin:open%20sesame@c?key=k")
+fn url_credentials_become_basic_auth_and_are_redacted() {
+    let collector = read_valid_settings("*ENDPOINT=http://Aladdin:open%20sesame@c?key=k")
         .unwrap()
         .collector;
     assert_eq!(
         collector.headers[AUTHORIZATION],
         "Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ=="
     );
-    assert_eq!(collector.shown_url(), "http://c/v1/traces");
-    let collector = valid("*ENDPOINT=http://a:b@c *HEADERS=Authorization=Bearer%20x==")
-        .unwrap()
-        .collector;
+    assert_eq!(collector.redacted_url(), "http://c/v1/traces");
+
+    let collector =
+        read_valid_settings("*ENDPOINT=http://a:b@c *HEADERS=Authorization=Bearer%20x==")
+            .unwrap()
+            .collector;
     assert_eq!(collector.headers[AUTHORIZATION], "Bearer x==");
 }
 
 #[test]
-fn the_name_of_the_service_has_three_sources() {
-    let name = |list| valid(&format!("*ENDPOINT=c {list}")).unwrap().service;
-    assert_eq!(name(""), "default");
-    assert_eq!(name("RESOURCE_ATTRIBUTES=service.name=a%2Cb,"), "a,b");
+fn service_name_variable_overrides_resource_attribute_and_default() {
+    let service_name = |list| {
+        read_valid_settings(&format!("*ENDPOINT=c {list}"))
+            .unwrap()
+            .service
+    };
+    assert_eq!(service_name(""), "default");
     assert_eq!(
-        name("RESOURCE_ATTRIBUTES=service.name=a SERVICE_NAME=b"),
+        service_name("RESOURCE_ATTRIBUTES=service.name=a%2Cb,"),
+        "a,b"
+    );
+    assert_eq!(
+        service_name("RESOURCE_ATTRIBUTES=service.name=a SERVICE_NAME=b"),
         "b"
     );
 }
@@ -110,7 +121,7 @@ fn stray_quotes_and_line_ends_change_nothing() {
                RESOURCE_ATTRIBUTES=a=1 TRACES_SAMPLER=parentbased_traceidratio TRACES_SAMPLER_ARG=0.25 \
                BSP_SCHEDULE_DELAY=1 BSP_EXPORT_TIMEOUT=2 BSP_MAX_QUEUE_SIZE=4 BSP_MAX_EXPORT_BATCH_SIZE=3 \
                ATTRIBUTE_COUNT_LIMIT=5 SPAN_ATTRIBUTE_VALUE_LENGTH_LIMIT=6";
-    let clean = valid(all).unwrap();
+    let clean = read_valid_settings(all).unwrap();
     assert_eq!(
         format!("{:?}", clean.sampler),
         "ParentBased(TraceIdRatioBased(0.25))"
@@ -119,14 +130,15 @@ fn stray_quotes_and_line_ends_change_nothing() {
     assert_eq!((clean.batches.queue_max, clean.batches.batch_max), (4, 3));
     assert_eq!(clean.batches.interval, Duration::from_millis(1));
     assert_eq!(clean.collector.timeout, Duration::from_millis(2));
-    let forms: [fn(&str) -> String; 4] = [
+
+    let formatters: [fn(&str) -> String; 4] = [
         |value| format!(" {value}\r"),
         |value| format!("\"{value}\"\r\n"),
         |value| format!("'{value}' # why"),
         |value| format!("\u{feff}“{value}”"),
     ];
-    for form in forms {
-        let (settings, warnings) = read_as(all, form);
+    for format_value in formatters {
+        let (settings, warnings) = read_settings(all, format_value);
         let settings = settings.unwrap().unwrap();
         assert_eq!(warnings, [""; 0]);
         assert_eq!(format!("{settings:?}"), format!("{clean:?}"));
@@ -135,8 +147,8 @@ fn stray_quotes_and_line_ends_change_nothing() {
 }
 
 #[test]
-fn an_invalid_value_is_named_and_leaves_the_default() {
-    let default = format!("{:?}", valid("*ENDPOINT=c"));
+fn invalid_value_warns_and_keeps_the_default() {
+    let default = format!("{:?}", read_valid_settings("*ENDPOINT=c"));
     for variable in [
         "*PROTOCOL=thrift",
         "*COMPRESSION=zstd",
@@ -152,16 +164,16 @@ fn an_invalid_value_is_named_and_leaves_the_default() {
         "BSP_MAX_QUEUE_SIZE=4000000000",
         "BSP_SCHEDULE_DELAY=-1",
     ] {
-        let (settings, warnings) = read_as(&format!("*ENDPOINT=c {variable}"), str::to_owned);
+        let (settings, warnings) = read_settings(&format!("*ENDPOINT=c {variable}"), str::to_owned);
         assert_eq!(format!("{:?}", settings.unwrap()), default, "{variable}");
         let name = variable.split_once('=').unwrap().0.trim_start_matches('*');
-        let is_named =
-            matches!(&warnings[..], [only] if only.contains(name) && !only.contains("secret"));
-        assert!(is_named, "{variable}: {warnings:?}");
+        let names_variable = matches!(&warnings[..], [warning] if warning.contains(name) && !warning.contains("secret"));
+        assert!(names_variable, "{variable}: {warnings:?}");
     }
+
     for ratio in ["NaN", "25", "25%"] {
         let list = format!("*ENDPOINT=c TRACES_SAMPLER=traceidratio TRACES_SAMPLER_ARG={ratio}");
-        let (settings, warnings) = read_as(&list, str::to_owned);
+        let (settings, warnings) = read_settings(&list, str::to_owned);
         assert_eq!(
             format!("{:?}", settings.unwrap().unwrap().sampler),
             "TraceIdRatioBased(1.0)"

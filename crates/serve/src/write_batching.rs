@@ -8,7 +8,8 @@
 //! would check for new frames, timeouts and pings after each of them.
 //!
 //! h2 also flushes after every large frame, only to make room for the next one. Such a flush sends
-//! nothing. The one that h2 ends with does, and if there is none, [`Turn::poll_between`] causes it.
+//! nothing. The one that h2 ends with does, and if there is none, [`YieldState::poll_connection`]
+//! causes it.
 
 use std::{
     io,
@@ -29,54 +30,54 @@ use tokio::{
 use crate::{authority::PAYLOAD_BYTES_MAX, clients::Connection};
 
 /// Data beyond this is sent without waiting for more.
-const FULL_BYTES: usize = 64 << 10;
+const BUFFER_FULL_BYTES: usize = 64 << 10;
 /// h2 flushes after a frame of this size, even if more are ready.
 const LARGE_FRAME_BYTES: usize = 1 << 10;
 /// A buffer that has grown beyond this is not kept.
-const KEPT_BYTES: usize = 4 << 10;
+const RETAINED_CAPACITY_BYTES: usize = 4 << 10;
 
 /// The stream of a connection, which keeps written data until it is flushed.
 ///
-/// The outbox does not support vectored writes. If it did, h2 would flush it after each frame of
+/// It does not support vectored writes. If it did, h2 would flush it after each frame of
 /// 256 bytes or more, instead of 1 KiB.
-pub(crate) struct Outbox<T> {
+pub(crate) struct BatchingStream<T> {
     stream: T,
     connection: Arc<Connection>,
-    data: Vec<u8>,
+    buffer: Vec<u8>,
     /// How much of the data has been sent.
-    sent: usize,
+    sent_bytes: usize,
     /// How much has been written since the last flush.
-    unflushed: usize,
-    /// Whether a turn of the other tasks has begun since the last data was sent.
-    has_waited: bool,
-    turn: Arc<Turn>,
+    unflushed_bytes: usize,
+    /// Whether the connection has yielded to other tasks since the last data was sent.
+    has_yielded: bool,
+    yield_state: Arc<YieldState>,
 }
 
-/// Lets all tasks run that are ready now.
+/// Pauses a connection until all tasks that are ready now have run.
 #[derive(Default)]
-pub(crate) struct Turn {
-    is_running: AtomicBool,
+pub(crate) struct YieldState {
+    is_yielding: AtomicBool,
     /// Whether the last flush has left its data for the next one.
     needs_flush: AtomicBool,
-    connection: AtomicWaker,
+    connection_waker: AtomicWaker,
 }
 
-impl Turn {
-    fn begin(self: &Arc<Self>) {
-        self.is_running.store(true, SeqCst);
+impl YieldState {
+    fn start_yield(self: &Arc<Self>) {
+        self.is_yielding.store(true, SeqCst);
         let waker = Waker::from(self.clone());
         // tokio keeps the waker until the other tasks have run, although the future is dropped.
         let _ = pin!(yield_now()).poll(&mut Context::from_waker(&waker));
     }
 
-    /// Polls the connection, unless a turn is in progress. Its end wakes the connection.
-    pub(crate) fn poll_between<F: Future>(
+    /// Polls the connection, unless it is yielding. The end of the yield wakes the connection.
+    pub(crate) fn poll_connection<F: Future>(
         &self,
         mut connection: Pin<&mut F>,
         context: &mut Context<'_>,
     ) -> Poll<F::Output> {
         loop {
-            ready!(self.poll_over(context));
+            ready!(self.poll_resumed(context));
             let polled = connection.as_mut().poll(context);
             if polled.is_ready() || !self.needs_flush.swap(false, SeqCst) {
                 return polled;
@@ -84,12 +85,12 @@ impl Turn {
         }
     }
 
-    fn poll_over(&self, context: &mut Context<'_>) -> Poll<()> {
-        if self.is_running.load(SeqCst) {
+    fn poll_resumed(&self, context: &mut Context<'_>) -> Poll<()> {
+        if self.is_yielding.load(SeqCst) {
             // Register before the next check, so that an end after it wakes the connection.
-            self.connection.register(context.waker());
+            self.connection_waker.register(context.waker());
         }
-        if self.is_running.load(SeqCst) {
+        if self.is_yielding.load(SeqCst) {
             Poll::Pending
         } else {
             Poll::Ready(())
@@ -97,92 +98,98 @@ impl Turn {
     }
 }
 
-impl Wake for Turn {
+impl Wake for YieldState {
     fn wake(self: Arc<Self>) {
-        self.is_running.store(false, SeqCst);
-        self.connection.wake();
+        self.is_yielding.store(false, SeqCst);
+        self.connection_waker.wake();
     }
 }
 
-impl<T> Outbox<T> {
-    pub(crate) fn new(stream: T, connection: Arc<Connection>) -> Outbox<T> {
-        Outbox {
+impl<T> BatchingStream<T> {
+    pub(crate) fn new(stream: T, connection: Arc<Connection>) -> BatchingStream<T> {
+        BatchingStream {
             stream,
             connection,
-            data: Vec::new(),
-            sent: 0,
-            unflushed: 0,
-            has_waited: false,
-            turn: Arc::default(),
+            buffer: Vec::new(),
+            sent_bytes: 0,
+            unflushed_bytes: 0,
+            has_yielded: false,
+            yield_state: Arc::default(),
         }
     }
 
-    /// The turns of the other tasks, during which the connection need not be polled.
-    pub(crate) fn turn(&self) -> Arc<Turn> {
-        self.turn.clone()
+    /// The state that tells when the connection is yielding, and need not be polled.
+    pub(crate) fn yield_state(&self) -> Arc<YieldState> {
+        self.yield_state.clone()
     }
 
     /// A full frame is usually followed by more. Growing frame by frame would copy a long response
     /// once more.
-    fn make_room(&mut self, bytes: usize) {
+    fn reserve_for_write(&mut self, bytes: usize) {
         if bytes >= PAYLOAD_BYTES_MAX as usize {
-            self.data
-                .reserve(FULL_BYTES.saturating_sub(self.data.len()) + bytes);
+            self.buffer
+                .reserve(BUFFER_FULL_BYTES.saturating_sub(self.buffer.len()) + bytes);
         }
     }
 
     /// Whether the other tasks run before the data is sent. Otherwise a long response would keep
     /// the thread until the socket is full, and requests that have arrived on other connections
     /// would not even be noticed.
-    fn gives_way(&self) -> bool {
-        self.data.len() >= FULL_BYTES || self.connection.has_more_requests()
+    fn should_yield(&self) -> bool {
+        self.buffer.len() >= BUFFER_FULL_BYTES || self.connection.has_concurrent_requests()
     }
 }
 
-impl<T: AsyncWrite + Unpin> Outbox<T> {
+impl<T: AsyncWrite + Unpin> BatchingStream<T> {
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.sent < self.data.len() {
-            match ready!(Pin::new(&mut self.stream).poll_write(context, &self.data[self.sent..]))? {
+        while self.sent_bytes < self.buffer.len() {
+            match ready!(
+                Pin::new(&mut self.stream).poll_write(context, &self.buffer[self.sent_bytes..])
+            )? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                sent => self.sent += sent,
+                sent => self.sent_bytes += sent,
             }
         }
-        self.data.clear();
-        self.data.shrink_to(KEPT_BYTES);
-        self.sent = 0;
-        self.has_waited = false;
+
+        self.buffer.clear();
+        self.buffer.shrink_to(RETAINED_CAPACITY_BYTES);
+        self.sent_bytes = 0;
+        self.has_yielded = false;
         Poll::Ready(Ok(()))
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Outbox<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for BatchingStream<T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if self.data.len() >= FULL_BYTES {
+        if self.buffer.len() >= BUFFER_FULL_BYTES {
             ready!(self.poll_send(context))?;
         }
-        self.make_room(data.len());
-        self.data.extend_from_slice(data);
-        self.unflushed += data.len();
+
+        self.reserve_for_write(data.len());
+        self.buffer.extend_from_slice(data);
+        self.unflushed_bytes += data.len();
         Poll::Ready(Ok(data.len()))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let is_full = self.data.len() >= FULL_BYTES;
-        let more_may_follow = std::mem::take(&mut self.unflushed) >= LARGE_FRAME_BYTES && !is_full;
-        self.turn.needs_flush.store(more_may_follow, SeqCst);
+        let is_full = self.buffer.len() >= BUFFER_FULL_BYTES;
+        let more_may_follow =
+            std::mem::take(&mut self.unflushed_bytes) >= LARGE_FRAME_BYTES && !is_full;
+        self.yield_state.needs_flush.store(more_may_follow, SeqCst);
         if more_may_follow {
             return Poll::Ready(Ok(()));
         }
-        if !self.data.is_empty() {
-            if !self.has_waited && self.gives_way() {
-                self.has_waited = true;
-                self.turn.begin();
+
+        if !self.buffer.is_empty() {
+            if !self.has_yielded && self.should_yield() {
+                self.has_yielded = true;
+                self.yield_state.start_yield();
             }
-            ready!(self.turn.poll_over(context));
+            ready!(self.yield_state.poll_resumed(context));
             ready!(self.poll_send(context))?;
         }
         Pin::new(&mut self.stream).poll_flush(context)
@@ -194,7 +201,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Outbox<T> {
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Outbox<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for BatchingStream<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -217,16 +224,16 @@ mod tests {
     use super::*;
     use crate::Clients;
 
-    fn connection() -> Arc<Connection> {
+    fn new_connection() -> Arc<Connection> {
         let clients = Clients::new(1, 100);
         clients.connect(IpAddr::from([127, 0, 0, 1])).unwrap()
     }
 
     /// Records each write.
     #[derive(Clone, Default)]
-    struct Writes(Arc<Mutex<Vec<String>>>);
+    struct RecordingWriter(Arc<Mutex<Vec<String>>>);
 
-    impl AsyncWrite for Writes {
+    impl AsyncWrite for RecordingWriter {
         fn poll_write(
             self: Pin<&mut Self>,
             _: &mut Context<'_>,
@@ -237,16 +244,18 @@ mod tests {
                 .push(String::from_utf8_lossy(data).into_owned());
             Poll::Ready(Ok(data.len()))
         }
+
         fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
             Poll::Ready(Ok(()))
         }
+
         fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
             Poll::Ready(Ok(()))
         }
     }
 
     /// What is written when four requests of a connection complete at once.
-    async fn written(connection: Arc<Connection>) -> Vec<String> {
+    async fn record_concurrent_responses(connection: Arc<Connection>) -> Vec<String> {
         let (responses, mut ready) = mpsc::channel(4);
         let (complete, _) = broadcast::channel::<()>(1);
         for _ in 0..4 {
@@ -258,26 +267,28 @@ mod tests {
             });
         }
         drop(responses);
-        let writes = Writes::default();
-        let mut outbox = Outbox::new(writes.clone(), connection);
-        let sending = tokio::spawn(poll_fn(move |context| {
+
+        let recorder = RecordingWriter::default();
+        let mut stream = BatchingStream::new(recorder.clone(), connection);
+        let send_task = tokio::spawn(poll_fn(move |context| {
             loop {
                 match ready.poll_recv(context) {
                     Poll::Ready(Some(response)) => {
                         assert!(
-                            Pin::new(&mut outbox)
+                            Pin::new(&mut stream)
                                 .poll_write(context, response.as_bytes())
                                 .is_ready()
                         );
                     }
-                    Poll::Ready(None) => return Pin::new(&mut outbox).poll_flush(context),
+                    Poll::Ready(None) => return Pin::new(&mut stream).poll_flush(context),
                     Poll::Pending => {
-                        ready!(Pin::new(&mut outbox).poll_flush(context))?;
+                        ready!(Pin::new(&mut stream).poll_flush(context))?;
                         return Poll::Pending;
                     }
                 }
             }
         }));
+
         // Runs once all of them are waiting.
         tokio::spawn(async move {
             for _ in 0..3 {
@@ -285,78 +296,96 @@ mod tests {
             }
             complete.send(()).unwrap();
         });
-        sending.await.unwrap().unwrap();
-        writes.0.lock().clone()
+        send_task.await.unwrap().unwrap();
+        recorder.0.lock().clone()
     }
 
     #[tokio::test]
     async fn other_tasks_run_between_the_parts_of_a_long_response() {
-        let writes = Writes::default();
-        let mut outbox = Outbox::new(writes.clone(), connection());
+        let recorder = RecordingWriter::default();
+        let mut stream = BatchingStream::new(recorder.clone(), new_connection());
+
         for _ in 0..2 {
-            let mut other = writes.clone();
+            let mut other = recorder.clone();
             tokio::spawn(async move { other.write_all(b"other").await.unwrap() });
-            outbox.write_all(&vec![0; FULL_BYTES]).await.unwrap();
-            outbox.flush().await.unwrap();
+            stream.write_all(&vec![0; BUFFER_FULL_BYTES]).await.unwrap();
+            stream.flush().await.unwrap();
         }
-        let sizes: Vec<usize> = writes.0.lock().iter().map(String::len).collect();
-        assert_eq!(sizes, [5, FULL_BYTES, 5, FULL_BYTES]);
+
+        let sizes: Vec<usize> = recorder.0.lock().iter().map(String::len).collect();
+        assert_eq!(sizes, [5, BUFFER_FULL_BYTES, 5, BUFFER_FULL_BYTES]);
     }
 
     // With one worker thread, the most recently woken task runs next, as in a node.
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn responses_that_are_ready_together_are_sent_together() {
-        let busy = connection();
-        let _requests = [busy.begin().unwrap(), busy.begin().unwrap()];
-        assert_eq!(written(busy).await, ["response ".repeat(4)]);
-        assert!(written(connection()).await.len() > 1);
+        let busy = new_connection();
+        let _requests = [busy.begin_request().unwrap(), busy.begin_request().unwrap()];
+        assert_eq!(
+            record_concurrent_responses(busy).await,
+            ["response ".repeat(4)]
+        );
+        assert!(record_concurrent_responses(new_connection()).await.len() > 1);
     }
 
     #[tokio::test]
     async fn large_frames_are_sent_together() {
-        let writes = Writes::default();
-        let mut outbox = Outbox::new(writes.clone(), connection());
-        let turn = outbox.turn();
+        let recorder = RecordingWriter::default();
+        let mut stream = BatchingStream::new(recorder.clone(), new_connection());
+        let yield_state = stream.yield_state();
         let mut frames = 10;
         let mut http = pin!(poll_fn(|context| {
             // Like h2, it flushes whenever it is polled.
-            ready!(Pin::new(&mut outbox).poll_flush(context)).unwrap();
+            ready!(Pin::new(&mut stream).poll_flush(context)).unwrap();
             while frames > 0 {
                 frames -= 1;
-                let frame = [b'x'; FULL_BYTES / 4];
-                assert!(Pin::new(&mut outbox).poll_write(context, &frame).is_ready());
-                ready!(Pin::new(&mut outbox).poll_flush(context)).unwrap();
+                let frame = [b'x'; BUFFER_FULL_BYTES / 4];
+                assert!(Pin::new(&mut stream).poll_write(context, &frame).is_ready());
+                ready!(Pin::new(&mut stream).poll_flush(context)).unwrap();
             }
             Poll::<()>::Pending
         }));
-        // The connection may wait without a turn only once it has nothing more to do.
+
+        // The connection may wait without yielding only once it has nothing more to do.
         poll_fn(|context| {
-            assert!(turn.poll_between(http.as_mut(), context).is_pending());
-            turn.poll_over(context)
+            assert!(
+                yield_state
+                    .poll_connection(http.as_mut(), context)
+                    .is_pending()
+            );
+            yield_state.poll_resumed(context)
         })
         .await;
-        let sizes: Vec<_> = writes.0.lock().iter().map(String::len).collect();
-        assert_eq!(sizes, [FULL_BYTES, FULL_BYTES, FULL_BYTES / 2]);
+
+        let sizes: Vec<_> = recorder.0.lock().iter().map(String::len).collect();
+        assert_eq!(
+            sizes,
+            [BUFFER_FULL_BYTES, BUFFER_FULL_BYTES, BUFFER_FULL_BYTES / 2]
+        );
     }
 
     #[tokio::test]
-    async fn everything_arrives_however_slowly_the_client_reads() {
-        let (near, mut client) = duplex(1 << 10);
-        let data: Vec<u8> = (0..3 * FULL_BYTES).map(|place| place as u8).collect();
+    async fn slow_reader_receives_all_data() {
+        let (server, mut client) = duplex(1 << 10);
+        let data: Vec<u8> = (0..3 * BUFFER_FULL_BYTES)
+            .map(|index| index as u8)
+            .collect();
         let expected = data.clone();
-        let busy = connection();
-        let _requests = [busy.begin().unwrap(), busy.begin().unwrap()];
-        let sending = async move {
-            let mut outbox = Outbox::new(near, busy);
+        let busy = new_connection();
+        let _requests = [busy.begin_request().unwrap(), busy.begin_request().unwrap()];
+
+        let send_task = async move {
+            let mut stream = BatchingStream::new(server, busy);
             for piece in data.chunks(10_000) {
-                outbox.write_all(piece).await.unwrap();
-                outbox.flush().await.unwrap();
+                stream.write_all(piece).await.unwrap();
+                stream.flush().await.unwrap();
             }
-            outbox.write_all(b"end").await.unwrap();
-            outbox.shutdown().await.unwrap();
+            stream.write_all(b"end").await.unwrap();
+            stream.shutdown().await.unwrap();
         };
+
         let mut received = Vec::new();
-        let (_, result) = tokio::join!(sending, client.read_to_end(&mut received));
+        let (_, result) = tokio::join!(send_task, client.read_to_end(&mut received));
         result.unwrap();
         assert!(received == [&expected[..], b"end"].concat());
     }

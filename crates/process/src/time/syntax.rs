@@ -5,7 +5,7 @@ use jiff::{
     tz::Offset,
 };
 
-use super::shift::Shift;
+use super::shift::TimeShift;
 
 const MONTHS: [&str; 12] = [
     "january",
@@ -30,12 +30,12 @@ const WEEKDAYS: [&str; 7] = [
     "saturday",
     "sunday",
 ];
-const NAMES_OF_UTC: [&str; 4] = ["UTC", "GMT", "UT", "Z"];
+const UTC_NAMES: [&str; 4] = ["UTC", "GMT", "UT", "Z"];
 /// No zone is further from UTC. The limit also keeps a year from being read as an offset.
 const OFFSET_HOURS_MAX: i32 = 14;
 
 /// Minutes east of UTC, and the abbreviations that stand for them.
-const ABBREVIATIONS: [(i32, &str); 20] = [
+const ZONE_ABBREVIATIONS: [(i32, &str); 20] = [
     (-600, "HST HAST"),
     (-540, "AKST HADT"),
     (-480, "AKDT"),
@@ -60,12 +60,12 @@ const ABBREVIATIONS: [(i32, &str); 20] = [
 
 /// The day that a text names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Day {
+pub(super) enum DaySpec {
     Today,
     Yesterday,
     Tomorrow,
     /// The last day before today with this weekday.
-    Last(i8),
+    LastWeekday(i8),
     /// Today, which must be this weekday. On other days, the name could mean the last one or the
     /// next one.
     Weekday(i8),
@@ -78,22 +78,30 @@ pub(super) enum Day {
     },
 }
 
-impl Day {
+impl DaySpec {
+    /// Whether this is today, yesterday or tomorrow.
+    pub(super) fn is_relative(self) -> bool {
+        matches!(
+            self,
+            DaySpec::Today | DaySpec::Yesterday | DaySpec::Tomorrow
+        )
+    }
+
     /// `None` if there is no such date, or if it falls on another weekday.
-    pub(super) fn date(self, today: Date) -> Option<Date> {
+    pub(super) fn resolve(self, today: Date) -> Option<Date> {
         match self {
-            Day::Today => Some(today),
-            Day::Yesterday => today.yesterday().ok(),
-            Day::Tomorrow => today.tomorrow().ok(),
-            Day::Weekday(weekday) => {
+            DaySpec::Today => Some(today),
+            DaySpec::Yesterday => today.yesterday().ok(),
+            DaySpec::Tomorrow => today.tomorrow().ok(),
+            DaySpec::Weekday(weekday) => {
                 (today.weekday().to_monday_zero_offset() == weekday).then_some(today)
             }
-            Day::Last(weekday) => {
+            DaySpec::LastWeekday(weekday) => {
                 let mut earlier =
                     std::iter::successors(today.yesterday().ok(), |date| date.yesterday().ok());
                 earlier.find(|date| date.weekday().to_monday_zero_offset() == weekday)
             }
-            Day::Date {
+            DaySpec::Date {
                 year,
                 month,
                 day,
@@ -101,7 +109,9 @@ impl Day {
             } => {
                 let date = Date::new(year.unwrap_or(today.year()), month, day).ok()?;
                 let actual = date.weekday().to_monday_zero_offset();
-                weekday.is_none_or(|named| named == actual).then_some(date)
+                weekday
+                    .is_none_or(|expected| expected == actual)
+                    .then_some(date)
             }
         }
     }
@@ -109,25 +119,25 @@ impl Day {
 
 /// Why a text has none of the forms.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Mismatch {
-    Unknown,
-    OrderOfDate,
+pub(super) enum SyntaxError {
+    UnknownFormat,
+    AmbiguousDateOrder,
 }
 
 /// The parts of a text.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Parts<'a> {
-    pub(super) day: Day,
+pub(super) struct TimeParts<'a> {
+    pub(super) day: DaySpec,
     pub(super) time: Option<Time>,
-    pub(super) shift: Shift,
+    pub(super) shift: TimeShift,
     pub(super) zone: Option<&'a str>,
     /// What follows the zone to describe it, as in `+0100 CET` or
     /// `GMT+0100 (Central European Standard Time)`.
-    pub(super) zone_remark: Option<&'a str>,
+    pub(super) zone_comment: Option<&'a str>,
 }
 
 /// Splits a text into its parts, which may come in any order. Each may occur once.
-pub(super) fn split(text: &str) -> Result<Parts<'_>, Mismatch> {
+pub(super) fn parse_parts(text: &str) -> Result<TimeParts<'_>, SyntaxError> {
     let (text, in_parentheses) = match text.strip_suffix(')').and_then(|text| text.split_once('('))
     {
         Some((text, inner)) => (text, Some(inner.trim())),
@@ -135,32 +145,35 @@ pub(super) fn split(text: &str) -> Result<Parts<'_>, Mismatch> {
     };
     let mut words: Vec<&str> = text
         .split_whitespace()
-        .map(without_tz)
-        .flat_map(split_at_t)
+        .map(strip_tz_prefix)
+        .flat_map(split_iso_date_time)
         .collect();
-    let shift = Shift::take(&mut words);
+
+    let shift = TimeShift::extract(&mut words);
     let time = take_time(&mut words).or_else(|| take_time_without_colon(&mut words));
     let (mut zones, date): (Vec<&str>, Vec<&str>) =
         words.into_iter().partition(|word| is_zone(word));
+
     // In `UTC +1`, the name only introduces the offset.
     if matches!(zones[..], [name, offset] if is_utc(name) && offset.starts_with(['+', '-'])) {
         zones.remove(0);
     }
     zones.extend(in_parentheses);
+
     if zones.len() > 2 || (time.is_none() && date.is_empty()) {
-        return Err(Mismatch::Unknown);
+        return Err(SyntaxError::UnknownFormat);
     }
-    Ok(Parts {
-        day: day(&date)?,
+    Ok(TimeParts {
+        day: parse_day(&date)?,
         time,
         shift,
         zone: zones.first().copied(),
-        zone_remark: zones.get(1).copied(),
+        zone_comment: zones.get(1).copied(),
     })
 }
 
 /// The zone in `TZ="Europe/Berlin"`, which is how GNU `date` takes one.
-fn without_tz(word: &str) -> &str {
+fn strip_tz_prefix(word: &str) -> &str {
     word.strip_prefix("TZ=")
         .map_or(word, |zone| zone.trim_matches('"'))
 }
@@ -172,9 +185,12 @@ fn take_time_without_colon(words: &mut Vec<&str>) -> Option<Time> {
         return None;
     };
     date.parse::<Date>().ok()?;
+
     let time = match digits.len() {
-        2 => time_of_day(&format!("{digits}:00"), None)?,
-        4 if is_number(digits) => time_of_day(&format!("{}:{}", &digits[..2], &digits[2..]), None)?,
+        2 => parse_time_of_day(&format!("{digits}:00"), None)?,
+        4 if is_number(digits) => {
+            parse_time_of_day(&format!("{}:{}", &digits[..2], &digits[2..]), None)?
+        }
         _ => return None,
     };
     words.remove(1);
@@ -184,17 +200,18 @@ fn take_time_without_colon(words: &mut Vec<&str>) -> Option<Time> {
 /// Separates the fields of `01Mar2026`.
 fn split_at_month(field: &str) -> Vec<&str> {
     let name = field.trim_matches(is_digit);
-    match field
-        .split_once(name)
-        .filter(|_| month_named(name).is_some())
-    {
+    if month_number(name).is_none() {
+        return vec![field];
+    }
+
+    match field.split_once(name) {
         Some((day, year)) => vec![day, name, year],
         None => vec![field],
     }
 }
 
 /// Separates the date and the time of ISO 8601.
-fn split_at_t(word: &str) -> Vec<&str> {
+fn split_iso_date_time(word: &str) -> Vec<&str> {
     match word.split_once(['T', 't']) {
         Some((date, time)) if date.ends_with(is_digit) && time.starts_with(is_digit) => {
             vec![date, time]
@@ -206,30 +223,35 @@ fn split_at_t(word: &str) -> Vec<&str> {
 /// Removes `14:30`, `14:30:15.5`, `2:30 pm` or `2pm`. A zone that is attached to it stays as a
 /// word.
 fn take_time(words: &mut Vec<&str>) -> Option<Time> {
-    for at in 0..words.len() {
-        let word = words[at];
+    for index in 0..words.len() {
+        let word = words[index];
         let suffix = word.trim_start_matches(|c: char| is_digit(c) || matches!(c, ':' | '.' | ','));
         let digits = &word[..word.len() - suffix.len()];
-        let next = words.get(at + 1).copied().filter(|_| suffix.is_empty());
-        let half = half_of_day(next.unwrap_or(suffix));
-        let Some(time) = time_of_day(digits, half) else {
+        let next = if suffix.is_empty() {
+            words.get(index + 1).copied()
+        } else {
+            None
+        };
+        let meridiem_hour = parse_meridiem(next.unwrap_or(suffix));
+        let Some(time) = parse_time_of_day(digits, meridiem_hour) else {
             continue;
         };
-        if half.is_some() && next.is_some() {
-            words.remove(at + 1);
+
+        if meridiem_hour.is_some() && next.is_some() {
+            words.remove(index + 1);
         }
-        if half.is_some() || suffix.is_empty() {
-            words.remove(at);
+        if meridiem_hour.is_some() || suffix.is_empty() {
+            words.remove(index);
         } else {
-            words[at] = suffix;
+            words[index] = suffix;
         }
         return Some(time);
     }
     None
 }
 
-/// The hour at which the half begins.
-fn half_of_day(word: &str) -> Option<i8> {
+/// Parses `am` or `pm` into the hour at which that half of the day begins.
+fn parse_meridiem(word: &str) -> Option<i8> {
     match word.to_ascii_lowercase().as_str() {
         "am" | "a.m." => Some(0),
         "pm" | "p.m." => Some(12),
@@ -237,28 +259,32 @@ fn half_of_day(word: &str) -> Option<i8> {
     }
 }
 
-fn time_of_day(text: &str, half: Option<i8>) -> Option<Time> {
+fn parse_time_of_day(text: &str, meridiem_hour: Option<i8>) -> Option<Time> {
     let fields: Vec<&str> = text.split(':').collect();
     let (hour, minute, second) = match fields[..] {
-        [hour] if half.is_some() => (hour, "0", "0"),
+        [hour] if meridiem_hour.is_some() => (hour, "0", "0"),
         [hour, minute] => (hour, minute, "0"),
         [hour, minute, second] => (hour, minute, second),
         _ => return None,
     };
-    let hour = match (small_number(hour)?, half) {
+
+    let hour = match (parse_small_number(hour)?, meridiem_hour) {
         (hour, None) => hour,
         (hour @ 1..=12, Some(start)) => hour % 12 + start,
         _ => return None,
     };
+
     let (second, fraction) = second.split_once(['.', ',']).unwrap_or((second, "0"));
-    let nanoseconds: i32 = is_number(fraction)
-        .then(|| format!("{fraction:0<9.9}"))?
-        .parse()
-        .ok()?;
+    if !is_number(fraction) {
+        return None;
+    }
+    // Pad or truncate the fraction to nine digits.
+    let nanoseconds: i32 = format!("{fraction:0<9.9}").parse().ok()?;
+
     Time::new(
         hour,
-        small_number(minute)?,
-        small_number(second)?,
+        parse_small_number(minute)?,
+        parse_small_number(second)?,
         nanoseconds,
     )
     .ok()
@@ -266,7 +292,7 @@ fn time_of_day(text: &str, half: Option<i8>) -> Option<Time> {
 
 /// A date begins with its year or names its month, because `01/03/2026` is in January for some and
 /// in March for others.
-fn day(words: &[&str]) -> Result<Day, Mismatch> {
+fn parse_day(words: &[&str]) -> Result<DaySpec, SyntaxError> {
     let pieces = words
         .iter()
         .flat_map(|word| word.split(['-', '/', '.', ',']));
@@ -274,56 +300,72 @@ fn day(words: &[&str]) -> Result<Day, Mismatch> {
         .flat_map(split_at_month)
         .filter(|field| !field.is_empty())
         .collect();
-    let weekday = fields.first().and_then(|name| position(&WEEKDAYS, name));
+
+    let weekday = fields
+        .first()
+        .and_then(|name| find_name_index(&WEEKDAYS, name));
     if weekday.is_some() {
         fields.remove(0);
     }
+
     // Spreadsheets and old HTTP headers write a year with two digits. Unless the weekday confirms
     // it, an early one is more likely a day.
     let is_short_year = |text: &str| {
-        small_number(text).is_some_and(|year| weekday.is_some() || (20..69).contains(&year))
+        parse_small_number(text).is_some_and(|year| weekday.is_some() || (20..69).contains(&year))
     };
     let (year, month, day) = match fields[..] {
-        [] if words.is_empty() => return Ok(Day::Today),
-        [] => return weekday.map(Day::Weekday).ok_or(Mismatch::Unknown),
-        [word] if weekday.is_none() && word.eq_ignore_ascii_case("tomorrow") => {
-            return Ok(Day::Tomorrow);
+        [] if words.is_empty() => return Ok(DaySpec::Today),
+        [] => {
+            return weekday
+                .map(DaySpec::Weekday)
+                .ok_or(SyntaxError::UnknownFormat);
         }
-        [word] if weekday.is_none() && word.eq_ignore_ascii_case("today") => return Ok(Day::Today),
+        [word] if weekday.is_none() && word.eq_ignore_ascii_case("tomorrow") => {
+            return Ok(DaySpec::Tomorrow);
+        }
+        [word] if weekday.is_none() && word.eq_ignore_ascii_case("today") => {
+            return Ok(DaySpec::Today);
+        }
         [word] if weekday.is_none() && word.eq_ignore_ascii_case("yesterday") => {
-            return Ok(Day::Yesterday);
+            return Ok(DaySpec::Yesterday);
         }
         [last, name] if weekday.is_none() && last.eq_ignore_ascii_case("last") => {
-            return position(&WEEKDAYS, name)
-                .map(Day::Last)
-                .ok_or(Mismatch::Unknown);
+            return find_name_index(&WEEKDAYS, name)
+                .map(DaySpec::LastWeekday)
+                .ok_or(SyntaxError::UnknownFormat);
         }
-        [all] if all.len() == 8 && is_number(all) => {
-            (Some(&all[..4]), small_number(&all[4..6]), &all[6..])
-        }
-        [year, month, day] if is_year(year) => {
-            (Some(year), small_number(month).or(month_named(month)), day)
-        }
+        [digits] if digits.len() == 8 && is_number(digits) => (
+            Some(&digits[..4]),
+            parse_small_number(&digits[4..6]),
+            &digits[6..],
+        ),
+        [year, month, day] if is_year(year) => (
+            Some(year),
+            parse_small_number(month).or(month_number(month)),
+            day,
+        ),
         [_, _, _] if fields.iter().all(|field| is_number(field)) => {
-            return Err(Mismatch::OrderOfDate);
+            return Err(SyntaxError::AmbiguousDateOrder);
         }
         [day, month, year] if is_number(day) && is_year(year) => {
-            (Some(year), month_named(month), day)
+            (Some(year), month_number(month), day)
         }
         [day, month, year] if is_number(day) && is_short_year(year) => {
-            (Some(year), month_named(month), day)
+            (Some(year), month_number(month), day)
         }
         [month, day, year] if is_year(year) || is_short_year(year) => {
-            (Some(year), month_named(month), day)
+            (Some(year), month_number(month), day)
         }
-        [day, month] if is_number(day) => (None, month_named(month), day),
-        [month, day] => (None, month_named(month), day),
-        _ => return Err(Mismatch::Unknown),
+        [day, month] if is_number(day) => (None, month_number(month), day),
+        [month, day] => (None, month_number(month), day),
+        _ => return Err(SyntaxError::UnknownFormat),
     };
-    let (month, day) = month.zip(small_number(day)).ok_or(Mismatch::Unknown)?;
-    let year = year
-        .and_then(|year| Some(year.parse::<i16>().ok()? + if is_year(year) { 0 } else { 2000 }));
-    Ok(Day::Date {
+
+    let (Some(month), Some(day)) = (month, parse_small_number(day)) else {
+        return Err(SyntaxError::UnknownFormat);
+    };
+    let year = year.and_then(parse_year);
+    Ok(DaySpec::Date {
         year,
         month,
         day,
@@ -331,12 +373,18 @@ fn day(words: &[&str]) -> Result<Day, Mismatch> {
     })
 }
 
-fn month_named(word: &str) -> Option<i8> {
-    position(&MONTHS, word).map(|index| index + 1)
+/// Parses a year of four digits, or of two digits in the 21st century.
+fn parse_year(text: &str) -> Option<i16> {
+    let year: i16 = text.parse().ok()?;
+    Some(if is_year(text) { year } else { 2000 + year })
+}
+
+fn month_number(word: &str) -> Option<i8> {
+    find_name_index(&MONTHS, word).map(|index| index + 1)
 }
 
 /// The index of the name that a word spells out, or abbreviates to three or more letters.
-fn position(names: &[&str], word: &str) -> Option<i8> {
+fn find_name_index(names: &[&str], word: &str) -> Option<i8> {
     let word = word.to_ascii_lowercase();
     let index = names
         .iter()
@@ -346,19 +394,20 @@ fn position(names: &[&str], word: &str) -> Option<i8> {
 
 /// Whether a word can only be meant as a zone, even if it is not a known one.
 fn is_zone(word: &str) -> bool {
-    let is_of_date =
-        month_named(word).is_some() || position(&WEEKDAYS, word).is_some() || word == "TODAY";
-    offset(word).is_some()
-        || abbreviation(word).is_some()
+    let is_date_word = month_number(word).is_some()
+        || find_name_index(&WEEKDAYS, word).is_some()
+        || word == "TODAY";
+    parse_offset(word).is_some()
+        || abbreviation_offset(word).is_some()
         || word.starts_with(['+', '-'])
         || is_region(word)
-        || (is_abbreviation(word) && !is_of_date)
+        || (is_abbreviation(word) && !is_date_word)
 }
 
 /// Whether a word looks like `Europe/Berlin`.
 pub(super) fn is_region(word: &str) -> bool {
     word.split_once('/').is_some_and(|(area, _)| {
-        area.starts_with(|c: char| c.is_ascii_uppercase()) && month_named(area).is_none()
+        area.starts_with(|c: char| c.is_ascii_uppercase()) && month_number(area).is_none()
     })
 }
 
@@ -368,36 +417,34 @@ pub(super) fn is_abbreviation(word: &str) -> bool {
 }
 
 fn is_utc(word: &str) -> bool {
-    NAMES_OF_UTC
-        .iter()
-        .any(|name| name.eq_ignore_ascii_case(word))
+    UTC_NAMES.iter().any(|name| name.eq_ignore_ascii_case(word))
 }
 
 /// Reads `UTC`, `Z`, `+01`, `+0100`, `+01:00` or `GMT+1`.
-pub(super) fn offset(word: &str) -> Option<Offset> {
+pub(super) fn parse_offset(word: &str) -> Option<Offset> {
     let Some((name, amount)) = word.split_once(['+', '-']) else {
         return is_utc(word).then_some(Offset::UTC);
     };
     let (hours, minutes) = match amount.split_once(':') {
-        Some(both) => both,
+        Some(hours_and_minutes) => hours_and_minutes,
         None if amount.len() > 2 => amount.split_at_checked(amount.len() - 2)?,
         None => (amount, "0"),
     };
-    let hours = i32::from(small_number(hours)?);
-    let minutes = i32::from(small_number(minutes)?);
+    let hours = i32::from(parse_small_number(hours)?);
+    let minutes = i32::from(parse_small_number(minutes)?);
     if !(name.is_empty() || is_utc(name)) || hours > OFFSET_HOURS_MAX || minutes >= 60 {
         return None;
     }
+
     let sign = if word.contains('-') { -1 } else { 1 };
     Offset::from_seconds(sign * (hours * 60 + minutes) * 60).ok()
 }
 
 /// The offset of a listed abbreviation.
-pub(super) fn abbreviation(word: &str) -> Option<Offset> {
-    let is_listed = |names: &str| names.split(' ').any(|name| name.eq_ignore_ascii_case(word));
-    let (minutes, _) = ABBREVIATIONS
+pub(super) fn abbreviation_offset(word: &str) -> Option<Offset> {
+    let (minutes, _) = ZONE_ABBREVIATIONS
         .into_iter()
-        .find(|&(_, names)| is_listed(names))?;
+        .find(|&(_, names)| names.split(' ').any(|name| name.eq_ignore_ascii_case(word)))?;
     Offset::from_seconds(minutes * 60).ok()
 }
 
@@ -414,8 +461,9 @@ fn is_year(text: &str) -> bool {
 }
 
 /// One or two digits.
-fn small_number(text: &str) -> Option<i8> {
-    text.parse()
-        .ok()
-        .filter(|_| text.len() <= 2 && is_number(text))
+fn parse_small_number(text: &str) -> Option<i8> {
+    if text.len() > 2 || !is_number(text) {
+        return None;
+    }
+    text.parse().ok()
 }

@@ -7,116 +7,131 @@ use clap::{Arg, Command, Id};
 
 use super::value::{self, ValueError};
 
-type Rest<'w> = Peekable<Iter<'w, OsString>>;
+type RemainingWords<'w> = Peekable<Iter<'w, OsString>>;
 
 /// A command line with clean values.
-pub(super) struct Line<'a> {
+pub(super) struct CommandLine<'a> {
     pub(super) words: Vec<OsString>,
     /// The flags of its subcommand, including global ones.
-    pub(super) flags: Vec<&'a Arg>,
-    /// The flags that it has.
-    pub(super) given: Vec<&'a Id>,
+    pub(super) known_flags: Vec<&'a Arg>,
+    /// The flags that occur in the command line.
+    pub(super) present_flags: Vec<&'a Id>,
     /// The position after the name of its subcommand.
-    flags_at: usize,
+    flag_insert_index: usize,
 }
 
-impl<'a> Line<'a> {
-    pub(super) fn read(
+impl<'a> CommandLine<'a> {
+    pub(super) fn parse(
         mut command: &'a Command,
         arguments: &[OsString],
         is_setting: &dyn Fn(&Arg) -> bool,
         warn: &mut dyn FnMut(String),
-    ) -> Result<Line<'a>, ValueError> {
+    ) -> Result<CommandLine<'a>, ValueError> {
         let mut rest = arguments.iter().peekable();
-        let mut line = Line {
+        let mut line = CommandLine {
             words: rest.next().cloned().into_iter().collect(),
-            flags: Vec::new(),
-            given: Vec::new(),
-            flags_at: 0,
+            known_flags: Vec::new(),
+            present_flags: Vec::new(),
+            flag_insert_index: 0,
         };
-        line.enter(command);
+        line.enter_command(command);
+
         let mut positionals = command.get_positionals();
         while let Some(word) = rest.next_if(|word| *word != "--") {
             let text = word.to_string_lossy();
             if text.starts_with("--") {
-                line.long(word, &mut rest, is_setting, warn)?;
+                line.parse_long_flag(word, &mut rest, is_setting, warn)?;
                 continue;
             }
+
             line.words.push(word.clone());
             if let Some(letters) = text.strip_prefix('-') {
-                line.short(letters, &mut rest);
+                line.parse_short_flags(letters, &mut rest);
             } else if let Some(subcommand) = command.find_subcommand(word) {
                 command = subcommand;
-                line.enter(command);
+                line.enter_command(command);
                 positionals = command.get_positionals();
             } else if positionals.next().is_some_and(Arg::is_trailing_var_arg_set) {
                 break;
             }
         }
+
         line.words.extend(rest.cloned());
         Ok(line)
     }
 
     /// Adds a flag to those of the subcommand.
-    pub(super) fn add(&mut self, arg: &Arg, value: &str) {
-        if let Some(word) = arg.get_long().and_then(|name| written(arg, name, value)) {
-            self.words.insert(self.flags_at, word);
+    pub(super) fn add_flag(&mut self, arg: &Arg, value: &str) {
+        if let Some(word) = arg
+            .get_long()
+            .and_then(|name| format_flag(arg, name, value))
+        {
+            self.words.insert(self.flag_insert_index, word);
         }
     }
 
-    fn enter(&mut self, command: &'a Command) {
-        let own: Vec<_> = command
+    /// Switches to the flags of `command`, keeping the global ones that it does not redefine.
+    fn enter_command(&mut self, command: &'a Command) {
+        let command_flags: Vec<_> = command
             .get_arguments()
             .filter(|arg| !arg.is_positional())
             .collect();
-        self.flags.retain(|arg| {
-            arg.is_global_set() && own.iter().all(|other| other.get_id() != arg.get_id())
+        self.known_flags.retain(|arg| {
+            arg.is_global_set()
+                && command_flags
+                    .iter()
+                    .all(|other| other.get_id() != arg.get_id())
         });
-        self.flags.extend(own);
-        self.flags_at = self.words.len();
+        self.known_flags.extend(command_flags);
+        self.flag_insert_index = self.words.len();
     }
 
     /// Reads `--name`, `--name=value` or `--name value`.
-    fn long(
+    fn parse_long_flag(
         &mut self,
         word: &OsString,
-        rest: &mut Rest<'_>,
+        rest: &mut RemainingWords<'_>,
         is_setting: &dyn Fn(&Arg) -> bool,
         warn: &mut dyn FnMut(String),
     ) -> Result<(), ValueError> {
         let text = word.to_string_lossy();
-        let (flag, attached) = match text.split_once('=') {
+        let (flag, inline_value) = match text.split_once('=') {
             Some((flag, value)) => (flag, Some(value)),
             None => (text.trim_end(), None),
         };
         let name = flag.trim_start_matches("--");
-        let is_named = |arg: &&Arg| {
+
+        let known_flag = self.known_flags.iter().copied().find(|arg| {
             arg.get_long() == Some(name)
                 || arg.get_all_aliases().unwrap_or_default().contains(&name)
-        };
-        let Some(arg) = self.flags.iter().copied().find(is_named) else {
+        });
+        let Some(arg) = known_flag else {
             self.words.push(word.clone());
             return Ok(());
         };
-        self.given.push(arg.get_id());
-        let mut meant = |value: &str| {
-            if is_setting(arg) || value::is_plain_switch(arg) {
-                value::meant(arg, flag, value, warn)
+        self.present_flags.push(arg.get_id());
+
+        let mut normalize = |value: &str| {
+            if is_setting(arg) || value::is_valueless_switch(arg) {
+                value::normalize(arg, flag, value, warn)
             } else {
                 Ok(value.to_owned())
             }
         };
-        match attached {
+
+        match inline_value {
             Some(value) if word.to_str().is_some() => {
-                self.words.extend(written(arg, name, &meant(value)?))
+                self.words
+                    .extend(format_flag(arg, name, &normalize(value)?))
             }
             Some(_) => self.words.push(word.clone()),
             None => {
                 self.words.push(flag.into());
                 if let Some(value) = next_value(arg, rest) {
-                    let meant = value.to_str().map(meant).transpose()?;
-                    self.words
-                        .push(meant.map_or_else(|| value.clone(), OsString::from));
+                    match value.to_str() {
+                        Some(text) => self.words.push(normalize(text)?.into()),
+                        None => self.words.push(value.clone()),
+                    }
                 }
             }
         }
@@ -124,20 +139,18 @@ impl<'a> Line<'a> {
     }
 
     /// Notes the flags in `-ab`, `-abVALUE` or `-ab VALUE`.
-    fn short(&mut self, letters: &str, rest: &mut Rest<'_>) {
+    fn parse_short_flags(&mut self, letters: &str, rest: &mut RemainingWords<'_>) {
         let mut letters = letters.chars();
         while let Some(letter) = letters.next() {
-            let is_named = |arg: &&Arg| {
-                arg.get_short() == Some(letter)
-                    || arg
-                        .get_all_short_aliases()
-                        .unwrap_or_default()
-                        .contains(&letter)
-            };
-            let Some(arg) = self.flags.iter().copied().find(is_named) else {
+            let known_flag = self.known_flags.iter().copied().find(|arg| {
+                let aliases = arg.get_all_short_aliases().unwrap_or_default();
+                arg.get_short() == Some(letter) || aliases.contains(&letter)
+            });
+            let Some(arg) = known_flag else {
                 return;
             };
-            self.given.push(arg.get_id());
+            self.present_flags.push(arg.get_id());
+
             if arg.get_action().takes_values() {
                 if letters.as_str().is_empty() {
                     self.words.extend(next_value(arg, rest).cloned());
@@ -149,17 +162,19 @@ impl<'a> Line<'a> {
 }
 
 /// The next word, if it is the value of this flag.
-fn next_value<'w>(arg: &Arg, rest: &mut Rest<'w>) -> Option<&'w OsString> {
-    let takes_next = arg.get_action().takes_values() && !arg.is_require_equals_set();
-    let is_value = |word: &OsString| {
+fn next_value<'w>(arg: &Arg, rest: &mut RemainingWords<'w>) -> Option<&'w OsString> {
+    if !arg.get_action().takes_values() || arg.is_require_equals_set() {
+        return None;
+    }
+
+    rest.next_if(|word| {
         arg.is_allow_hyphen_values_set() || !word.as_encoded_bytes().starts_with(b"--")
-    };
-    rest.next_if(|word| takes_next && is_value(word))
+    })
 }
 
 /// A flag with a value as one word. A switch that takes no value is given or left out.
-fn written(arg: &Arg, name: &str, value: &str) -> Option<OsString> {
-    match (value::is_plain_switch(arg), value) {
+fn format_flag(arg: &Arg, name: &str, value: &str) -> Option<OsString> {
+    match (value::is_valueless_switch(arg), value) {
         (true, "true") => Some(format!("--{name}").into()),
         (true, "false") => None,
         _ => Some(format!("--{name}={value}").into()),

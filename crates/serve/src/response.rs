@@ -14,10 +14,10 @@ use http_body::{Body, Frame, SizeHint};
 use http_body_util::combinators::UnsyncBoxBody;
 use kv_proto::internals::{ERROR_HEADER, NOT_EXECUTED, OUTCOME_HEADER};
 
-use crate::clients::Underway;
+use crate::clients::RequestGuard;
 
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
-pub(crate) type AnyBody = UnsyncBoxBody<Bytes, BoxError>;
+pub(crate) type BoxBody = UnsyncBoxBody<Bytes, BoxError>;
 
 /// gRPC's RESOURCE_EXHAUSTED.
 const RESOURCE_EXHAUSTED: &str = "8";
@@ -37,32 +37,35 @@ pub(crate) const TOO_MANY_CONNECTIONS: &[u8] =
 
 /// The body of a response. The request counts as in progress until the body is dropped.
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub(crate) enum ResponseBody {
     /// A body of the server itself.
-    Own(Option<Bytes>),
+    Builtin(Option<Bytes>),
     /// The body that the service returned.
-    Given { body: AnyBody, _underway: Underway },
+    Service { body: BoxBody, _guard: RequestGuard },
 }
 
-impl Answer {
+impl ResponseBody {
     /// The response of the service to a request in progress.
-    pub(crate) fn given(response: Response<AnyBody>, underway: Underway) -> Response<Answer> {
-        response.map(|body| Answer::Given {
+    pub(crate) fn wrap_response(
+        response: Response<BoxBody>,
+        guard: RequestGuard,
+    ) -> Response<ResponseBody> {
+        response.map(|body| ResponseBody::Service {
             body,
-            _underway: underway,
+            _guard: guard,
         })
     }
 }
 
 /// The response to a client that already has too many requests in progress.
-pub(crate) fn too_many_requests(headers: &HeaderMap) -> Response<Answer> {
+pub(crate) fn too_many_requests(headers: &HeaderMap) -> Response<ResponseBody> {
     let is_grpc = headers
         .get(CONTENT_TYPE)
         .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
-    let accepted = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
-    let is_browser = accepted.is_some_and(|types| types.starts_with("text/html,application/xhtml"));
+    let accept = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
+    let is_browser = accept.is_some_and(|types| types.starts_with("text/html,application/xhtml"));
 
-    let mut response = Response::new(Answer::Own(None));
+    let mut response = Response::new(ResponseBody::Builtin(None));
     let headers = response.headers_mut();
     if is_grpc {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -80,19 +83,19 @@ pub(crate) fn too_many_requests(headers: &HeaderMap) -> Response<Answer> {
         );
         headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
         *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
-        *response.body_mut() = Answer::Own(Some(TOO_MANY_REQUESTS_PAGE.into()));
+        *response.body_mut() = ResponseBody::Builtin(Some(TOO_MANY_REQUESTS_PAGE.into()));
     } else {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
         *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
-        *response.body_mut() = Answer::Own(Some(Bytes::from(format!(
+        *response.body_mut() = ResponseBody::Builtin(Some(Bytes::from(format!(
             r#"{{"error":"{TOO_MANY_REQUESTS}","code":{RESOURCE_EXHAUSTED},"outcome":"not_executed"}}"#
         ))));
     }
     response
 }
 
-impl Body for Answer {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -101,24 +104,26 @@ impl Body for Answer {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match self.get_mut() {
-            Answer::Own(body) => Poll::Ready(body.take().map(|body| Ok(Frame::data(body)))),
-            Answer::Given { body, .. } => Pin::new(body).poll_frame(context),
+            ResponseBody::Builtin(body) => {
+                Poll::Ready(body.take().map(|body| Ok(Frame::data(body))))
+            }
+            ResponseBody::Service { body, .. } => Pin::new(body).poll_frame(context),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Answer::Own(body) => body.is_none(),
-            Answer::Given { body, .. } => body.is_end_stream(),
+            ResponseBody::Builtin(body) => body.is_none(),
+            ResponseBody::Service { body, .. } => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Answer::Own(body) => {
+            ResponseBody::Builtin(body) => {
                 SizeHint::with_exact(body.as_ref().map_or(0, |body| body.len() as u64))
             }
-            Answer::Given { body, .. } => body.size_hint(),
+            ResponseBody::Service { body, .. } => body.size_hint(),
         }
     }
 }
@@ -129,7 +134,7 @@ mod tests {
 
     #[test]
     fn only_browsers_get_a_page_for_too_many_requests() {
-        for (accepted, expected) in [
+        for (accept, expected) in [
             (
                 "text/html,application/xhtml+xml,*/*;q=0.8",
                 "text/html; charset=utf-8",
@@ -140,7 +145,7 @@ mod tests {
                 "application/json",
             ),
         ] {
-            let headers = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(accepted))]);
+            let headers = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(accept))]);
             assert_eq!(
                 too_many_requests(&headers).headers()[CONTENT_TYPE],
                 expected
@@ -149,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn answer_states_its_length() {
+    fn too_many_connections_response_has_correct_content_length() {
         let text = std::str::from_utf8(TOO_MANY_CONNECTIONS).unwrap();
         let (head, body) = text.split_once("\r\n\r\n").unwrap();
         assert!(

@@ -10,9 +10,10 @@ use std::error::Error;
 /// [`was_cut_off`].
 #[must_use]
 pub fn was_refused(error: &(dyn Error + 'static)) -> bool {
-    let is_refusal = |error: &h2::Error| error.reason() == Some(h2::Reason::REFUSED_STREAM);
     was_cut_off(error)
-        || http2_error(error).is_some_and(|error| error.is_remote() && is_refusal(error))
+        || find_http2_error(error).is_some_and(|error| {
+            error.is_remote() && error.reason() == Some(h2::Reason::REFUSED_STREAM)
+        })
 }
 
 /// Whether the server shut down the connection before it processed the request.
@@ -24,19 +25,19 @@ pub fn was_refused(error: &(dyn Error + 'static)) -> bool {
 pub fn was_cut_off(error: &(dyn Error + 'static)) -> bool {
     // h2 reports the shutdown (GOAWAY) only to streams after the last one that the server
     // processed.
-    http2_error(error).is_some_and(|error| error.is_remote() && error.is_go_away())
+    find_http2_error(error).is_some_and(|error| error.is_remote() && error.is_go_away())
 }
 
 /// Whether the server only understands gRPC: etcd ends the stream of any other request with a
 /// protocol error.
 #[must_use]
 pub fn was_no_grpc(error: &(dyn Error + 'static)) -> bool {
-    http2_error(error).is_some_and(|error| {
+    find_http2_error(error).is_some_and(|error| {
         error.is_remote() && error.reason() == Some(h2::Reason::PROTOCOL_ERROR)
     })
 }
 
-fn http2_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a h2::Error> {
+fn find_http2_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a h2::Error> {
     let mut cause = Some(error);
     while let Some(error) = cause {
         if let Some(error) = error.downcast_ref() {
@@ -65,6 +66,7 @@ mod tests {
 
     async fn read_until_headers(stream: &mut DuplexStream) {
         stream.read_exact(&mut [0; PREFACE_BYTES]).await.unwrap();
+
         let mut head = [0; 9];
         while head[3] != HEADERS {
             stream.read_exact(&mut head).await.unwrap();
@@ -78,28 +80,29 @@ mod tests {
 
     /// Sends a request to a server that reads it, sends `frame`, and closes the connection. Returns
     /// the error.
-    async fn answered_with(frame: &[u8]) -> h2::Error {
-        let (near, mut far) = duplex(1 << 16);
-        let (mut send, connection) = h2::client::handshake(near).await.unwrap();
+    async fn request_error_after(frame: &[u8]) -> h2::Error {
+        let (client_stream, mut server_stream) = duplex(1 << 16);
+        let (mut sender, connection) = h2::client::handshake(client_stream).await.unwrap();
         tokio::spawn(connection);
-        let (response, _) = send.send_request(Request::new(()), true).unwrap();
+        let (response, _) = sender.send_request(Request::new(()), true).unwrap();
+
         let serve = async move {
-            read_until_headers(&mut far).await;
-            far.write_all(&SETTINGS).await.unwrap();
-            far.write_all(frame).await.unwrap();
+            read_until_headers(&mut server_stream).await;
+            server_stream.write_all(&SETTINGS).await.unwrap();
+            server_stream.write_all(frame).await.unwrap();
         };
         tokio::join!(response, serve).0.unwrap_err()
     }
 
     #[tokio::test]
-    async fn only_what_the_server_refuses_was_refused() {
+    async fn goaway_and_refused_stream_are_refusals_but_a_plain_close_is_not() {
         let frames = [
             (&GOAWAY[..], (true, true)),
             (&RST_STREAM, (true, false)),
             (&[], (false, false)),
         ];
         for (frame, expected) in frames {
-            let error = answered_with(frame).await;
+            let error = request_error_after(frame).await;
             assert_eq!(
                 (was_refused(&error), was_cut_off(&error)),
                 expected,
