@@ -94,8 +94,10 @@ fn or_skip<T>(path: &Path, read: Result<T, BackupError>) -> Option<T> {
 fn delete_or_mark(older: &Verified<'_>, newer: &Verified<'_>) -> Result<(), Failure> {
     let shown = Plain(older.path.display());
     let is_superseded = supersedes(
-        (&newer.database, newer.revision),
-        (&older.database, older.revision),
+        &newer.database,
+        newer.revision,
+        &older.database,
+        older.revision,
     );
     if is_superseded.map_err(|error| unreadable(older.path, error))? {
         fs::remove_file(older.path).map_err(|error| unwritable(older.path, &error))?;

@@ -146,7 +146,7 @@ impl Archiver<'_> {
             .collect();
         let info = self
             .archive
-            .put_backup_with_peers(&peer_urls, head, (position, unix_ms), pieces)
+            .put_backup_with_peers(&peer_urls, head, position, unix_ms, pieces)
             .await?;
         tracing::info!(
             revision = position.revision,
