@@ -31,7 +31,7 @@ fn small_buffer_settings() -> BufferSettings {
     BufferSettings::new(1 << 10, 32 << 10)
 }
 
-/// The codec of streaming calls. Unary calls use `Erased`.
+/// The codec of streaming calls. Unary calls use `ErasedCodec`.
 #[derive(Debug, Clone)]
 pub struct Codec<Out, In>(PhantomData<(Out, In)>);
 
@@ -64,14 +64,14 @@ where
 /// for each codec, which took long with fifty methods that each had their own. `tests/generated.rs`
 /// inserts this codec into the generated code.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Erased;
+pub(crate) struct ErasedCodec;
 
 /// A message of any type that can be encoded.
-pub(crate) struct Outgoing(Box<dyn Encode + Send + Sync>);
+pub(crate) struct ErasedMessage(Box<dyn Encode + Send + Sync>);
 
-impl Outgoing {
-    pub(crate) fn new(message: impl Message + 'static) -> Outgoing {
-        Outgoing(Box::new(message))
+impl ErasedMessage {
+    pub(crate) fn new(message: impl Message + 'static) -> ErasedMessage {
+        ErasedMessage(Box::new(message))
     }
 }
 
@@ -85,28 +85,28 @@ impl<M: Message> Encode for M {
     }
 }
 
-impl TonicCodec for Erased {
-    type Encode = Outgoing;
+impl TonicCodec for ErasedCodec {
+    type Encode = ErasedMessage;
     type Decode = Bytes;
-    type Encoder = Erased;
-    type Decoder = Erased;
+    type Encoder = ErasedCodec;
+    type Decoder = ErasedCodec;
 
-    fn encoder(&mut self) -> Erased {
-        Erased
+    fn encoder(&mut self) -> ErasedCodec {
+        ErasedCodec
     }
 
-    fn decoder(&mut self) -> Erased {
-        Erased
+    fn decoder(&mut self) -> ErasedCodec {
+        ErasedCodec
     }
 }
 
-impl Encoder for Erased {
-    type Item = Outgoing;
+impl Encoder for ErasedCodec {
+    type Item = ErasedMessage;
     type Error = Status;
 
     fn encode(
         &mut self,
-        Outgoing(message): Outgoing,
+        ErasedMessage(message): ErasedMessage,
         buffer: &mut EncodeBuf<'_>,
     ) -> Result<(), Status> {
         message.encode(buffer);
@@ -118,7 +118,7 @@ impl Encoder for Erased {
     }
 }
 
-impl Decoder for Erased {
+impl Decoder for ErasedCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -157,9 +157,9 @@ where
     let ready = client.ready().await;
     ready.map_err(|error| Status::unknown(format!("Service was not ready: {}", error.into())))?;
 
-    let request = request.map(|message| Outgoing(Box::new(EncodedMessage(message))));
+    let request = request.map(|message| ErasedMessage(Box::new(EncodedMessage(message))));
     let path = PathAndQuery::from_static(method.path());
-    Ok(client.unary(request, path, Erased).await?.into_inner())
+    Ok(client.unary(request, path, ErasedCodec).await?.into_inner())
 }
 
 /// A message that is already encoded.
@@ -172,7 +172,7 @@ impl Encode for EncodedMessage {
 }
 
 /// Decodes the response to a unary call.
-pub(crate) fn decoded<M: Message + Default>(
+pub(crate) fn decode_response<M: Message + Default>(
     response: Result<Response<Bytes>, Status>,
 ) -> Result<Response<M>, Status> {
     let (metadata, message, extensions) = response?.into_parts();
@@ -186,42 +186,44 @@ pub(crate) fn decoded<M: Message + Default>(
 pub struct LaterFields(pub(crate) &'static [u8]);
 
 /// A message followed by additional encoded fields.
-struct ExtendedMessage(Outgoing, LaterFields);
+struct ExtendedMessage(ErasedMessage, LaterFields);
 
 impl Encode for ExtendedMessage {
     fn encode(&self, buffer: &mut EncodeBuf<'_>) {
-        let ExtendedMessage(Outgoing(message), LaterFields(fields)) = self;
+        let ExtendedMessage(ErasedMessage(message), LaterFields(fields)) = self;
         message.encode(buffer);
         buffer.put_slice(fields);
     }
 }
 
-fn append_later_fields(response: Response<Outgoing>) -> Response<Outgoing> {
+fn append_later_fields(response: Response<ErasedMessage>) -> Response<ErasedMessage> {
     match response.extensions().get::<LaterFields>().copied() {
         Some(fields) => {
-            response.map(|message| Outgoing(Box::new(ExtendedMessage(message, fields))))
+            response.map(|message| ErasedMessage(Box::new(ExtendedMessage(message, fields))))
         }
         None => response,
     }
 }
 
-type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Outgoing>, Status>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<ErasedMessage>, Status>> + Send>>;
 
 /// A unary method of a service.
-pub(crate) struct Unary(Box<dyn FnMut(Request<Bytes>) -> ResponseFuture + Send>);
+pub(crate) struct ErasedUnaryService(Box<dyn FnMut(Request<Bytes>) -> ResponseFuture + Send>);
 
-impl Unary {
-    pub(crate) fn new<S, In>(mut service: S) -> Unary
+impl ErasedUnaryService {
+    pub(crate) fn new<S, In>(mut service: S) -> ErasedUnaryService
     where
         S: UnaryService<In, Response: Message + 'static, Future: Send + 'static> + Send + 'static,
         In: Message + Default,
     {
-        Unary(Box::new(move |request| {
+        ErasedUnaryService(Box::new(move |request| {
             let (metadata, extensions, message) = request.into_parts();
             match decode(message) {
                 Ok(message) => {
                     let response = service.call(Request::from_parts(metadata, extensions, message));
-                    Box::pin(async { Ok(append_later_fields(response.await?.map(Outgoing::new))) })
+                    Box::pin(async {
+                        Ok(append_later_fields(response.await?.map(ErasedMessage::new)))
+                    })
                 }
                 Err(status) => Box::pin(ready(Err(status))),
             }
@@ -229,8 +231,8 @@ impl Unary {
     }
 }
 
-impl UnaryService<Bytes> for Unary {
-    type Response = Outgoing;
+impl UnaryService<Bytes> for ErasedUnaryService {
+    type Response = ErasedMessage;
     type Future = ResponseFuture;
 
     fn call(&mut self, request: Request<Bytes>) -> ResponseFuture {

@@ -36,18 +36,18 @@ fn insert_erased_codec(code: &str) -> String {
         let rewritten = method
             .replacen(
                 "grpc.unary(method, req)",
-                "grpc.unary(crate::codec::Unary::new(method), req)",
+                "grpc.unary(crate::codec::ErasedUnaryService::new(method), req)",
                 1,
             )
             .replacen(
                 "self.inner.unary(req, path, codec).await",
-                "crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)",
+                "crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)",
                 1,
             );
         output += if rewritten == method {
             CODEC
         } else {
-            "crate::codec::Erased"
+            "crate::codec::ErasedCodec"
         };
         output += &rewritten;
     }

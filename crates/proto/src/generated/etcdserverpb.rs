@@ -1151,11 +1151,11 @@ pub mod kv_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Range");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.KV", "Range"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn range_stream(
             &mut self,
@@ -1193,11 +1193,11 @@ pub mod kv_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Put");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.KV", "Put"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn delete_range(
             &mut self,
@@ -1214,14 +1214,14 @@ pub mod kv_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.KV/DeleteRange",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.KV", "DeleteRange"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn txn(
             &mut self,
@@ -1235,11 +1235,11 @@ pub mod kv_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Txn");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.KV", "Txn"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn compact(
             &mut self,
@@ -1256,11 +1256,11 @@ pub mod kv_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Compact");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.KV", "Compact"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
     }
 }
@@ -1421,7 +1421,7 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RangeSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1431,7 +1431,7 @@ pub mod kv_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1510,7 +1510,7 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PutSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1520,7 +1520,7 @@ pub mod kv_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1553,7 +1553,7 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteRangeSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1563,7 +1563,7 @@ pub mod kv_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1596,7 +1596,7 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TxnSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1606,7 +1606,7 @@ pub mod kv_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1639,7 +1639,7 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CompactSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1649,7 +1649,7 @@ pub mod kv_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2100,14 +2100,14 @@ pub mod lease_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Lease/LeaseGrant",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseGrant"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn lease_revoke(
             &mut self,
@@ -2124,14 +2124,14 @@ pub mod lease_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Lease/LeaseRevoke",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseRevoke"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn lease_keep_alive(
             &mut self,
@@ -2174,14 +2174,14 @@ pub mod lease_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Lease/LeaseTimeToLive",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseTimeToLive"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn lease_leases(
             &mut self,
@@ -2198,14 +2198,14 @@ pub mod lease_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Lease/LeaseLeases",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseLeases"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
     }
 }
@@ -2368,7 +2368,7 @@ pub mod lease_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LeaseGrantSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2378,7 +2378,7 @@ pub mod lease_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2411,7 +2411,7 @@ pub mod lease_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LeaseRevokeSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2421,7 +2421,7 @@ pub mod lease_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2504,7 +2504,7 @@ pub mod lease_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LeaseTimeToLiveSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2514,7 +2514,7 @@ pub mod lease_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2547,7 +2547,7 @@ pub mod lease_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LeaseLeasesSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2557,7 +2557,7 @@ pub mod lease_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2708,14 +2708,14 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Cluster/MemberAdd",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberAdd"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn member_remove(
             &mut self,
@@ -2732,14 +2732,14 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Cluster/MemberRemove",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberRemove"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn member_update(
             &mut self,
@@ -2756,14 +2756,14 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Cluster/MemberUpdate",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberUpdate"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn member_list(
             &mut self,
@@ -2780,14 +2780,14 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Cluster/MemberList",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberList"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn member_promote(
             &mut self,
@@ -2804,14 +2804,14 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Cluster/MemberPromote",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberPromote"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
     }
 }
@@ -2968,7 +2968,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = MemberAddSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2978,7 +2978,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3013,7 +3013,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = MemberRemoveSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3023,7 +3023,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3058,7 +3058,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = MemberUpdateSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3068,7 +3068,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3103,7 +3103,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = MemberListSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3113,7 +3113,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3148,7 +3148,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = MemberPromoteSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3158,7 +3158,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3306,14 +3306,14 @@ pub mod maintenance_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Maintenance/Alarm",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Alarm"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn status(
             &mut self,
@@ -3327,14 +3327,14 @@ pub mod maintenance_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Maintenance/Status",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Status"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn defragment(
             &mut self,
@@ -3351,14 +3351,14 @@ pub mod maintenance_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Maintenance/Defragment",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Defragment"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn hash(
             &mut self,
@@ -3372,14 +3372,14 @@ pub mod maintenance_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Maintenance/Hash",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Hash"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn hash_kv(
             &mut self,
@@ -3393,14 +3393,14 @@ pub mod maintenance_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Maintenance/HashKV",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "HashKV"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn snapshot(
             &mut self,
@@ -3441,14 +3441,14 @@ pub mod maintenance_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Maintenance/MoveLeader",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "MoveLeader"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn downgrade(
             &mut self,
@@ -3465,14 +3465,14 @@ pub mod maintenance_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Maintenance/Downgrade",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Downgrade"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
     }
 }
@@ -3641,7 +3641,7 @@ pub mod maintenance_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AlarmSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3651,7 +3651,7 @@ pub mod maintenance_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3686,7 +3686,7 @@ pub mod maintenance_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StatusSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3696,7 +3696,7 @@ pub mod maintenance_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3731,7 +3731,7 @@ pub mod maintenance_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DefragmentSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3741,7 +3741,7 @@ pub mod maintenance_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3774,7 +3774,7 @@ pub mod maintenance_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HashSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3784,7 +3784,7 @@ pub mod maintenance_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3819,7 +3819,7 @@ pub mod maintenance_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HashKVSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3829,7 +3829,7 @@ pub mod maintenance_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3910,7 +3910,7 @@ pub mod maintenance_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = MoveLeaderSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3920,7 +3920,7 @@ pub mod maintenance_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3955,7 +3955,7 @@ pub mod maintenance_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DowngradeSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3965,7 +3965,7 @@ pub mod maintenance_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -4116,14 +4116,14 @@ pub mod auth_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Auth/AuthEnable",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "AuthEnable"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn auth_disable(
             &mut self,
@@ -4140,14 +4140,14 @@ pub mod auth_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Auth/AuthDisable",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "AuthDisable"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn auth_status(
             &mut self,
@@ -4164,14 +4164,14 @@ pub mod auth_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Auth/AuthStatus",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "AuthStatus"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn authenticate(
             &mut self,
@@ -4188,14 +4188,14 @@ pub mod auth_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Auth/Authenticate",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "Authenticate"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn user_add(
             &mut self,
@@ -4212,13 +4212,13 @@ pub mod auth_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Auth/UserAdd",
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "UserAdd"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn user_get(
             &mut self,
@@ -4235,13 +4235,13 @@ pub mod auth_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Auth/UserGet",
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "UserGet"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn user_list(
             &mut self,
@@ -4258,14 +4258,14 @@ pub mod auth_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Auth/UserList",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "UserList"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn user_delete(
             &mut self,
@@ -4282,14 +4282,14 @@ pub mod auth_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Auth/UserDelete",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "UserDelete"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn user_change_password(
             &mut self,
@@ -4306,14 +4306,14 @@ pub mod auth_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Auth/UserChangePassword",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "UserChangePassword"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn user_grant_role(
             &mut self,
@@ -4330,14 +4330,14 @@ pub mod auth_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Auth/UserGrantRole",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "UserGrantRole"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn user_revoke_role(
             &mut self,
@@ -4354,14 +4354,14 @@ pub mod auth_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Auth/UserRevokeRole",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "UserRevokeRole"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn role_add(
             &mut self,
@@ -4378,13 +4378,13 @@ pub mod auth_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Auth/RoleAdd",
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "RoleAdd"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn role_get(
             &mut self,
@@ -4401,13 +4401,13 @@ pub mod auth_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Auth/RoleGet",
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "RoleGet"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn role_list(
             &mut self,
@@ -4424,14 +4424,14 @@ pub mod auth_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Auth/RoleList",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "RoleList"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn role_delete(
             &mut self,
@@ -4448,14 +4448,14 @@ pub mod auth_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Auth/RoleDelete",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "RoleDelete"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn role_grant_permission(
             &mut self,
@@ -4472,14 +4472,14 @@ pub mod auth_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Auth/RoleGrantPermission",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "RoleGrantPermission"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn role_revoke_permission(
             &mut self,
@@ -4496,14 +4496,14 @@ pub mod auth_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/etcdserverpb.Auth/RoleRevokePermission",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "RoleRevokePermission"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
     }
 }
@@ -4744,7 +4744,7 @@ pub mod auth_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AuthEnableSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4754,7 +4754,7 @@ pub mod auth_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -4787,7 +4787,7 @@ pub mod auth_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AuthDisableSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4797,7 +4797,7 @@ pub mod auth_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -4830,7 +4830,7 @@ pub mod auth_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AuthStatusSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4840,7 +4840,7 @@ pub mod auth_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -4873,7 +4873,7 @@ pub mod auth_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AuthenticateSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4883,7 +4883,7 @@ pub mod auth_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -4916,7 +4916,7 @@ pub mod auth_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UserAddSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4926,7 +4926,7 @@ pub mod auth_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -4959,7 +4959,7 @@ pub mod auth_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UserGetSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4969,7 +4969,7 @@ pub mod auth_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5002,7 +5002,7 @@ pub mod auth_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UserListSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5012,7 +5012,7 @@ pub mod auth_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5047,7 +5047,7 @@ pub mod auth_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UserDeleteSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5057,7 +5057,7 @@ pub mod auth_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5092,7 +5092,7 @@ pub mod auth_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UserChangePasswordSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5102,7 +5102,7 @@ pub mod auth_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5137,7 +5137,7 @@ pub mod auth_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UserGrantRoleSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5147,7 +5147,7 @@ pub mod auth_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5182,7 +5182,7 @@ pub mod auth_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UserRevokeRoleSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5192,7 +5192,7 @@ pub mod auth_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5225,7 +5225,7 @@ pub mod auth_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RoleAddSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5235,7 +5235,7 @@ pub mod auth_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5268,7 +5268,7 @@ pub mod auth_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RoleGetSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5278,7 +5278,7 @@ pub mod auth_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5311,7 +5311,7 @@ pub mod auth_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RoleListSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5321,7 +5321,7 @@ pub mod auth_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5356,7 +5356,7 @@ pub mod auth_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RoleDeleteSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5366,7 +5366,7 @@ pub mod auth_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5403,7 +5403,7 @@ pub mod auth_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RoleGrantPermissionSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5413,7 +5413,7 @@ pub mod auth_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5450,7 +5450,7 @@ pub mod auth_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RoleRevokePermissionSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5460,7 +5460,7 @@ pub mod auth_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

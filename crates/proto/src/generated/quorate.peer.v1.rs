@@ -183,13 +183,13 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.peer.v1.Peer/Vote",
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("quorate.peer.v1.Peer", "Vote"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn pre_vote(
             &mut self,
@@ -203,14 +203,14 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.peer.v1.Peer/PreVote",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.peer.v1.Peer", "PreVote"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         /// Hands leadership to the receiver.
         pub async fn transfer_leader(
@@ -225,14 +225,14 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.peer.v1.Peer/TransferLeader",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.peer.v1.Peer", "TransferLeader"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         /// Installs a snapshot: the first frame is the header, the last the trailer with the hash.
         /// A transfer that broke off goes on when the first chunk is the one after what the receiver has.
@@ -273,14 +273,14 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.peer.v1.Peer/SnapshotProgress",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.peer.v1.Peer", "SnapshotProgress"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         /// Streams the receiver's applied state, for a node whose store is lost but whose log is whole.
         pub async fn fetch_snapshot(
@@ -323,14 +323,14 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.peer.v1.Peer/Propose",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.peer.v1.Peer", "Propose"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         /// The index up to which a linearizable read must wait.
         pub async fn read_index(
@@ -348,14 +348,14 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.peer.v1.Peer/ReadIndex",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.peer.v1.Peer", "ReadIndex"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
     }
 }
@@ -587,7 +587,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = VoteSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -597,7 +597,7 @@ pub mod peer_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -630,7 +630,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PreVoteSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -640,7 +640,7 @@ pub mod peer_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -673,7 +673,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TransferLeaderSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -683,7 +683,7 @@ pub mod peer_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -761,7 +761,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SnapshotProgressSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -771,7 +771,7 @@ pub mod peer_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -850,7 +850,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ProposeSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -860,7 +860,7 @@ pub mod peer_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -893,7 +893,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReadIndexSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -903,7 +903,7 @@ pub mod peer_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1056,14 +1056,14 @@ pub mod control_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.peer.v1.Control/Call",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.peer.v1.Control", "Call"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
     }
 }
@@ -1191,7 +1191,7 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CallSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1201,7 +1201,7 @@ pub mod control_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -166,14 +166,14 @@ pub mod election_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/v3electionpb.Election/Campaign",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("v3electionpb.Election", "Campaign"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn proclaim(
             &mut self,
@@ -190,14 +190,14 @@ pub mod election_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/v3electionpb.Election/Proclaim",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("v3electionpb.Election", "Proclaim"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn leader(
             &mut self,
@@ -211,14 +211,14 @@ pub mod election_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/v3electionpb.Election/Leader",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("v3electionpb.Election", "Leader"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn observe(
             &mut self,
@@ -256,14 +256,14 @@ pub mod election_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/v3electionpb.Election/Resign",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("v3electionpb.Election", "Resign"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
     }
 }
@@ -417,7 +417,7 @@ pub mod election_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CampaignSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -427,7 +427,7 @@ pub mod election_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -460,7 +460,7 @@ pub mod election_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ProclaimSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -470,7 +470,7 @@ pub mod election_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -503,7 +503,7 @@ pub mod election_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LeaderSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -513,7 +513,7 @@ pub mod election_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -592,7 +592,7 @@ pub mod election_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ResignSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -602,7 +602,7 @@ pub mod election_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

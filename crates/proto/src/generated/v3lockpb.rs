@@ -126,11 +126,11 @@ pub mod lock_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static("/v3lockpb.Lock/Lock");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("v3lockpb.Lock", "Lock"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
         pub async fn unlock(
             &mut self,
@@ -144,11 +144,11 @@ pub mod lock_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::Erased;
+            let codec = crate::codec::ErasedCodec;
             let path = http::uri::PathAndQuery::from_static("/v3lockpb.Lock/Unlock");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("v3lockpb.Lock", "Unlock"));
-            crate::codec::decoded(self.inner.unary(req.map(crate::codec::Outgoing::new), path, codec).await)
+            crate::codec::decode_response(self.inner.unary(req.map(crate::codec::ErasedMessage::new), path, codec).await)
         }
     }
 }
@@ -278,7 +278,7 @@ pub mod lock_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LockSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -288,7 +288,7 @@ pub mod lock_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -321,7 +321,7 @@ pub mod lock_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UnlockSvc(inner);
-                        let codec = crate::codec::Erased;
+                        let codec = crate::codec::ErasedCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -331,7 +331,7 @@ pub mod lock_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(crate::codec::Unary::new(method), req).await;
+                        let res = grpc.unary(crate::codec::ErasedUnaryService::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
